@@ -1,13 +1,16 @@
 //! The tail cache: the newest groups in memory, from which recent records are read.
+//!
+//! It has its full size only while somebody reads: a gateway that stores readings until its link
+//! is back has no use for it.
 
 use crate::log::store::layout::group::SlotPosition;
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-/// What is kept however old it is: at the rates of sensors, hours of records.
-const OLD_BYTES_MAX: usize = 1 << 20;
+/// What is kept however old it is, and without readers: 64 commits of a few readings.
+const OLD_BYTES_MAX: usize = 256 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tail {
     bytes_max: usize,
     bytes: usize,
@@ -15,22 +18,30 @@ pub struct Tail {
     order: VecDeque<SlotPosition>,
     /// So many of the first were there at the last [`Tail::forget_old`].
     old: usize,
+    /// Whether it was asked for something since then, and in the period before.
+    is_read: bool,
+    was_read: bool,
 }
 
 impl Tail {
     pub fn new(bytes_max: usize) -> Tail {
-        Tail { bytes_max, bytes: 0, groups: BTreeMap::new(), order: VecDeque::new(), old: 0 }
+        Tail { bytes_max, ..Tail::default() }
     }
 
     /// Keeps a group that is durable; forgets the oldest ones for it.
     pub fn push(&mut self, place: SlotPosition, group: Bytes) {
+        let bytes_max = match self.is_read || self.was_read {
+            true => self.bytes_max,
+            // A consumer may have waited long for this group.
+            false => self.bytes_max.min(OLD_BYTES_MAX.max(group.len())),
+        };
         self.bytes += group.len();
         if let Some(old) = self.groups.insert(place, group) {
             self.bytes -= old.len();
             self.order.retain(|&kept| kept != place);
         }
         self.order.push_back(place);
-        while self.bytes > self.bytes_max && self.forget_oldest() {}
+        while self.bytes > bytes_max && self.forget_oldest() {}
     }
 
     fn forget_oldest(&mut self) -> bool {
@@ -47,10 +58,12 @@ impl Tail {
     pub fn forget_old(&mut self) {
         while self.bytes > OLD_BYTES_MAX && self.old > 0 && self.forget_oldest() {}
         self.old = self.order.len();
+        self.was_read = core::mem::take(&mut self.is_read);
     }
 
     /// `len` bytes of a slot, if they lie in a group that is kept.
-    pub fn get(&self, place: SlotPosition, len: u32) -> Option<Bytes> {
+    pub fn get(&mut self, place: SlotPosition, len: u32) -> Option<Bytes> {
+        self.is_read = true;
         let first = SlotPosition { slot: place.slot, at: 0 };
         let (start, group) = self.groups.range(first..=place).next_back()?;
         let from = (place.at - start.at) as usize;
@@ -76,25 +89,44 @@ impl Tail {
 mod tests {
     use super::*;
 
+    const GROUP: usize = OLD_BYTES_MAX / 2;
+
+    fn place(slot: u32) -> SlotPosition {
+        SlotPosition { slot, at: 4_096 }
+    }
+
+    fn push(tail: &mut Tail, slots: core::ops::Range<u32>) {
+        slots.for_each(|slot| tail.push(place(slot), Bytes::from(alloc::vec![0; GROUP])));
+    }
+
     #[test]
     fn a_load_leaves_little_in_memory_and_what_is_new_stays() {
-        let mut tail = Tail::new(8 << 20);
-        let place = |slot| SlotPosition { slot, at: 4_096 };
-        let push = |tail: &mut Tail, slots: core::ops::Range<u32>| {
-            for slot in slots {
-                tail.push(place(slot), Bytes::from(alloc::vec![0; OLD_BYTES_MAX / 2]));
-            }
-        };
+        let mut tail = Tail::new(16 * GROUP);
+        assert_eq!(tail.get(place(0), 1), None);
         push(&mut tail, 0..20);
-        assert_eq!((tail.bytes, tail.get(place(3), 1)), (8 << 20, None));
+        assert_eq!((tail.bytes, tail.get(place(3), 1)), (16 * GROUP, None));
         tail.forget_old();
-        assert_eq!(tail.bytes, 8 << 20);
+        assert_eq!(tail.bytes, 16 * GROUP);
         push(&mut tail, 20..24);
         tail.forget_old();
-        assert_eq!(tail.bytes, 2 << 20);
+        assert_eq!(tail.bytes, 4 * GROUP);
         assert!(tail.get(place(20), 1).is_some());
         tail.forget_old();
         assert_eq!(tail.bytes, OLD_BYTES_MAX);
         assert!(tail.get(place(23), 1).is_some());
+    }
+
+    #[test]
+    fn without_readers_little_is_kept_but_always_the_newest_group() {
+        let mut tail = Tail::new(16 * GROUP);
+        push(&mut tail, 0..20);
+        assert_eq!(tail.bytes, OLD_BYTES_MAX);
+        tail.push(place(20), Bytes::from(alloc::vec![0; 8 * GROUP]));
+        assert!(tail.get(place(20), 1).is_some());
+        for (slots, bytes) in [(21..40, 16 * GROUP), (40..60, OLD_BYTES_MAX)] {
+            tail.forget_old();
+            push(&mut tail, slots);
+            assert_eq!(tail.bytes, bytes);
+        }
     }
 }
