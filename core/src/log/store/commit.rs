@@ -52,7 +52,8 @@ impl Store {
         let mut committed = Committed::default();
         let moved = self.move_durable_ends(&commit, &mut committed);
         let mut swept = commit.moves();
-        let written: usize = commit.groups.iter().map(|group| group.bytes.len()).sum();
+        let written = commit.bytes();
+        self.writer.note_speed(written, flush);
         for group in commit.groups {
             let end = group.place.at + group.bytes.len() as u32;
             if let Some(index) = self.open_index_mut(group.place.slot) {

@@ -5,6 +5,9 @@
 //! end of the slot, and then sorts them by partition, so that the frames of a partition are
 //! adjacent. Batches are copied once, from the request's buffer into the group's; base offset and
 //! leader epoch are stamped into that copy.
+//!
+//! If more is pending, and the disk is fast enough, a commit has further groups: with one, a disk
+//! whose flush takes 10 ms would never write more than 100 MB/s.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
@@ -19,7 +22,7 @@ use crate::log::store::layout::slot::SlotHeader;
 use crate::log::store::layout::{BLOCK, frame_seed, group_seed, pad};
 use crate::log::store::writer::checkpoint::PART_BYTES_MAX;
 use crate::log::store::writer::commit::{Commit, Group};
-use crate::log::store::writer::lanes::{Open, fitting};
+use crate::log::store::writer::lanes::{GROUP_BYTES_MAX, Open, fitting};
 use crate::log::store::writer::pending::Pending;
 use crate::types::Time;
 use alloc::vec::Vec;
@@ -65,7 +68,7 @@ impl Store {
                 if !self.write_group(lane, &mut commit) {
                     return self.fence();
                 }
-                if !is_whole {
+                if !is_whole && !self.takes_another_group(lane, &commit) {
                     break;
                 }
             }
@@ -85,6 +88,20 @@ impl Store {
             commit.outstanding += 1;
             self.commit = Some(commit);
         }
+    }
+
+    /// Whether a commit has room for another group of user data. It stays within the tail cache,
+    /// from which followers and consumers read it. Cleaning keeps its small steps, and so does a
+    /// log that is short of slots, as each commit may free some.
+    fn takes_another_group(&self, lane: RetentionClass, commit: &Commit) -> bool {
+        let next = self.writer.lanes[lane as usize].pending_bytes.min(GROUP_BYTES_MAX);
+        let bytes_max = self.writer.commit_bytes_max.min(self.settings.tail_cache_bytes);
+        next > 0
+            && lane != RetentionClass::Meta
+            && commit.bytes() + next <= bytes_max
+            && self.space.free() > self.space.reserve()
+            && !commit.moves()
+            && !self.has_moves_pending()
     }
 
     fn write_footers(&mut self, commit: &mut Commit) {

@@ -12,6 +12,7 @@ mod durable;
 mod footers;
 mod forge;
 mod gathering;
+mod large_commits;
 mod malformed;
 mod probes;
 mod rebuilt_footers;

@@ -52,6 +52,11 @@ impl Commit {
         self.outstanding == 0
     }
 
+    /// Bytes of its groups.
+    pub fn bytes(&self) -> usize {
+        self.groups.iter().map(|group| group.bytes.len()).sum()
+    }
+
     pub fn records_count(&self) -> usize {
         self.frames().map(Pending::records).sum()
     }

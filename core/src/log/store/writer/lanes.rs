@@ -12,13 +12,15 @@ use crate::log::store::layout::group::GROUP_HEADER_BYTES;
 use crate::log::store::layout::slot::SlotHeader;
 use crate::log::store::layout::{BLOCK, Geometry, pad};
 use crate::log::store::writer::pending::Pending;
-use crate::types::{PartitionNumber, Time};
+use crate::types::{Nanos, PartitionNumber, Time};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// The most that one group holds, but for a single larger batch: about what a card writes in 50 ms.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
+/// How long a commit with further groups may take: a lone reading waits for it.
+const COMMIT_TIME_MAX: Nanos = Nanos(50_000_000);
 
 #[derive(Debug, Default)]
 pub struct Writer {
@@ -39,6 +41,8 @@ pub struct Writer {
     /// The next commit writes everything that waits in the meta lane before the other lanes.
     pub meta_first: bool,
     pub failures_in_row: u32,
+    /// What the disk makes durable in [`COMMIT_TIME_MAX`], at the speed of the last commit.
+    pub commit_bytes_max: usize,
 }
 
 impl Writer {
@@ -52,6 +56,12 @@ impl Writer {
 
     pub fn wake(&mut self, now: Time) {
         self.since = self.since.or(Some(now));
+    }
+
+    /// A commit of so many bytes took that long.
+    pub fn note_speed(&mut self, bytes: usize, time: Nanos) {
+        let bytes_max = bytes as u64 * COMMIT_TIME_MAX.0 / time.0.max(1);
+        self.commit_bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     }
 
     pub fn pending(&self) -> usize {

@@ -1,0 +1,63 @@
+//! Commits of fast producers, which have several groups of a lane.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use alloc::string::String;
+
+/// A log whose last commit, of one group, took that long; four more groups are pending.
+fn with_backlog(commit_ms: u64, tail_bytes: usize) -> (World, PartitionNumber, Vec<String>) {
+    let mut world = World::shaped(2 << 20, 32, 64 << 20, tail_bytes);
+    let partition = world.add(1, RetentionClass::Short);
+    let values: Vec<String> = (0..5).map(|n| alloc::format!("{n}").repeat(600_000)).collect();
+    world.append(partition, &[&values[0]]).unwrap();
+    let operations = next_commit(&mut world);
+    world.now = world.now + crate::types::Nanos(commit_ms * 1_000_000);
+    operations.into_iter().for_each(|io| world.perform(io));
+    values[1..].iter().for_each(|value| world.append(partition, &[value]).unwrap());
+    (world, partition, values)
+}
+
+fn next_commit(world: &mut World) -> Vec<Io> {
+    world.now = world.now.plus_ms(100);
+    core::iter::from_fn(|| world.log.poll_io(world.now)).collect()
+}
+
+#[test]
+fn a_commit_takes_what_the_disk_writes_in_50_ms_and_the_tail_cache_holds() {
+    for (commit_ms, tail_bytes, groups) in
+        [(1, 4 << 20, 4), (15, 4 << 20, 2), (60, 4 << 20, 1), (1, 1 << 20, 1)]
+    {
+        let (mut world, ..) = with_backlog(commit_ms, tail_bytes);
+        let is_group = |io: &&Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 600_000);
+        let written = next_commit(&mut world).iter().filter(is_group).count();
+        assert_eq!(written, groups, "{commit_ms} ms, {tail_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_power_cut_leaves_the_groups_of_a_commit_before_the_first_missing_one() {
+    for written in 0..16u32 {
+        let (mut world, partition, values) = with_backlog(1, 4 << 20);
+        let writes = next_commit(&mut world).into_iter().filter_map(|io| match io {
+            Io::Write { at, bytes, .. } => Some((at, bytes)),
+            _ => None,
+        });
+        for (_, (at, bytes)) in writes.enumerate().filter(|(n, _)| written >> n & 1 == 1) {
+            world.keep(at, &bytes);
+        }
+        world.restart();
+        let left = &values[..=written.trailing_ones() as usize];
+        same(&world.values(partition, 0), left, &alloc::format!("{written:04b}"));
+    }
+}
+
+#[test]
+fn all_groups_of_a_failed_commit_are_written_again() {
+    let (mut world, partition, values) = with_backlog(1, 4 << 20);
+    world.failing = 1;
+    world.run();
+    assert_eq!(world.log.stats().write_failures, 1);
+    same(&world.values(partition, 0), &values, "after the failure");
+    world.restart();
+    same(&world.values(partition, 0), &values, "after a restart");
+}
