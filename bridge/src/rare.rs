@@ -1,4 +1,4 @@
-//! Collections that are empty most of the time.
+//! Values that are empty most of the time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
@@ -21,6 +21,17 @@ impl<T: 'static> Empty for VecDeque<T> {
 
 impl<K: Ord + 'static, V: 'static> Empty for BTreeMap<K, V> {
     const EMPTY: &'static BTreeMap<K, V> = &BTreeMap::new();
+}
+
+impl<T> Rare<T> {
+    /// For changes that an empty value does not need: this allocates nothing.
+    pub fn existing(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
+    }
+
+    pub fn free_if(&mut self, is_empty: impl FnOnce(&T) -> bool) {
+        self.0.take_if(|value| is_empty(value));
+    }
 }
 
 impl<T> Default for Rare<T> {

@@ -1,19 +1,22 @@
 //! A generational slab: a key of a removed value never finds a later one.
 
-/// A place in a [`Slab`] and how often the place was given out before.
+use std::num::NonZeroU32;
+
+/// A place in a [`Slab`] and how often the place was given out. An `Option` of it is no larger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     index: u32,
-    generation: u32,
+    generation: NonZeroU32,
 }
 
 impl Key {
     pub fn to_bits(self) -> u64 {
-        u64::from(self.index) << 32 | u64::from(self.generation)
+        u64::from(self.index) << 32 | u64::from(self.generation.get())
     }
 
     pub fn from_bits(bits: u64) -> Key {
-        Key { index: (bits >> 32) as u32, generation: bits as u32 }
+        let generation = NonZeroU32::new(bits as u32).expect("the bits are those of a key");
+        Key { index: (bits >> 32) as u32, generation }
     }
 }
 
@@ -21,7 +24,7 @@ impl Key {
 /// gone cost next to nothing.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    places: Vec<(u32, Option<Box<T>>)>,
+    places: Vec<(NonZeroU32, Option<Box<T>>)>,
     free: Vec<u32>,
 }
 
@@ -38,8 +41,8 @@ impl<T> Slab<T> {
             place.1 = Some(Box::new(value));
             return Key { index, generation: place.0 };
         }
-        self.places.push((0, Some(Box::new(value))));
-        Key { index: (self.places.len() - 1) as u32, generation: 0 }
+        self.places.push((NonZeroU32::MIN, Some(Box::new(value))));
+        Key { index: (self.places.len() - 1) as u32, generation: NonZeroU32::MIN }
     }
 
     pub fn get(&self, key: Key) -> Option<&T> {
@@ -58,7 +61,7 @@ impl<T> Slab<T> {
             return None;
         }
         let value = value.take()?;
-        *generation = generation.wrapping_add(1);
+        *generation = generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
         self.free.push(key.index);
         Some(*value)
     }

@@ -38,9 +38,11 @@ impl MaybeTls {
 
     /// Writes some of it, which may be on its way still: [`MaybeTls::flush`].
     pub fn write(&mut self, mut socket: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &mut self.0 {
-            Some(tls) => tls.write(socket, pieces),
-            None => socket.write_vectored(pieces),
+        match (&mut self.0, pieces) {
+            (Some(tls), _) => tls.write(socket, pieces),
+            // send(2) has a shorter way through the kernel than writev(2).
+            (None, [piece]) => socket.write(piece),
+            (None, _) => socket.write_vectored(pieces),
         }
     }
 

@@ -4,7 +4,6 @@ use crate::auth::pending::Permit;
 use crate::mqtt::packet::Connect;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 use weir_core::auth::scram::{Exchange, Mechanism};
 use weir_core::auth::{Client, Principal, Rights};
 use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
@@ -32,8 +31,9 @@ pub(crate) struct Peer {
 pub(crate) enum Login {
     Unknown,
     Asked,
-    Right(Instant),
-    Wrong(Instant),
+    /// The password was checked, and the answer waits.
+    Right,
+    Wrong,
     Refused,
     Known,
 }
@@ -97,7 +97,7 @@ impl Peer {
 
     /// Whether its password is being checked, or the answer waits.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.login, Login::Asked | Login::Right(_) | Login::Wrong(_))
+        matches!(self.login, Login::Asked | Login::Right | Login::Wrong)
     }
 
     /// Whether it may stay, as the rights are now.

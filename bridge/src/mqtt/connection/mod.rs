@@ -1,12 +1,13 @@
 //! One MQTT connection as far as it is not a socket: what it waits for and what it is owed.
 
 pub(super) mod access;
+mod extras;
 pub(super) mod login;
 pub(super) mod oversize;
 pub(super) mod source;
 
+use self::extras::Extras;
 use self::login::Peer;
-use self::oversize::Oversize;
 use super::packet::{Connack, Version, reason, response};
 use super::websocket::Frames;
 use crate::auth::pending::PATIENCE;
@@ -14,7 +15,7 @@ use crate::ingest::PartitionHandle;
 use crate::rare::Rare;
 use crate::slab::{Key, Slab};
 use crate::tls::MaybeTls;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 /// Output that a client does not take. When there is more, its packets are not read either.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
+/// There are as many as devices: a field that most of them do not need belongs in [`Extras`].
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub phase: Phase,
@@ -33,13 +35,12 @@ pub(crate) struct Connection {
     pub peer: Peer,
     pub client_id: Rc<str>,
     pub session: Option<Key>,
-    /// It leads to the broker of this source, and this side is the client.
-    pub source: Option<usize>,
+    pub extras: Rare<Extras>,
     /// Messages that may wait for the client's acknowledgements, and the largest that it takes.
     pub receive_maximum: u16,
     pub packet_bytes_max: u32,
-    /// One and a half times what the client promised; `None`: it may be silent for ever.
-    pub silence_max: Option<Duration>,
+    /// One and a half times what the client promised; 0: it may be silent for ever.
+    pub silence_ms_max: u32,
     /// When it was last heard of.
     pub heard: Instant,
     /// When a publish of it was answered last.
@@ -47,13 +48,8 @@ pub(crate) struct Connection {
     /// Since when it is there, and whether the other gateways were told of its client.
     pub since: Instant,
     pub is_told: bool,
-    /// MQTT 5's topic aliases, by their number less 1.
-    pub aliases: Rare<Vec<Option<Rc<str>>>>,
-    /// Those that the client was given, and how many it takes.
-    given_aliases: Option<Box<Aliases>>,
+    /// How many topic aliases the client takes.
     pub given_aliases_max: u16,
-    /// Of the large messages that it has not taken yet.
-    pub large_bytes: usize,
     /// Publishes that are not answered, oldest first; answers go out in this order (MQTT-4.6.0).
     pending: VecDeque<Pending>,
     /// The number of the first of them.
@@ -63,13 +59,8 @@ pub(crate) struct Connection {
     /// Its client had a session that lasts, and has started again.
     pub begins_anew: bool,
     pub blocked: Option<Blocked>,
-    /// Until when its CONNECT waits, because of a rival.
-    pub slowed_until: Option<Instant>,
+    /// Its CONNECT has waited, because of a rival.
     pub was_slowed: bool,
-    /// Room that is set aside for a packet that has come only in part.
-    pub partial_bytes: usize,
-    /// A packet that is too large, while it comes.
-    pub oversize: Option<Box<Oversize>>,
     /// Bytes that are to be written.
     pub out: Vec<u8>,
     pub tls: MaybeTls,
@@ -77,8 +68,6 @@ pub(crate) struct Connection {
     pub frames: Option<Box<Frames>>,
     /// On the list of those that have something to write.
     pub dirty: bool,
-    /// The beginning of a packet, until the rest of it comes.
-    pub kept: Vec<u8>,
     /// It was blocked when its last bytes came.
     pub stalled: bool,
     pub server: Server,
@@ -120,12 +109,8 @@ pub(crate) enum Server {
     /// The task that serves all of them; the flag: it was told.
     All(bool),
     /// One that waits for the client to hang up.
-    Own(Option<Waker>),
+    Own,
 }
-
-/// By topic.
-#[derive(Debug, Default)]
-struct Aliases(HashMap<Box<str>, u16>);
 
 #[derive(Debug)]
 pub(crate) enum Phase {
@@ -189,32 +174,25 @@ impl Connection {
             peer: Peer::new(),
             client_id: nobody,
             session: None,
-            source: None,
+            extras: Rare::default(),
             receive_maximum: u16::MAX,
             packet_bytes_max: u32::MAX,
-            silence_max: None,
+            silence_ms_max: 0,
             heard: now,
             answered: None,
             since: now,
             is_told: false,
-            aliases: Rare::default(),
-            given_aliases: None,
             given_aliases_max: 0,
-            large_bytes: 0,
             pending: VecDeque::new(),
             first: 0,
             surplus,
             begins_anew: false,
             blocked: None,
-            slowed_until: None,
             was_slowed: false,
-            partial_bytes: 0,
-            oversize: None,
             out: Vec::new(),
             tls: MaybeTls::default(),
             frames: None,
             dirty: false,
-            kept: Vec::new(),
             stalled: false,
             server: Server::All(false),
             socket: None,
@@ -277,7 +255,7 @@ impl Connection {
         if self.given_aliases_max == 0 {
             return None;
         }
-        let Aliases(given) = &mut **self.given_aliases.get_or_insert_default();
+        let given = &mut self.extras.given_aliases;
         if let Some(alias) = given.get(topic) {
             return Some((*alias, true));
         }
@@ -291,13 +269,31 @@ impl Connection {
     /// So much of its output has gone out.
     pub fn written(&mut self, bytes: usize) {
         self.out.drain(..bytes);
+        // Most devices get a few bytes now and then, which cost next to nothing to allocate again.
+        if self.out.is_empty() && self.out.capacity() <= 64 {
+            self.out = Vec::new();
+        }
         if let Some(frames) = &mut self.frames {
             frames.written(bytes);
         }
     }
 
+    /// Takes the bytes that were read and are not used yet.
+    pub fn take_kept(&mut self) -> Vec<u8> {
+        self.extras.existing().map(|extras| std::mem::take(&mut extras.kept)).unwrap_or_default()
+    }
+
+    /// Keeps bytes until more come, or until it is no longer blocked.
+    pub fn keep(&mut self, bytes: Vec<u8>) {
+        match bytes.is_empty() {
+            true => self.extras.free_if(Extras::is_empty),
+            false => self.extras.kept = bytes,
+        }
+    }
+
     /// An idle connection keeps no buffers.
     pub fn shrink(&mut self) {
+        self.extras.free_if(Extras::is_empty);
         if self.pending.is_empty() {
             self.pending = VecDeque::new();
         }
@@ -322,7 +318,7 @@ impl Connection {
                 awake.keys.push_back(key);
                 &mut awake.waker
             }
-            Server::Own(waker) => waker,
+            Server::Own => &mut self.extras.lingering,
         };
         waker.take().into_iter().for_each(Waker::wake);
     }
@@ -370,8 +366,9 @@ pub(super) fn silence_ends(connection: &Connection) -> Option<Instant> {
         Phase::Open if connection.blocked.is_some_and(|why| why != Blocked::Output) => None,
         Phase::Open => {
             // Others may wait for the room that its packet has.
-            let stall = (connection.partial_bytes > 0).then_some(STALL_MAX);
-            let silence = connection.silence_max.into_iter().chain(stall).min();
+            let stall = (connection.extras.partial_bytes > 0).then_some(STALL_MAX);
+            let promised = Duration::from_millis(connection.silence_ms_max.into());
+            let silence = (!promised.is_zero()).then_some(promised).into_iter().chain(stall).min();
             silence.map(|silence| connection.heard + silence)
         }
     }

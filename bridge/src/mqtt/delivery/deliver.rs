@@ -220,7 +220,7 @@ impl Delivery {
         } else if let Some(connection) = outputs.connection(link.connection) {
             let room = Room { message: message.payload.len(), ..Room::default() };
             if room.is_large() {
-                connection.large_bytes += room.message;
+                connection.extras.large_bytes += room.message;
                 self.large_bytes += room.message;
             }
             match connection.alias(message.topic) {

@@ -77,9 +77,7 @@ impl Hub {
         connection.receive_maximum = connect.receive_maximum;
         connection.packet_bytes_max = connect.packet_bytes_max;
         connection.given_aliases_max = connect.topic_alias_maximum.min(GIVEN_ALIASES_MAX);
-        let keep_alive = u64::from(connect.keep_alive);
-        connection.silence_max =
-            (keep_alive > 0).then(|| Duration::from_millis(keep_alive * 1_500));
+        connection.silence_ms_max = u32::from(connect.keep_alive) * 1_500;
         connection.phase = Phase::Connecting(Box::new(answer));
         if durable {
             self.connected(key);
@@ -107,7 +105,7 @@ impl Hub {
         let session = self.by_client.get(client_id).and_then(|key| self.sessions.get(*key));
         let Some(old) = session.and_then(|session| session.connection) else { return false };
         match self.connections.get(key) {
-            Some(connection) if connection.slowed_until.is_some() => return true,
+            Some(connection) if connection.extras.slowed_until.is_some() => return true,
             Some(connection) if !connection.was_slowed => {}
             _ => return false,
         }
@@ -131,7 +129,7 @@ impl Hub {
             );
         }
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.slowed_until = Some(now + PAUSE);
+            connection.extras.slowed_until = Some(now + PAUSE);
         }
         self.tick_before = earlier(self.tick_before, Some(now + PAUSE));
         true
@@ -318,7 +316,7 @@ impl Hub {
     pub(crate) fn end_taken_over(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
         let version = connection.version.unwrap_or(Version::V4);
-        if connection.source.is_some() {
+        if connection.extras.source.is_some() {
             return self.source_leaves(key, now);
         }
         disconnect(version, reason::SESSION_TAKEN_OVER, self.output(key));
@@ -357,7 +355,7 @@ impl Hub {
         connection.phase = Phase::Ended;
         connection.blocked = None;
         connection.wake(key, &mut self.awake);
-        if connection.source.is_none() {
+        if connection.extras.source.is_none() {
             self.counters.connections.fetch_sub(1, Relaxed);
         }
         let Some(session_key) = connection.session else { return };
@@ -397,8 +395,8 @@ impl Hub {
         self.end(key, now);
         self.release_room(key);
         let Some(connection) = self.connections.remove(key) else { return };
-        self.delivery.large_bytes -= connection.large_bytes;
-        if let Some(source) = connection.source {
+        self.delivery.large_bytes -= connection.extras.large_bytes;
+        if let Some(source) = connection.extras.source {
             self.sources[source].is_served = None;
         }
     }
@@ -458,6 +456,7 @@ impl Hub {
         if self.by_client.get(&session.client_id) == Some(&session_key) {
             self.by_client.remove(&session.client_id);
         }
+        self.by_client.shrink_to(4 * self.by_client.len());
         if let (Some(trim), Some(_)) = (&mut self.trim, session.trim) {
             *trim = Trim { waiting: trim.waiting.saturating_sub(1), ..*trim };
         }
@@ -486,7 +485,7 @@ impl Hub {
         let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            if connection.source.is_some() {
+            if connection.extras.source.is_some() {
                 self.source_leaves(key, now);
                 continue;
             }

@@ -54,14 +54,14 @@ impl Hub {
         clock: Clock,
     ) -> Result<Option<(Step, usize)>, Refusal> {
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
-        if let (Some(version), true) = (connection.version, connection.oversize.is_some()) {
+        if let (Some(version), true) = (connection.version, connection.extras.oversize.is_some()) {
             return self.oversize(key, version, bytes, clock);
         }
         let Some(first) = bytes.first().copied() else { return Ok(None) };
         if connection.out.len() > OUTPUT_BYTES_MAX {
             return Ok(Some((Step::Wait(Blocked::Output), 0)));
         }
-        let (version, source) = (connection.version, connection.source);
+        let (version, source) = (connection.version, connection.extras.source);
         if version.is_none() && first >> 4 != 1 {
             // Who does not speak MQTT is not asked for the rest of a packet.
             return Err(Refusal::protocol("the first packet is not a CONNECT"));
@@ -105,7 +105,7 @@ impl Hub {
                         return if endless { Err(refusal) } else { Ok(None) };
                     };
                     if let Some(connection) = self.connections.get_mut(key) {
-                        connection.oversize = Some(Box::new(oversize));
+                        connection.extras.oversize = Some(Box::new(oversize));
                     }
                     Ok(Some((Step::Taken, len)))
                 }
@@ -122,7 +122,7 @@ impl Hub {
         bytes: &[u8],
         clock: Clock,
     ) -> Result<Option<(Step, usize)>, Refusal> {
-        let taken = self.connections.get_mut(key).and_then(|c| c.oversize.take());
+        let taken = self.connections.get_mut(key).and_then(|c| c.extras.oversize.take());
         let Some(mut oversize) = taken else { return Ok(None) };
         let (mut step, mut skipped) = (Step::Taken, 0);
         let is_over = oversize.is_over();
@@ -135,7 +135,7 @@ impl Hub {
         if (!is_over || step != Step::Taken)
             && let Some(connection) = self.connections.get_mut(key)
         {
-            connection.oversize = Some(oversize);
+            connection.extras.oversize = Some(oversize);
         }
         Ok((is_over || skipped > 0).then_some((step, skipped)))
     }
@@ -143,14 +143,14 @@ impl Hub {
     /// Whether a packet of this size may gather; if so, room is set aside for it.
     fn has_room_for(&mut self, key: Key, whole: usize) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return true };
-        let others = self.partial_bytes - connection.partial_bytes;
-        if whole <= SMALL_BYTES || whole == connection.partial_bytes {
+        let others = self.partial_bytes - connection.extras.partial_bytes;
+        if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
             return true;
         }
         if others > 0 && others + whole > PARTIAL_BYTES_MAX {
             return false;
         }
-        connection.partial_bytes = whole;
+        connection.extras.partial_bytes = whole;
         self.partial_bytes = others + whole;
         true
     }
@@ -162,16 +162,15 @@ impl Hub {
         if let Some(max) = self.connections.get(key).and_then(|one| one.peer.bytes_max()) {
             return max.saturating_sub(kept).max(1);
         }
-        let begun = self.connections.get(key).is_some_and(|c| c.partial_bytes > 0);
+        let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
         if begun || self.partial_bytes < PARTIAL_BYTES_MAX / 2 { usize::MAX } else { FEW }
     }
 
     /// The packet is complete, or never will be.
     pub(crate) fn release_room(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let released = std::mem::take(&mut connection.partial_bytes);
-        if released > 0 {
-            self.partial_bytes -= released;
+        if connection.extras.partial_bytes > 0 {
+            self.partial_bytes -= std::mem::take(&mut connection.extras.partial_bytes);
             self.unblock();
         }
     }
@@ -197,7 +196,7 @@ impl Hub {
                 Some(Blocked::Room(place)) => ingest.has_room_again(place),
                 Some(Blocked::Window) => connection.pending_count() <= window,
                 Some(Blocked::Session) => matches!(connection.phase, Phase::Open),
-                Some(Blocked::Rival) => connection.slowed_until.is_none(),
+                Some(Blocked::Rival) => connection.extras.slowed_until.is_none(),
                 Some(Blocked::Subscription) => delivery.is_placed(),
                 Some(Blocked::Memory) => has_memory,
                 Some(Blocked::Will) => match connection.phase {

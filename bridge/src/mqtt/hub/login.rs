@@ -88,7 +88,7 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(true) };
         match connection.peer.login {
             Login::Known => return Ok(true),
-            Login::Asked | Login::Right(_) | Login::Wrong(_) => return Ok(false),
+            Login::Asked | Login::Right | Login::Wrong => return Ok(false),
             Login::Refused => return Err(WRONG),
             Login::Unknown => {}
         }
@@ -169,14 +169,15 @@ impl Hub {
             if pause.is_zero() {
                 return true;
             }
-            connection.peer.login = Login::Right(now + pause);
+            connection.peer.login = Login::Right;
         } else {
-            connection.peer.login = Login::Wrong(now + pause);
+            connection.peer.login = Login::Wrong;
             let from = connection.peer.host();
             log::info!(
                 "mqtt: login as {user:?} from {from} failed: unknown user or wrong password"
             );
         }
+        connection.extras.login_paused_until = Some(now + pause);
         self.tick_before = earlier(self.tick_before, Some(now + pause));
         false
     }
@@ -203,7 +204,7 @@ impl Hub {
         let rights = self.delivery.access.rights();
         let others = self.connections.iter_mut().filter(|(_, connection)| {
             let peer = &connection.peer;
-            let is_known = matches!(peer.login, Login::Known | Login::Right(_));
+            let is_known = matches!(peer.login, Login::Known | Login::Right);
             is_known && !connection.has_ended() && !peer.is_let_in(&rights)
         });
         let gone: Vec<Key> = others.map(|(key, _)| key).collect();
@@ -218,18 +219,18 @@ impl Hub {
     pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
         let mut next = None;
         for (key, connection) in self.connections.iter_mut() {
-            match connection.peer.login {
-                Login::Right(at) if at <= now => {
-                    connection.peer.login = Login::Known;
-                    connection.login_is_over(key, &mut self.awake);
-                }
-                Login::Wrong(at) if at <= now => {
-                    connection.peer.login = Login::Refused;
-                    connection.login_is_over(key, &mut self.awake);
-                }
-                Login::Right(at) | Login::Wrong(at) => next = earlier(next, Some(at)),
-                _ => {}
+            let until = connection.extras.login_paused_until;
+            if until.is_none_or(|until| until > now) {
+                next = earlier(next, until);
+                continue;
             }
+            connection.extras.login_paused_until = None;
+            connection.peer.login = match connection.peer.login {
+                Login::Right => Login::Known,
+                Login::Wrong => Login::Refused,
+                _ => continue,
+            };
+            connection.login_is_over(key, &mut self.awake);
         }
         next
     }

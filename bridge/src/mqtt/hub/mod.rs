@@ -297,7 +297,7 @@ impl Hub {
     /// a way.
     pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
-        if let Some(source) = connection.source {
+        if let Some(source) = connection.extras.source {
             self.sources[source].error = Some(refusal.why.into());
             return self.end(key, now);
         }

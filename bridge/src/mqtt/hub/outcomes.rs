@@ -129,7 +129,7 @@ impl Hub {
     pub(crate) fn answer(&mut self, key: Key, number: u32) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let answers = connection.answer(number);
-        if let (Some(source), 1..) = (connection.source, answers) {
+        if let (Some(source), 1..) = (connection.extras.source, answers) {
             self.counters.source(source, |status| status.acks += answers);
         }
         if answers > 0 {
@@ -175,6 +175,7 @@ impl Hub {
         while session.releases.front().is_some_and(|(wanted, _)| session.is_durable(*wanted)) {
             released.extend(session.releases.pop_front());
         }
+        session.releases.free_if(|releases| releases.is_empty());
         if session.trim.is_some_and(|wanted| session.is_durable(wanted)) {
             session.trim = None;
             if let Some(trim) = &mut self.trim {

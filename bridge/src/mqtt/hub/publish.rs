@@ -32,7 +32,7 @@ impl Hub {
     ) -> Result<Step, Refusal> {
         let named = self.alias(key, publish)?;
         let topic = named.as_deref().unwrap_or(publish.topic);
-        let source = self.connections.get(key).and_then(|connection| connection.source);
+        let source = self.connections.get(key).and_then(|connection| connection.extras.source);
         let below = source.map(|source| &self.sources[source].source.settings.prefix);
         let below =
             below.filter(|prefix| !prefix.is_empty()).map(|prefix| format!("{prefix}{topic}"));
@@ -43,7 +43,7 @@ impl Hub {
         if publish.qos == 2 && self.repeated(key, publish) {
             return Ok(Step::Taken);
         }
-        if is_reserved(topic) && self.connections.get(key).is_some_and(|one| one.source.is_none()) {
+        if is_reserved(topic) && source.is_none() {
             let may = self.tells_sys(topic, publish.payload);
             self.answer_at_once(key, version, publish, may);
             return Ok(Step::Taken);
@@ -62,7 +62,6 @@ impl Hub {
             }
         }
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
-        let source = connection.source;
         if source.is_some() && publish.qos == 2 {
             return Err(Refusal::protocol("a QoS 2 message for a subscription with QoS 1"));
         }
@@ -104,13 +103,13 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(None) };
         let at = usize::from(alias) - 1;
         if publish.topic.is_empty() {
-            let known = connection.aliases.get(at).cloned().flatten();
+            let known = connection.extras.aliases.get(at).cloned().flatten();
             return known.map(Some).ok_or(Refusal::protocol("a topic alias stands for nothing"));
         }
-        if connection.aliases.len() <= at {
-            connection.aliases.resize(at + 1, None);
+        if connection.extras.aliases.len() <= at {
+            connection.extras.aliases.resize(at + 1, None);
         }
-        connection.aliases[at] = Some(publish.topic.into());
+        connection.extras.aliases[at] = Some(publish.topic.into());
         Ok(None)
     }
 

@@ -35,7 +35,9 @@ impl Hub {
     pub fn republish(&mut self, key: Key, now: Instant) {
         self.clock.go_on(now);
         let Some(connection) = self.connections.get(key).filter(|c| !c.has_ended()) else { return };
-        let (Some(number), Some(version)) = (connection.source, connection.version) else { return };
+        let (Some(number), Some(version)) = (connection.extras.source, connection.version) else {
+            return;
+        };
         let settings = self.sources[number].source.settings.clone();
         if settings.publish.is_empty() || connection.session.is_some() {
             return;

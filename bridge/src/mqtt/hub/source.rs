@@ -173,8 +173,8 @@ impl Hub {
         connection.version = Some(source.version);
         connection.peer.principal = Principal::Gateway;
         connection.phase = Phase::Open;
-        connection.silence_max = Some(ANSWERED_WITHIN);
-        connection.source = Some(number);
+        connection.silence_ms_max = ANSWERED_WITHIN.as_millis() as u32;
+        connection.extras.source = Some(number);
         let login = Login {
             version: source.version,
             client_id: &record.client_id,
@@ -238,15 +238,14 @@ impl Hub {
     fn source_let_in(&mut self, key: Key, number: usize, session_present: bool, now: Instant) {
         let subscriber = &mut self.sources[number];
         subscriber.let_in = Some(now);
-        let keep_alive = u64::from(subscriber.source.settings.keep_alive);
+        let keep_alive = u32::from(subscriber.source.settings.keep_alive);
         if !session_present {
             subscriber.record.filters.clear();
         }
         log::info!("mqtt: source \"{}\" is connected", subscriber.source.settings.name);
         let differences = subscriber.differences();
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.silence_max =
-                (keep_alive > 0).then(|| Duration::from_millis(keep_alive * 1_500));
+            connection.silence_ms_max = keep_alive * 1_500;
         }
         self.counters.source(number, |status| (status.connected, status.error) = (true, None));
         self.republish(key, now);
@@ -266,7 +265,9 @@ impl Hub {
     /// The record is durable that names everything the source will be subscribed to.
     pub(crate) fn source_durable(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key).filter(|c| !c.has_ended()) else { return };
-        let (Some(number), Some(version)) = (connection.source, connection.version) else { return };
+        let (Some(number), Some(version)) = (connection.extras.source, connection.version) else {
+            return;
+        };
         for (identifier, asked) in self.sources[number].asked.clone() {
             let out = self.output(key);
             match asked {

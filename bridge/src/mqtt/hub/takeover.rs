@@ -320,7 +320,8 @@ impl Hub {
         for (_, connection) in self.connections.iter_mut() {
             let session = connection.session.and_then(|key| self.sessions.get(key));
             let is_new = !connection.is_told && matches!(connection.phase, Phase::Open);
-            if !is_new || connection.source.is_some() || session.is_none_or(|one| one.stored) {
+            if !is_new || connection.extras.source.is_some() || session.is_none_or(|one| one.stored)
+            {
                 continue;
             }
             let when = connection.since + TOLD_AFTER;

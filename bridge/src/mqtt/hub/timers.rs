@@ -18,9 +18,9 @@ impl Hub {
         let now = clock.now;
         let (mut silent, mut next) = (Vec::new(), None);
         for (key, connection) in self.connections.iter_mut() {
-            match connection.slowed_until {
+            match connection.extras.slowed_until {
                 Some(until) if until <= now => {
-                    (connection.slowed_until, connection.was_slowed) = (None, true);
+                    (connection.extras.slowed_until, connection.was_slowed) = (None, true);
                 }
                 until => next = earlier(next, until),
             }

@@ -56,7 +56,7 @@ pub(crate) async fn answer(net: Rc<Net>, looked: Receiver<Look>) {
 impl Hub {
     fn clients(&mut self, now: Instant) -> Vec<ClientStatus> {
         let open = self.connections.iter_mut().map(|(_, connection)| connection);
-        let open = open.filter(|it| matches!(it.phase, Phase::Open) && it.source.is_none());
+        let open = open.filter(|it| matches!(it.phase, Phase::Open) && it.extras.source.is_none());
         let status = |it: &mut crate::mqtt::connection::Connection| ClientStatus {
             client_id: it.client_id.to_string(),
             user: match &it.peer.principal {

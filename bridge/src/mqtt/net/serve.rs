@@ -171,14 +171,11 @@ impl Net {
     fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections.get_mut(key) else { return false };
-        let mut kept = std::mem::take(&mut connection.kept);
+        let mut kept = connection.take_kept();
         drop(hub);
         let lives = act(self, &mut kept);
-        if kept.is_empty() {
-            kept = Vec::new();
-        }
         if let Some(connection) = self.hub.borrow_mut().connections.get_mut(key) {
-            connection.kept = kept;
+            connection.keep(kept);
         }
         lives
     }
@@ -268,7 +265,7 @@ impl Net {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections.get_mut(key) else { return };
         if connection.has_ended() && connection.says_goodbye() {
-            connection.server = Server::Own(None);
+            connection.server = Server::Own;
             drop(hub);
             return self.begin(self.clone().linger(key));
         }
@@ -297,7 +294,7 @@ impl Net {
                 Ok(0) => break,
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    connection.server = Server::Own(Some(cx.waker().clone()));
+                    connection.extras.lingering = Some(cx.waker().clone());
                     return Poll::Pending;
                 }
                 Err(_) => break,
@@ -330,8 +327,8 @@ pub(super) fn write(hub: &mut Hub, key: Key) {
             return;
         }
     }
-    if connection.out.is_empty() {
-        delivery.large_bytes -= std::mem::take(&mut connection.large_bytes);
+    if connection.out.is_empty() && connection.extras.large_bytes > 0 {
+        delivery.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
     }
     delivery.changed |= delivery.is_anybody_behind();
     if connection.blocked == Some(Blocked::Output) && connection.out.len() <= OUTPUT_BYTES_MAX / 2 {

@@ -298,7 +298,7 @@ impl World {
     /// The socket has taken what the device was sent.
     pub fn written(&mut self, device: &Device) {
         let Some(connection) = self.hub.connections.get_mut(device.key) else { return };
-        self.hub.delivery.large_bytes -= std::mem::take(&mut connection.large_bytes);
+        self.hub.delivery.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
         self.hub.delivery.changed = true;
     }
 

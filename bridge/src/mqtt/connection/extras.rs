@@ -1,0 +1,91 @@
+//! The state that few connections have, or only for a moment.
+
+use super::oversize::Oversize;
+use crate::rare::Empty;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::task::Waker;
+use std::time::Instant;
+
+#[derive(Debug, Default)]
+pub(crate) struct Extras {
+    /// The connection leads to the broker of this source, and this side is the client.
+    pub source: Option<usize>,
+    /// MQTT 5's topic aliases, by their number less 1.
+    pub aliases: Vec<Option<Rc<str>>>,
+    /// The aliases that the client was given, by topic.
+    pub(super) given_aliases: BTreeMap<Box<str>, u16>,
+    /// Of the large messages that the client has not taken yet.
+    pub large_bytes: usize,
+    /// Until when its CONNECT waits, because of a rival.
+    pub slowed_until: Option<Instant>,
+    /// Until when the answer to its login waits, because of failed ones.
+    pub login_paused_until: Option<Instant>,
+    /// Room that is set aside for a packet that has come only in part.
+    pub partial_bytes: usize,
+    /// A packet that is too large, while it comes.
+    pub oversize: Option<Box<Oversize>>,
+    /// The beginning of a packet, until the rest of it comes.
+    pub(super) kept: Vec<u8>,
+    /// The task that waits for the client to hang up.
+    pub lingering: Option<Waker>,
+}
+
+impl Extras {
+    pub(super) fn is_empty(&self) -> bool {
+        // A pattern without `..`, so that a new field cannot be forgotten.
+        matches!(
+            self,
+            Extras {
+                source: None,
+                aliases,
+                given_aliases,
+                large_bytes: 0,
+                slowed_until: None,
+                login_paused_until: None,
+                partial_bytes: 0,
+                oversize: None,
+                kept,
+                lingering: None,
+            } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
+        )
+    }
+}
+
+impl Empty for Extras {
+    const EMPTY: &'static Extras = &Extras {
+        source: None,
+        aliases: Vec::new(),
+        given_aliases: BTreeMap::new(),
+        large_bytes: 0,
+        slowed_until: None,
+        login_paused_until: None,
+        partial_bytes: 0,
+        oversize: None,
+        kept: Vec::new(),
+        lingering: None,
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mqtt::connection::Connection;
+
+    #[test]
+    fn a_connection_is_small_and_has_extras_only_while_it_needs_them() {
+        assert!(size_of::<Connection>() <= 280, "{} bytes", size_of::<Connection>());
+        let mut connection = Connection::new(Instant::now(), false, "".into());
+        assert!(connection.take_kept().is_empty() && connection.extras.existing().is_none());
+        connection.keep(vec![0x30]);
+        connection.shrink();
+        assert_eq!(connection.take_kept(), [0x30]);
+        connection.keep(Vec::new());
+        assert!(connection.extras.existing().is_none());
+
+        connection.given_aliases_max = 1;
+        assert_eq!(connection.alias("a"), Some((1, false)));
+        connection.shrink();
+        assert_eq!(connection.alias("a"), Some((1, true)));
+    }
+}
