@@ -32,5 +32,6 @@ mod units;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    memory::set_up_heap();
     cli::run(cli::parse())
 }

@@ -28,6 +28,24 @@ fn group_limit(root: &Path, own: &str) -> u64 {
     limits.min().unwrap_or(u64::MAX)
 }
 
+/// Sets up glibc's allocator; call it before the second thread starts.
+///
+/// All threads share one heap: in an arena for each, the others cannot use what is free, and
+/// malloc_trim(3) leaves its top. The buffers of a few commits stay there until [`give_back`]:
+/// getting their pages anew for each commit took a quarter of a fast producer's CPU.
+#[allow(unsafe_code)]
+pub fn set_up_heap() {
+    // SAFETY: mallopt(3) takes two numbers, and no other thread allocates meanwhile.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        // With 32 bits it may refuse so much; then both thresholds stay dynamic.
+        if libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20) == 1 {
+            libc::mallopt(libc::M_TRIM_THRESHOLD, 16 << 20);
+        }
+    }
+}
+
 /// Gives free memory back to the system. glibc keeps what was freed between blocks that are in use,
 /// so a gateway would stay as large as it has ever been.
 #[cfg(target_env = "gnu")]

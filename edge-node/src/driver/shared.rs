@@ -118,11 +118,11 @@ impl Shared {
     }
 
     /// Gives memory back after requests or replies have held much of it, and what else was freed
-    /// each minute: a start needs a lot.
+    /// every 20 s: a start needs a lot.
     pub(super) fn give_memory_back(&self) {
         let held = self.unsent_bytes.get() + self.budget.used();
         let most = self.held_bytes_most.get().max(held);
-        let done = most - held >= GIVE_BACK_BYTES || self.seconds.get().is_multiple_of(60);
+        let done = most - held >= GIVE_BACK_BYTES || self.seconds.get().is_multiple_of(20);
         if done {
             give_back();
         }
