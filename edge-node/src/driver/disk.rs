@@ -4,14 +4,11 @@
 //! Zeros are written with direct I/O: through the page cache, they would all be part of the next
 //! commit's flush. The log requests little at a time, just ahead of its own writes there.
 //!
-//! Why groups go through the page cache (2026-12): direct I/O would halve this thread's CPU, which
-//! is a fifth of all with messages of 1 MB. But consumers that are some seconds behind would read
-//! the card while it is being written; now they read what is still in memory.
-//!
 //! If the disk is full, a write waits for room: the kernel has taken nothing of it, so it may be
 //! repeated. A failed flush may not, as it leaves unknown which pages are on flash.
 
 use super::inbox::Inbox;
+use super::page_cache::UnreadWrites;
 use super::reserve::{Extent, Reserve, is_full};
 use crate::store::read_up_to;
 use log::{debug, error, info};
@@ -59,6 +56,8 @@ struct Jobs {
     wake: Condvar,
     /// The gateway stops: writes fail if there is no room.
     stopping: AtomicBool,
+    /// A read was submitted since the last flush.
+    has_read: AtomicBool,
 }
 
 impl Disk {
@@ -69,6 +68,7 @@ impl Disk {
             jobs: writer.clone(),
             zeroer: Zeroer::new(path, file.clone()),
             reserve: Reserve::new(file.clone(), log),
+            unread: UnreadWrites::default(),
             flush_refused: false,
             file,
             inbox,
@@ -89,6 +89,9 @@ impl Disk {
     pub fn submit(&self, operations: impl IntoIterator<Item = Io>) {
         let mut queue = self.writer.lock();
         for io in operations {
+            if matches!(io, Io::Read { .. }) {
+                self.writer.has_read.store(true, Ordering::Relaxed);
+            }
             match io {
                 Io::Write { .. } | Io::Flush { .. } | Io::Zero { .. } => queue.push_back(io),
                 Io::Read { .. } | Io::Verify { .. } | Io::Unpack { .. } | Io::Pack { .. } => {
@@ -96,8 +99,11 @@ impl Disk {
                 }
             }
         }
+        let has_jobs = !queue.is_empty();
         drop(queue);
-        self.writer.wake.notify_one();
+        if has_jobs {
+            self.writer.wake.notify_one();
+        }
     }
 
     /// The gateway stops: writes do not wait for room any more.
@@ -134,6 +140,7 @@ struct Writer {
     jobs: Arc<Jobs>,
     file: Arc<File>,
     zeroer: Zeroer,
+    unread: UnreadWrites,
     reserve: Reserve,
     /// The last flush failed because the disk was full: another one would, too.
     flush_refused: bool,
@@ -152,6 +159,7 @@ impl Writer {
                         let end = at + bytes.len() as u64;
                         let written = self.write(end, |it| it.file.write_all_at(&bytes, at));
                         done.push(outcome(op, at, "write", written));
+                        self.unread.push(at..end);
                     }
                     Io::Flush { op } => {
                         let flushed = self.file.sync_data();
@@ -159,6 +167,7 @@ impl Writer {
                         done.push(outcome(op, 0, "flush", flushed));
                         // Acknowledgements wait for it; later jobs belong to another commit.
                         self.inbox.push_all(done.drain(..));
+                        self.trim_page_cache();
                     }
                     Io::Zero { op, at, len } => {
                         let end = at + u64::from(len);
@@ -173,6 +182,16 @@ impl Writer {
             if !done.is_empty() {
                 self.inbox.push_all(done.drain(..));
             }
+        }
+    }
+
+    fn trim_page_cache(&mut self) {
+        if self.jobs.has_read.swap(false, Ordering::Relaxed) {
+            self.unread = UnreadWrites::default();
+        }
+        while let Some(Range { start, end }) = self.unread.pop_old() {
+            // Only a hint, and posix_fadvise(2) drops no page that is not written yet.
+            let _ = fadvise(&self.file, start, NonZeroU64::new(end - start), Advice::DontNeed);
         }
     }
 

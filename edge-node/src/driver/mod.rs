@@ -14,6 +14,7 @@ mod inbox;
 mod listener;
 mod logins;
 mod memory;
+mod page_cache;
 pub mod peer;
 mod reserve;
 mod shared;

@@ -1,0 +1,58 @@
+//! Keeps a fast producer from filling the page cache with records that nobody reads.
+//!
+//! Large groups leave the cache when they are [`CACHED_BYTES_MAX`] behind, so the next ones reuse
+//! their pages, and the files of other programs stay cached. In a virtual machine, where the first
+//! use of a page is expensive, that halves the CPU of a produce to a new log. Nothing is dropped
+//! while consumers read behind the tail cache, nor are the small groups of sensors' rates.
+//!
+//! Why not direct I/O: it made produce a sixth slower on a new log and a quarter on one in use, and
+//! a consumer that is a moment behind would read from the card.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// Three seconds of a memory card at full speed.
+const CACHED_BYTES_MAX: u64 = 64 << 20;
+const LARGE_BYTES: u64 = 128 << 10;
+
+/// The large writes since the last read, as byte ranges of the log's file, oldest first.
+#[derive(Debug, Default)]
+pub struct UnreadWrites {
+    ranges: VecDeque<Range<u64>>,
+    bytes: u64,
+}
+
+impl UnreadWrites {
+    pub fn push(&mut self, range: Range<u64>) {
+        if range.end - range.start >= LARGE_BYTES {
+            self.bytes += range.end - range.start;
+            self.ranges.push_back(range);
+        }
+    }
+
+    /// The next range that is to leave the page cache.
+    pub fn pop_old(&mut self) -> Option<Range<u64>> {
+        if self.bytes <= CACHED_BYTES_MAX {
+            return None;
+        }
+        self.ranges.pop_front().inspect(|range| self.bytes -= range.end - range.start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What leaves the cache of 66 MiB in writes of that size.
+    fn dropped(bytes: u64) -> Vec<Range<u64>> {
+        let mut writes = UnreadWrites::default();
+        (0..66 << 20).step_by(bytes as usize).for_each(|at| writes.push(at..at + bytes));
+        std::iter::from_fn(|| writes.pop_old()).collect()
+    }
+
+    #[test]
+    fn the_oldest_large_writes_leave_the_cache_and_small_ones_stay() {
+        assert_eq!(dropped(1 << 20), [0..1 << 20, 1 << 20..2 << 20]);
+        assert_eq!(dropped(4096), []);
+    }
+}
