@@ -99,7 +99,12 @@ class Broker:
     def stop(self):
         if self.process:
             self.end()
+        self.remove()
+
+    def remove(self):
+        """The next broker shall not pay for the blocks that this one frees."""
         shutil.rmtree(self.folder, ignore_errors=True)
+        os.sync()
 
 
 class Weir(Broker):
@@ -203,7 +208,7 @@ class Kafka(Broker):
 
     def stop(self):
         self.end("KILL")
-        shutil.rmtree(self.folder, ignore_errors=True)
+        self.remove()
 
 
 class KafkaSync(Kafka):
@@ -215,13 +220,13 @@ class KafkaSync(Kafka):
 class Mosquitto(Broker):
     name = "Mosquitto (no sync)"
     version = (shutil.which("mosquitto") or "/usr/sbin/mosquitto", "-h")
-    settings_said = "persistence, no limits on what is in flight or queued"
+    settings_said = "persistence, no limits on what is in flight or queued, set_tcp_nodelay"
 
     def __init__(self, folder, delay_ms=0):
         super().__init__(folder, delay_ms)
         self.mqtt = free_port()
         (self.folder / "m.conf").write_text(
-            f"listener {self.mqtt} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 0\n"
+            f"listener {self.mqtt} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\nmax_inflight_messages 0\n"
             f"max_queued_messages 0\npersistence true\npersistence_location {self.folder}/\nuser root\n")
         self.spawn([self.version[0], "-c", str(self.folder / "m.conf")], self.mqtt)
 
@@ -262,11 +267,12 @@ class Nats(Broker):
     def __init__(self, folder, delay_ms=0):
         super().__init__(folder, delay_ms)
         self.mqtt = free_port()
+        # A session has 65,535 pending acknowledgements at most, and a filter that ends in `#` counts twice.
         (self.folder / "n.conf").write_text(f"""server_name: bench
 listen: 127.0.0.1:{free_port()}
 max_payload: 2MB
 jetstream {{ store_dir: "{self.folder}/js", sync_interval: always }}
-mqtt {{ listen: "127.0.0.1:{self.mqtt}", max_ack_pending: 65535 }}
+mqtt {{ listen: "127.0.0.1:{self.mqtt}", max_ack_pending: 32767 }}
 """)
         self.spawn([str(CACHE / "peers/bin/nats-server"), "-c", "n.conf"], self.mqtt)
 

@@ -2,16 +2,16 @@
 import functools
 import os
 import pathlib
-import sys
 
 import device
 import flashlog
 import gateway
 import instructions
+import producers
 import sessions
 import three
 from brokers import TARGET, Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
-from tools import cost, franz, kafka_tool, mqtt_load, spent, topic
+from tools import cost, franz, mqtt_load, spent, topic
 
 
 def with_broker(kind, delay_ms=0):
@@ -31,38 +31,20 @@ def with_broker(kind, delay_ms=0):
     return wrap
 
 
-def produce(broker, size, partitions, records):
-    """With several partitions each request writes to all of them."""
-    topic(broker, partitions)
-    mode = "spread" if partitions > 1 else "produce"
-    franz(mode, broker, records // 10, size)
-    before = spent(broker)
-    got = franz(mode, broker, records, size)
-    return {"records/s": got["per_s"], "p99 ms": got["p99_ms"], **cost(broker, before, records)}
-
-
-def java(broker, size, partitions, records):
-    topic(broker, partitions)
-    args = ["--topic", "bench", "--record-size", size, "--throughput", "-1", "--producer-props",
-            f"bootstrap.servers=127.0.0.1:{broker.kafka}", "acks=all"]
-    before, warmup = spent(broker), records // 3
-    text = kafka_tool("producer-perf-test", "--num-records", records + warmup, "--warmup-records", warmup, *args)
-    # The last line is of the records behind the warm-up.
-    rate = float(text.strip().splitlines()[-1].split(" records/sec")[0].split(",")[-1])
-    return {"records/s": rate, **cost(broker, before, records + warmup)}
-
-
-def consume(broker, records=1_000_000):
+def consume(broker, records=3_000_000):
     topic(broker, 1)
     franz("produce", broker, records, 100)
-    before = spent(broker)
-    got = franz("consume", broker, records)
-    return {"records/s": got["per_s"], **cost(broker, before, records)}
+    rows = {}
+    for reader in ("first reader", "second reader"):
+        before = spent(broker)
+        rows[reader] = {"records/s": franz("consume", broker, records)["per_s"], **cost(broker, before, records)}
+    return rows
 
 
 def e2e(broker):
     topic(broker, 1)
-    got = franz("e2e", broker, 10_000, 100, 1000)
+    franz("e2e", broker, 20_000, 100, 5000)
+    got = franz("e2e", broker, 5_000, 100, 1000)
     return {"p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"]}
 
 
@@ -73,14 +55,14 @@ def mqtt(broker, *options):
         raise RuntimeError(f"{got['refused']} packets refused")
     # The warm-up second costs too: it is a sixth of the messages.
     return {"messages/s": got["per_s"], "p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"],
-            **cost(broker, before, got["count"] * 6 / 5)}
+            **cost(broker, before, got["count"] * 6 / 5), "MiB at most": broker.rss_mib("VmHWM")}
 
 
 def deliver(broker, *options):
     before = spent(broker)
     got = mqtt_load("deliver", broker, *options)
     return {"delivered/s": got["per_s"], "p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"],
-            "CPU s/M": cost(broker, before, max(got["count"], 1) * 6 / 5)["CPU s/M"]}
+            **cost(broker, before, max(got["count"], 1) * 6 / 5)}
 
 
 def deliveries(*options):
@@ -108,15 +90,7 @@ def subjects(case, kinds, **arguments):
 def on_loop(kind, case):
     """A broker in a file system of its own, whose device counts."""
     return flashlog.on_loop(5000, lambda loop: with_broker(kind)(
-        lambda broker: case(broker, loop, sys.modules[__name__]))(loop.mount))
-
-
-def matrix(case, kinds, shapes):
-    rows = {}
-    for size, partitions, records in shapes:
-        for label, run in subjects(case, kinds, size=size, partitions=partitions, records=records).items():
-            rows[f"{size} B, {partitions} partitions: {label}"] = run
-    return rows
+        lambda broker: case(broker, loop))(loop.mount))
 
 
 def mqtt_subjects(kinds, *options):
@@ -126,14 +100,18 @@ def mqtt_subjects(kinds, *options):
 
 KAFKAS = [(Weir, 0), (Weir, 10), (WeirOld, 0), (Kafka, 0), (KafkaSync, 0)]
 MQTTS = [(Weir, 0), (Weir, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0)]
-SYNCED = [(Weir, 0), (Weir, 10), (KafkaSync, 0), (KafkaSync, 10)]
+RATE = ["records/s", "CPU s/M"]
 # Title, the figures that rows are compared by, and the rows: a figure is given as the first row's by the others'.
 ALL = {
-    "produce": ("Kafka produce, acks=all, franz-go", ["records/s", "CPU s/M"], matrix(produce, KAFKAS, [
-        (100, 1, 2_000_000), (100, 100, 1_000_000), (1024, 1, 300_000), (1024, 100, 300_000)])),
-    "java": ("Kafka produce, acks=all, Java client, synced", ["records/s", "CPU s/M"], matrix(java, SYNCED, [
-        (100, 1, 200_000), (100, 100, 100_000), (1024, 1, 30_000)])),
-    "consume": ("Kafka consume, 100 B", ["records/s", "CPU s/M"], subjects(consume, [(Weir, 0), (Kafka, 0)])),
+    "disk": ("The disk alone", [], {"4 MiB a flush": device.disk_alone}),
+    "produce": ("Kafka produce, acks=all, franz-go", RATE, subjects(producers.shapes(
+        producers.franz_go, (100, 1, 2_000_000), (100, 100, 1_000_000), (1024, 1, 500_000), (1024, 100, 300_000)), KAFKAS)),
+    "java": ("Kafka produce, acks=all, Java client", RATE, subjects(producers.shapes(
+        producers.java, (100, 1, 600_000), (100, 100, 400_000), (1024, 1, 60_000)), [(Weir, 0), (KafkaSync, 0)])),
+    "encoded": ("Kafka produce, acks=all, requests that are encoded once", RATE, subjects(producers.shapes(
+        producers.encoded, (100, 1, 9_000), (1024, 100, 1)), [(Weir, 0), (Kafka, 0), (KafkaSync, 0)])),
+    "growth": ("A new log that grows to 10 GiB, records of 1 KiB", [], subjects(producers.growth, [(producers.WeirLarge, 0)])),
+    "consume": ("Kafka consume, 100 B", RATE, subjects(consume, [(Weir, 0), (Kafka, 0)])),
     "e2e": ("End to end, 100 B at 1,000/s", ["p50 ms", "p99 ms"], subjects(e2e, [(Weir, 0), (Weir, 10), (Kafka, 0)])),
     "mqtt1": ("MQTT QoS 1, 50 connections, window 100", ["messages/s", "CPU s/M"],
               mqtt_subjects(MQTTS, "--qos", "1")),
@@ -147,12 +125,14 @@ ALL = {
                      deliveries("--qos", "0", "--window", "1000")),
     "fan-in": ("MQTT from 50 to 1, QoS 1, 500/s", ["p99 ms", "CPU s/M"],
                deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "500")),
-    "slow": ("MQTT from 1 to 50, QoS 1, 500/s, beside 10 subscribers that do not read", ["p99 ms", "MiB"],
+    "fan-in-fast": ("MQTT from 50 to 1, QoS 1, 20,000/s", ["p99 ms", "CPU s/M"],
+                    deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "20000")),
+    "slow": ("MQTT from 1 to 50, QoS 1, 500/s, beside 10 subscribers that do not read", ["p99 ms", "MiB more"],
              subjects(gateway.beside_slow, gateway.MQTTS)),
     "payloads": ("MQTT from 1 to 1, QoS 1, payloads of 1 MiB", ["MB/s", "CPU s/GB"],
               subjects(gateway.large, gateway.MQTTS)),
     "tls": ("MQTT over TLS from 1 to 1, QoS 1, mosquitto_pub and mosquitto_sub", ["CPU s/GB"], gateway.tls_rows(subjects)),
-    "memory": ("Memory: MQTT connections, idle, at 20,000 messages/s, and a minute later",
+    "memory": ("Memory: MQTT connections, idle, at 20,000 messages/s, and half a minute later",
                ["idle MiB", "10,000 connections MiB"],
                subjects(gateway.memory, [(gateway.WeirForMany, 0), *gateway.MQTTS[1:]])),
     "reconnect": ("8,000 MQTT devices come back at once", ["all are in, s", "p99 ms"],
@@ -178,7 +158,6 @@ ALL = {
     "large": ("Memory and start of a log that is 88 % full, 100 partitions; payloads are zeros, kept as holes of a "
               "sparse file", ["start ms"], flashlog.LARGE),
 }
-ALL |= three.all_cases(sys.modules[__name__])
-# Of cases that take minutes.
-ROUNDS = {"failover": 1, "failover-controller": 1, "site-catch-up": 1, "site-idle": 1, "cleaning": 2, "retention": 1, "compaction": 1, "large": 1,
-          "partitions": 1, "instructions": 1, "sessions": 1, "offline": 1, "idle-sessions": 1}
+ALL |= three.ALL
+# Cases that count rather than time, and those that repeat by themselves.
+ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions"}

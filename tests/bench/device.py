@@ -1,4 +1,5 @@
 """What reaches the device: writes, flushes and bytes of an ext4 file system on a loop device of its own."""
+import mmap
 import os
 import pathlib
 import subprocess
@@ -8,15 +9,42 @@ import time
 PARTITIONS, RECORD, COMMITS = 100, 1024, 200
 
 
-def disk_flushes(path):
-    """Flushes so far of the whole disk that this is on; `None` where the kernel does not count them."""
+def disk_counters(path):
+    """Flushes and bytes written so far to the whole disk that this is on; `None` where the kernel does not count."""
     device = os.stat(path).st_dev
     folder = pathlib.Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
     disk = folder.parent if (folder / "partition").exists() else folder
     try:
-        return int((disk / "stat").read_text().split()[15]) or None
+        stat = (disk / "stat").read_text().split()
+        return int(stat[15]) or None, int(stat[6]) * 512
     except (OSError, IndexError):
-        return None
+        return None, None
+
+
+def disk_alone(folder, writes=256):
+    """Without a broker: 1 GiB in direct writes of 4 MiB, each flushed, to new blocks and over them."""
+    path, block, row = folder / "alone", mmap.mmap(-1, 4 << 20), {}
+    block.write(os.urandom(len(block)))
+    file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_DIRECT)
+    try:
+        os.posix_fallocate(file, 0, writes * len(block))
+        for figure in ("new blocks, MB/s", "written before, MB/s"):
+            begin = time.perf_counter()
+            for number in range(writes):
+                os.pwrite(file, block, number * len(block))
+                os.fdatasync(file)
+            row[figure] = writes * len(block) / (time.perf_counter() - begin) / 1e6
+        return row
+    finally:
+        os.close(file)
+        path.unlink()
+
+
+def forget(path):
+    """Empties the page cache of a file."""
+    with open(path, "rb") as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def sh(*command):

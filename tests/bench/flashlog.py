@@ -1,14 +1,14 @@
 """What the flash log does besides appending: cleaning, key compaction, reading scattered partitions, starting large."""
 import json
-import os
 import pathlib
 import resource
 import subprocess
 import time
 
 from brokers import CACHE, TARGET, Kafka, Weir
-from device import Loop, sh
+from device import Loop, forget, sh
 from produce import Client
+from tools import franz
 
 PARTITIONS, RECORD = 100, 1024
 MIB = 1 << 20
@@ -106,13 +106,13 @@ def size(file):
         return 0
 
 
-def compaction(broker, loop, tools, records=500_000, record=200, keys=20_000, limit_s=120):
+def compaction(broker, loop, records=500_000, record=200, keys=20_000, limit_s=120):
     """Keyed records at rest, then `cleanup.policy=compact`: how fast a quarter of them is left. A twenty-fifth would
     do; the rest is what Kafka leaves in its open segment. A gateway that has just started does not trust its clock
     for ten seconds, so both are let be before. What is written and flushed is counted until they rest again, and what
     they leave to the page cache counts, too."""
     topic = Client(broker.kafka, "bench", 1, record)
-    tools.franz("keyed", broker, records, record, keys)
+    franz("keyed", broker, records, record, keys)
     time.sleep(12)
     sh("sync", "-f", loop.mount)
     full, cpu, before = stored(broker), broker.cpu_s(), loop.counters()
@@ -188,13 +188,6 @@ def large(gib, record):
         finally:
             broker.stop()
     return run
-
-
-def forget(path):
-    """Empties the page cache of a file."""
-    with open(path, "rb") as file:
-        os.fsync(file.fileno())
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 CLEANING = {"slots are cleaned": on_loop(400, lambda loop: cleaning(loop, 1024)),

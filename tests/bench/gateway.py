@@ -24,7 +24,7 @@ def allow_files():
 
 
 def memory(broker):
-    """Idle; with connections that say nothing; beside a load; and when both have been gone for a minute."""
+    """Idle; with connections that say nothing; beside a load; and when both have been gone for half a minute."""
     time.sleep(1)
     row = {"idle MiB": broker.rss_mib()}
     load = [TARGET / "release/examples/weir-load", "idle", "--addr", f"127.0.0.1:{broker.mqtt}", "--connections", DEVICES]
@@ -36,13 +36,13 @@ def memory(broker):
     row["under load MiB"] = broker.rss_mib()
     if devices.wait():
         raise RuntimeError("not all devices were let in")
-    time.sleep(65)
-    return row | {"a minute later MiB": broker.rss_mib()}
+    time.sleep(30)
+    return row | {"afterwards MiB": broker.rss_mib(), "of them program MiB": broker.rss_mib("RssFile")}
 
 
 def reconnect(broker, devices=8_000):
     """Sessions of devices that subscribe, and then all of them at once. rumqttd leaves a third of them waiting for more
-    than a minute, and NATS refuses their subscriptions to the same topics."""
+    than a minute."""
     mqtt_load("leave", broker, "--connections", devices)
     before = broker.cpu_s()
     got = mqtt_load("reconnect", broker, "--connections", devices)
@@ -55,7 +55,7 @@ def reconnect(broker, devices=8_000):
 def beside_slow(broker, slow=10):
     """Those who read must not notice those who do not, and the broker must not keep everything for these."""
     before = broker.rss_mib()
-    got = mqtt_load("deliver", broker, "--qos", 1, "--rate", 500, "--payload", 1000, "--stalled", slow, "--seconds", 20)
+    got = mqtt_load("deliver", broker, "--qos", 1, "--rate", 500, "--payload", 1000, "--stalled", slow, "--seconds", 10)
     return {"delivered/s": got["per_s"], "p99 ms": got["p99_ms"], "MiB more": broker.rss_mib() - before}
 
 

@@ -4,6 +4,7 @@ import socket
 import struct
 import time
 
+NO_KEY = b"\x01"
 TABLE = []
 for n in range(256):
     for _ in range(8):
@@ -29,24 +30,31 @@ def string(text):
     return struct.pack(">h", len(text)) + text.encode()
 
 
-def batch(value):
-    body = b"\0\0\0" + varint(-1 + 1).replace(b"\0", b"\x01") + varint(len(value)) + value + b"\0"
-    record, now = varint(len(body)) + body, int(time.time() * 1000)
-    tail = struct.pack(">hiqqqhii", 0, 0, now, now, -1, -1, -1, 1) + record
+def batch(value, count):
+    bodies = (b"\0\0" + varint(delta) + NO_KEY + varint(len(value)) + value + b"\0" for delta in range(count))
+    records, now = b"".join(varint(len(body)) + body for body in bodies), int(time.time() * 1000)
+    tail = struct.pack(">hiqqqhii", 0, count - 1, now, now, -1, -1, -1, count) + records
     return struct.pack(">qiibI", 0, len(tail) + 9, -1, 2, crc32c(tail)) + tail
+
+
+def request(api, version, body):
+    header = struct.pack(">hhih", api, version, 1, 1) + b"b"
+    return struct.pack(">i", len(header) + len(body)) + header + body
 
 
 class Client:
     """A connection that produces to every partition at once; the topic is created first."""
 
-    def __init__(self, port, topic, partitions, record, configs=(), zeros=False):
+    def __init__(self, port, topic, partitions, record, configs=(), zeros=False, count=1):
         self.connect(port)
         self.topic, self.partitions = string(topic), partitions
         create = struct.pack(">i", 1) + self.topic + struct.pack(">ihii", partitions, 1, 0, len(configs))
         create += b"".join(string(key) + string(value) for key, value in configs) + struct.pack(">ib", 10000, 0)
         self.call(19, 2, create)
-        # With the headers of batch and record it has `record` bytes.
-        one = batch(bytes(record - 72) if zeros else os.urandom(record - 72))
+        # With the headers of batch and record a lone one has `record` bytes.
+        size = record - 72 if count == 1 else record
+        one = batch(bytes(size) if zeros else os.urandom(size), count)
+        self.records = count * partitions
         self.bytes = len(one) * partitions
         parts = b"".join(struct.pack(">ii", p, len(one)) + one for p in range(partitions))
         self.body = struct.pack(">hhii", -1, -1, 10000, 1) + self.topic + struct.pack(">i", partitions) + parts
@@ -56,8 +64,10 @@ class Client:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def call(self, api, version, body):
-        header = struct.pack(">hhih", api, version, 1, 1) + b"b"
-        self.socket.sendall(struct.pack(">i", len(header) + len(body)) + header + body)
+        self.socket.sendall(request(api, version, body))
+        return self.response()
+
+    def response(self):
         size = struct.unpack(">i", self.exactly(4))[0]
         return self.exactly(size)
 
@@ -116,8 +126,23 @@ class Client:
 
     def commit(self):
         """Bytes of record batches that were acknowledged together."""
-        answer, at = self.call(0, 7, self.body), 4 + 4 + len(self.topic) + 4
+        self.check(self.call(0, 7, self.body))
+        return self.bytes
+
+    def stream(self, bytes_max, seconds_max, in_flight=5):
+        """Sends the request again and again, with as many in flight as Kafka's clients have; returns the records."""
+        frame, end, sent = request(0, 7, self.body), time.perf_counter() + seconds_max, 0
+        while sent < in_flight or sent * self.bytes < bytes_max and time.perf_counter() < end:
+            if sent >= in_flight:
+                self.check(self.response())
+            self.socket.sendall(frame)
+            sent += 1
+        for _ in range(in_flight):
+            self.check(self.response())
+        return sent * self.records
+
+    def check(self, answer):
+        at = 4 + 4 + len(self.topic) + 4
         for partition, error in (struct.unpack_from(">ih", answer, at + 30 * n) for n in range(self.partitions)):
             if error:
                 raise RuntimeError(f"producing to partition {partition}: error {error}")
-        return self.bytes

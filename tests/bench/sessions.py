@@ -18,8 +18,8 @@ def on_weir(case):
 
 
 def rests(broker):
-    """What was freed is given back within a minute."""
-    time.sleep(65)
+    """What was freed is given back within 20 s, and the tail cache shrinks in as many."""
+    time.sleep(42)
     return broker.rss_mib()
 
 

@@ -4,7 +4,8 @@ import shutil
 import subprocess
 import sys
 
-from brokers import CACHE, ROOT
+from brokers import CACHE, ROOT, Mosquitto, Nats, Rumqttd, Weir, available
+from device import forget
 
 
 def step(what, command, done=None, **more):
@@ -37,3 +38,7 @@ def install():
              done="peers/bin/nats-server", env=dict(os.environ, GOBIN=str(peers / "bin")))
     step("rumqttd (crate)", ["cargo", "install", "--quiet", "--root", peers, "rumqttd", "--version", "0.20.0"],
          done="peers/bin/rumqttd")
+    # As after a boot: Linux maps a program that was just written in larger pieces, which adds a MiB to its memory.
+    for kind in (Weir, Mosquitto, Rumqttd, Nats):
+        if not available(kind):
+            forget(kind.version[0])

@@ -7,6 +7,7 @@ import subprocess
 import time
 
 from brokers import CACHE, Kafka, Weir, free_port
+from tools import cost, franz, kafka_tool, spent
 
 NODES = (1, 2, 3)
 
@@ -108,24 +109,20 @@ class KafkaSyncSite(KafkaSite):
     more = "log.flush.interval.messages=1\n"
 
 
-def create(site, cases, partitions):
-    cases.kafka_tool("topics", "--bootstrap-server", f"127.0.0.1:{site.kafka}", "--create", "--topic", "bench",
+def create(site, partitions):
+    kafka_tool("topics", "--bootstrap-server", f"127.0.0.1:{site.kafka}", "--create", "--topic", "bench",
                      "--partitions", partitions, "--replication-factor", 3, "--config", "min.insync.replicas=2")
 
 
-def produce(site, cases, records=300_000, size=100, partitions=1):
-    create(site, cases, partitions)
-    cases.franz("produce", site, records // 10, size)
-    before = cases.spent(site)
-    got = cases.franz("produce", site, records, size)
-    return {"records/s": got["per_s"], "p99 ms": got["p99_ms"], **cases.cost(site, before, records)}
-
-
-def latency(site, cases, records=5_000):
-    """One record at a time, at 500/s: what a flush on two gateways takes."""
-    create(site, cases, 1)
-    got = cases.franz("e2e", site, records, 100, 500)
-    return {"p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"]}
+def produce(site, records=1_500_000):
+    """As fast as it goes; then one record at a time, at 500/s: what a flush on two gateways takes."""
+    create(site, 1)
+    franz("produce", site, records, 100)
+    before = spent(site)
+    row = {"records/s": franz("produce", site, records, 100)["per_s"], **cost(site, before, records)}
+    franz("e2e", site, 10_000, 100, 2_000)
+    got = franz("e2e", site, 2_500, 100, 500)
+    return row | {"500/s: p50 ms": got["p50_ms"], "500/s: p99 ms": got["p99_ms"]}
 
 
 def state(site):
@@ -135,22 +132,22 @@ def state(site):
     return said["topics"][0]["partitions"][0]
 
 
-def controller(site, cases):
-    said = cases.kafka_tool("metadata-quorum", "--bootstrap-server", f"127.0.0.1:{site.kafka}", "describe", "--status")
+def controller(site):
+    said = kafka_tool("metadata-quorum", "--bootstrap-server", f"127.0.0.1:{site.kafka}", "describe", "--status")
     return int(re.search(r"LeaderId:\s+(\d+)", said)[1])
 
 
-def failover(site, cases, times=5, both=False):
+def failover(site, times=5, both=False):
     """The leader's process is killed under 200 records/s; the longest time without an acknowledgement counts. With
     `both` it is the controller's process, too."""
-    create(site, cases, 1)
+    create(site, 1)
     gaps = []
     for _ in range(times):
         node = state(site)["leader"]
-        if both and node != (node := controller(site, cases)):
-            move(site, cases, node)
+        if both and node != (node := controller(site)):
+            move(site, node)
         led_by = site.nodes[node - 1]
-        load = subprocess.Popen([CACHE / "gobench", "gap", f"127.0.0.1:{site.kafka}", "bench", "20", "200"],
+        load = subprocess.Popen([CACHE / "gobench", "gap", f"127.0.0.1:{site.kafka}", "bench", "8", "200"],
                                 stdout=subprocess.PIPE)
         time.sleep(4)
         led_by.fail()
@@ -161,26 +158,26 @@ def failover(site, cases, times=5, both=False):
     return {"median ms": gaps[len(gaps) // 2], "worst ms": gaps[-1]}
 
 
-def move(site, cases, node):
+def move(site, node):
     """Makes a node the first replica of the topic, and its leader."""
     order = [node, *(other for other in NODES if other != node)]
     plan = site.folder.parent / "plan.json"
     plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "bench", "partition": 0, "replicas": order}]}))
     admin = ["--bootstrap-server", f"127.0.0.1:{site.kafka}"]
-    cases.kafka_tool("reassign-partitions", *admin, "--reassignment-json-file", plan, "--execute")
+    kafka_tool("reassign-partitions", *admin, "--reassignment-json-file", plan, "--execute")
     time.sleep(1)
-    cases.kafka_tool("leader-election", *admin, "--election-type", "PREFERRED", "--topic", "bench", "--partition", 0)
+    kafka_tool("leader-election", *admin, "--election-type", "PREFERRED", "--topic", "bench", "--partition", 0)
     while state(site)["leader"] != node:
         time.sleep(0.1)
 
 
-def catch_up(site, cases, records=1_000_000, size=1024):
+def catch_up(site, records=1_000_000, size=1024):
     """A follower was away for 1 GiB and comes back, while 500 records/s go on."""
-    create(site, cases, 1)
-    quiet = cases.franz("e2e", site, 5_000, 100, 500)
+    create(site, 1)
+    quiet = franz("e2e", site, 5_000, 100, 500)
     away = site.nodes[state(site)["leader"] % len(NODES)]
     away.fail()
-    cases.franz("produce", site, records, size)
+    franz("produce", site, records, size)
     load = subprocess.Popen([CACHE / "gobench", "e2e", f"127.0.0.1:{site.kafka}", "bench", "10000", "100", "500"],
                             stdout=subprocess.PIPE)
     time.sleep(2)
@@ -206,9 +203,9 @@ def peer_bytes(site):
     return total
 
 
-def idle(site, cases, seconds=20):
+def idle(site, seconds=20):
     """100 partitions on all three, and nothing to do."""
-    create(site, cases, 100)
+    create(site, 100)
     time.sleep(5)
     before, sent = site.cpu_s(), peer_bytes(site) if isinstance(site, WeirSite) else None
     time.sleep(seconds)
@@ -219,31 +216,26 @@ def idle(site, cases, seconds=20):
     return row
 
 
-def rows(case, kinds, cases, **arguments):
+def rows(case, kinds, **arguments):
     def run(kind, delay_ms):
         def measure(folder):
             site = kind(folder / "site", delay_ms)
             try:
-                return case(site, cases, **arguments)
+                return case(site, **arguments)
             finally:
                 site.stop()
         return measure
     return {kind.name + (f", +{delay} ms" if delay else ""): run(kind, delay) for kind, delay in kinds}
 
 
-def all_cases(cases):
-    kinds = [(WeirSite, 0), (WeirSite, 10), (KafkaSite, 0), (KafkaSyncSite, 0), (KafkaSyncSite, 10)]
-    plain = [(WeirSite, 0), (KafkaSite, 0)]
-    return {
-        "site": ("Three nodes, replication factor 3, min.insync.replicas=2, acks=all, 100 B", ["records/s", "CPU s/M"],
-                 rows(produce, kinds, cases)),
-        "site-latency": ("The same, end to end at 500/s", ["p50 ms", "p99 ms"], rows(latency, kinds, cases)),
-        "failover": ("The leader is killed under 200 records/s: longest time without an acknowledgement",
-                     ["median ms", "worst ms"], rows(failover, plain, cases)),
-        "failover-controller": ("The same, and it is the controller, too", ["median ms", "worst ms"],
-                                rows(failover, plain, cases, both=True)),
-        "site-catch-up": ("A gateway that was away for 1 GiB comes back", ["MB/s", "p99 ms meanwhile"],
-                          rows(catch_up, plain, cases)),
-        "site-idle": ("100 partitions on three nodes, idle", ["CPU % a node", "MiB a node"],
-                      rows(idle, plain, cases)),
-    }
+PLAIN = [(WeirSite, 0), (KafkaSite, 0)]
+ALL = {
+    "site": ("Three nodes, replication factor 3, min.insync.replicas=2, acks=all, 100 B", ["records/s", "CPU s/M"],
+             rows(produce, [*PLAIN, (KafkaSyncSite, 0), (WeirSite, 10)])),
+    "failover": ("The leader is killed under 200 records/s: longest time without an acknowledgement",
+                 ["median ms", "worst ms"], rows(failover, PLAIN)),
+    "failover-controller": ("The same, and it is the controller, too", ["median ms", "worst ms"],
+                            rows(failover, PLAIN, both=True)),
+    "site-catch-up": ("A gateway that was away for 1 GiB comes back", ["MB/s", "p99 ms meanwhile"], rows(catch_up, PLAIN)),
+    "site-idle": ("100 partitions on three nodes, idle", ["CPU % a node", "MiB a node"], rows(idle, PLAIN)),
+}

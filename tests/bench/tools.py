@@ -4,6 +4,7 @@ import os
 import subprocess
 
 import device
+import produce
 from brokers import CACHE, ROOT, TARGET
 
 
@@ -14,8 +15,8 @@ def output(command):
     return done.stdout
 
 
-def franz(mode, broker, *more):
-    return json.loads(output([CACHE / "gobench", mode, f"127.0.0.1:{broker.kafka}", "bench", *more]))
+def franz(mode, broker, *more, topic="bench"):
+    return json.loads(output([CACHE / "gobench", mode, f"127.0.0.1:{broker.kafka}", topic, *more]))
 
 
 def mqtt_load(mode, broker, *more):
@@ -27,13 +28,16 @@ def kafka_tool(name, *args):
     return output([ROOT / "tests/setup/kafka", "tool", name, *args])
 
 
-def topic(broker, partitions):
-    kafka_tool("topics", "--bootstrap-server", f"127.0.0.1:{broker.kafka}", "--create", "--topic", "bench",
-               "--partitions", partitions)
+def topic(broker, partitions, name="bench"):
+    client = produce.Client(broker.kafka, name, partitions, 100)
+    client.wait_leaders(0)
+    client.socket.close()
 
 
 def spent(broker):
-    return {"CPU s/M": broker.cpu_s(), "flushes/M": device.disk_flushes(broker.folder)}
+    """The clients are the child processes that have ended, and this one."""
+    flushes, _ = device.disk_counters(broker.folder)
+    return {"CPU s/M": broker.cpu_s(), "client CPU s/M": sum(os.times()[:4]), "flushes/M": flushes}
 
 
 def cost(broker, before, messages):
