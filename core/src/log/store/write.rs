@@ -92,14 +92,14 @@ impl Store {
 
     /// Whether a commit has room for another group of user data. It stays within the tail cache,
     /// from which followers and consumers read it. Cleaning keeps its small steps, and so does a
-    /// log that is short of slots, as each commit may free some.
+    /// log that is short of slots: it expires one slot a commit at most, which has to keep up.
     fn takes_another_group(&self, lane: RetentionClass, commit: &Commit) -> bool {
         let next = self.writer.lanes[lane as usize].pending_bytes.min(GROUP_BYTES_MAX);
         let bytes_max = self.writer.commit_bytes_max.min(self.settings.tail_cache_bytes);
         next > 0
             && lane != RetentionClass::Meta
             && commit.bytes() + next <= bytes_max
-            && self.space.free() > self.space.reserve()
+            && self.space.free() > self.space.pressure()
             && !commit.moves()
             && !self.has_moves_pending()
     }

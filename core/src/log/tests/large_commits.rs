@@ -22,14 +22,18 @@ fn next_commit(world: &mut World) -> Vec<Io> {
     core::iter::from_fn(|| world.log.poll_io(world.now)).collect()
 }
 
+fn groups_of_next_commit(world: &mut World) -> usize {
+    let is_group = |io: &&Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 600_000);
+    next_commit(world).iter().filter(is_group).count()
+}
+
 #[test]
 fn a_commit_takes_what_the_disk_writes_in_50_ms_and_the_tail_cache_holds() {
     for (commit_ms, tail_bytes, groups) in
         [(1, 4 << 20, 4), (15, 4 << 20, 2), (60, 4 << 20, 1), (1, 1 << 20, 1)]
     {
         let (mut world, ..) = with_backlog(commit_ms, tail_bytes);
-        let is_group = |io: &&Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 600_000);
-        let written = next_commit(&mut world).iter().filter(is_group).count();
+        let written = groups_of_next_commit(&mut world);
         assert_eq!(written, groups, "{commit_ms} ms, {tail_bytes} bytes");
     }
 }
@@ -60,4 +64,15 @@ fn all_groups_of_a_failed_commit_are_written_again() {
     same(&world.values(partition, 0), &values, "after the failure");
     world.restart();
     same(&world.values(partition, 0), &values, "after a restart");
+}
+
+#[test]
+fn a_log_that_is_short_of_slots_writes_one_group_a_commit() {
+    let (mut world, partition, values) = with_backlog(1, 4 << 20);
+    world.run();
+    while world.log.stats().pressure < Pressure::Expiring {
+        world.write(partition, &[&values[0]]);
+    }
+    values[..2].iter().for_each(|value| world.append(partition, &[value]).unwrap());
+    assert_eq!(groups_of_next_commit(&mut world), 1);
 }
