@@ -60,7 +60,8 @@ const STOP_PATIENCE: Duration = Duration::from_secs(1);
 const LOOK_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Connections that the kernel keeps until they are accepted.
-const BACKLOG: i32 = 1_024;
+/// Beyond it a device sends its SYN again a second later. Linux caps it at `net.core.somaxconn`.
+const BACKLOG: i32 = 16_384;
 
 /// The running MQTT side: one thread that owns every MQTT connection, session and source.
 #[derive(Debug)]
