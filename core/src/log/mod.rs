@@ -123,6 +123,12 @@ impl Log {
         self.store.append(now, append)
     }
 
+    /// Whether batches of so many bytes may find no room behind a backlog of pending ones. This
+    /// ends by itself, when less than a group is pending.
+    pub fn is_too_busy_for(&self, bytes: usize) -> bool {
+        self.store.is_too_busy_for(bytes)
+    }
+
     /// Orders writes: after a power cut, recovery never finds records that are appended from now on
     /// without those that were appended to partitions of [`RetentionClass::Meta`] before. By
     /// default it may: the lanes of a commit are separate writes, and the meta lane comes last.

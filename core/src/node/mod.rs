@@ -426,6 +426,7 @@ impl Node {
                 Event::Fenced => self.on_fenced(),
             }
         }
+        any |= self.produces.checks.wants_room && self.append_checked(now);
         any |= self.serve_moved_shares(now) | self.poll_coordinators(now);
         any | self.take_own_answers(now)
     }

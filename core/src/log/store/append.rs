@@ -4,6 +4,7 @@ use crate::log::api::{Append, AppendError};
 use crate::log::faults::Fault;
 use crate::log::policy::{Policy, RetentionClass};
 use crate::log::store::index::partition::Partition;
+use crate::log::store::writer::lanes::GROUP_BYTES_MAX;
 use crate::log::store::writer::pending::Pending;
 use crate::log::store::{Phase, Store};
 use crate::types::{Offset, PartitionNumber, Time};
@@ -45,6 +46,16 @@ impl Store {
         self.stats.payload_bytes += append.batch.len() as u64;
         self.writer.push(now, lane, pending);
         Ok(())
+    }
+
+    pub fn is_too_busy_for(&self, bytes: usize) -> bool {
+        let pending: usize = self.writer.lanes.iter().map(|lane| lane.pending_bytes).sum();
+        if pending < GROUP_BYTES_MAX || !self.is_running() {
+            return false;
+        }
+        // As the writer counts: half of each slot. One more is for headers and padding.
+        let slots = (pending + bytes).div_ceil(self.geometry.slot_bytes as usize / 2) + 1;
+        (self.space.free().saturating_sub(self.space.reserve()) as usize) < slots
     }
 
     /// Returns whether its records have another policy now.

@@ -5,14 +5,18 @@
 //! records tell. The driver unpacks them; meanwhile the request is held, and so is every later one
 //! of its connection, because what a producer sent first is appended first. So it is while a
 //! transaction's coordinator is asked whether it knows of a partition.
+//!
+//! A request is also held if the log has no room for it behind what is still to be written. A log
+//! that is used to its end frees slots as it fills them, and a producer that is refused instead
+//! pauses for long: franz-go for 5 s.
 
 use super::super::Node;
-use super::super::connections::Caller;
+use super::super::connections::{Caller, Connections};
 use super::{Enrolled, First, Refused, refused_bytes};
 use crate::batch::{self, Codec, HEADER_BYTES, Header};
 use crate::error::ErrorCode;
 use crate::limits::{RECORD_ERRORS_MAX, UNPACKED_RATIO_MAX};
-use crate::log::Ticket;
+use crate::log::{Log, Ticket};
 use crate::metadata::{Image, Topic, is_internal};
 use crate::types::Time;
 use crate::wire::produce::{BatchIndexAndErrorMessage, ProduceRequest};
@@ -38,6 +42,8 @@ pub(in crate::node) struct Checks {
     /// In the order of arrival.
     held: VecDeque<Held>,
     tickets: BTreeMap<Ticket, Asked>,
+    /// A request that is held waits for nothing but room in the log.
+    pub wants_room: bool,
 }
 
 #[derive(Debug)]
@@ -84,13 +90,16 @@ impl Checks {
         judge(held.caller.version, &held.firsts, refused, enrolled);
     }
 
-    /// Takes out the first request whose batches are judged and that is its connection's oldest.
-    fn take_ready(&mut self) -> Option<Held> {
+    /// Takes out the first request whose batches are judged, that is its connection's oldest, and
+    /// that does not wait for room.
+    fn take_ready(&mut self, log: &Log, connections: &Connections) -> Option<Held> {
         let mut blocked = BTreeSet::new();
+        self.wants_room = false;
         let ready = self.held.iter().position(|held| {
-            let first = !blocked.contains(&held.caller.conn);
-            blocked.insert(held.caller.conn);
-            first && held.outstanding == 0
+            let is_next = blocked.insert(held.caller.conn) && held.outstanding == 0;
+            let waits = is_next && waits_for_room(log, connections, held.caller, &held.request);
+            self.wants_room |= waits;
+            is_next && !waits
         })?;
         self.held.remove(ready)
     }
@@ -106,7 +115,9 @@ impl Node {
         let packed = packed_batches(&self.image, caller.version, &request);
         let firsts = self.first_batches(caller, &request);
         let checks = &mut self.produces.checks;
-        let waits = checks.held.iter().any(|held| held.caller.conn == caller.conn);
+        let wants_room = waits_for_room(&self.log, &self.connections, caller, &request);
+        checks.wants_room |= wants_room;
+        let waits = wants_room || checks.held.iter().any(|held| held.caller.conn == caller.conn);
         if packed.is_empty() && firsts.is_empty() && !waits {
             return self.append_produced(now, caller, request, Judged::default());
         }
@@ -149,12 +160,29 @@ impl Node {
         self.append_checked(now);
     }
 
-    /// Appends what waits for nothing any more.
-    pub(in crate::node) fn append_checked(&mut self, now: Time) {
-        while let Some(held) = self.produces.checks.take_ready() {
+    /// Appends what waits for nothing any more; returns whether there was something.
+    pub(in crate::node) fn append_checked(&mut self, now: Time) -> bool {
+        let mut any = false;
+        while let Some(held) = self.produces.checks.take_ready(&self.log, &self.connections) {
             self.append_produced(now, held.caller, held.request, held.judged);
+            any = true;
         }
+        any
     }
+}
+
+/// The request of a client that is gone does not wait, as no limit counts its bytes any more. Nor
+/// do those for MQTT devices: they are soon sent again, and for QoS 2 none may be appended late.
+fn waits_for_room(
+    log: &Log,
+    connections: &Connections,
+    caller: Caller,
+    request: &ProduceRequest,
+) -> bool {
+    let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    log.is_too_busy_for(partitions.map(|partition| partition.records.len()).sum())
+        && connections.get(caller.conn).is_some()
+        && !connections.is_for_devices(caller.conn)
 }
 
 /// The batches whose keys are to be looked at and are compressed. What is wrong in another way is

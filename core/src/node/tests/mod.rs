@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+mod backlog;
 mod before_login;
 mod configs;
 mod coordinated;
