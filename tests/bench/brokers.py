@@ -164,12 +164,12 @@ class WeirOnCard(Weir):
 class WeirOld(Weir):
     """Its log has been written all around, so that nothing in it is new to the file system."""
     name = "Weir, log in use"
-    settings_said = "flash.bytes=512MiB, all of it written before"
+    settings_said = "flash.bytes=3GiB, all of it written before"
 
     def __init__(self, folder, delay_ms=0):
-        super().__init__(folder, delay_ms, bytes_max="512MiB")
+        super().__init__(folder, delay_ms, bytes_max="3GiB")
         client, written = produce.Client(self.kafka, "before", 100, 16 << 10, [("retention.bytes", "65536")]), 0
-        while written < 600 << 20:
+        while written < 3100 << 20:
             written += client.commit()
         client.socket.close()
 
