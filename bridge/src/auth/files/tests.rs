@@ -81,11 +81,9 @@ fn a_password_of_every_form_is_renewed_for_scram_when_it_was_right_once() {
         assert_eq!(iterations(&files, user), before);
         assert!(check(user, b"s3cret"), "{user}");
         let token = authority.token(user, 1);
-        let is_renewed = |_: u32| {
-            std::thread::sleep(Duration::from_millis(10));
-            iterations(&files, user) == both
-        };
-        assert!((0..3_000).any(is_renewed), "{user} is not renewed beside the login");
+        // Until the renewal has ended: a login before that would get none.
+        drop(smol::block_on(authority.renewals.acquire()));
+        assert_eq!(iterations(&files, user), both, "{user} is not renewed beside the login");
         authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
         assert_eq!(authority.user_of(&token, 0).as_deref(), Some(user), "the session ended");
     }
