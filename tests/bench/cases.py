@@ -137,7 +137,7 @@ ALL = {
                subjects(gateway.memory, [(gateway.WeirForMany, 0), *gateway.MQTTS[1:]])),
     "reconnect": ("8,000 MQTT devices come back at once", ["all are in, s", "p99 ms"],
                   subjects(gateway.reconnect, [(gateway.WeirForMany, 0), (Mosquitto, 0)])),
-    "partitions": ("10,000 partitions", ["create s", "idle CPU %", "MiB", "restart s"],
+    "partitions": ("9,900 partitions", ["create s", "idle CPU %", "MiB", "restart s"],
                    subjects(gateway.partitions, [(Weir, 0), (Kafka, 0)])),
     "sessions": ("Memory of MQTT sessions whose clients are away", [], sessions.MEMORY),
     "offline": ("1,000,000 messages on a topic to which sessions are subscribed whose clients are away",

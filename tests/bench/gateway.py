@@ -110,8 +110,8 @@ def tls_rows(subjects):
             for label, run in subjects(tls, [(WeirTls, 0), (MosquittoTls, 0)], size=size, count=count).items()}
 
 
-def partitions(broker, topics=100, each=100):
-    """Created a topic at a time, left alone, and there again after a restart."""
+def partitions(broker, topics=99, each=100):
+    """Created a topic at a time, left alone, and there again after a restart. Weir takes 10,000, its own among them."""
     begin = time.perf_counter()
     for number in range(topics):
         client = produce.Client(broker.kafka, f"many-{number}", each, 100)
