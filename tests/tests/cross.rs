@@ -31,7 +31,7 @@ fn the_arm_binaries_are_small_and_link_to_the_c_library_only() {
             continue;
         }
         let said = run(script("cross/inspect").arg(target).arg(&binary)).success();
-        assert!(said.contains("of at most"), "{said}");
+        assert!(said.contains("of at most") && !said.contains("above its size budget"), "{said}");
         let links = said.lines().find_map(|line| line.strip_prefix("links to: ")).unwrap();
         let (libraries, glibc) = links.split_once("; needs glibc ").unwrap();
         for library in libraries.split(' ') {

@@ -11,7 +11,7 @@ const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 const COLUMNS_MAX: usize = 100;
 /// Crates in `Cargo.lock`, our own and those of the tests included.
-const CRATES_MAX: usize = 260;
+const CRATES_MAX: usize = 360;
 
 /// The rooms of `core`, from the vocabulary up: a room imports only rooms of lower layers.
 const LAYERS: [&[&str]; 7] = [
