@@ -35,18 +35,28 @@ impl Kafka {
         kafka
     }
 
-    /// One that clients reach through a proxy only, as its metadata says. The broker's own
-    /// connections to itself go another way, as they do when a link to the world is lost.
+    /// One that clients reach through a proxy only, as its metadata says.
     pub fn behind_a_proxy(name: &str) -> (Kafka, Proxy) {
-        let (folder, port, internal) = (folder(name), free_port(), free_port());
+        let port = free_port();
         let proxy = Proxy::to(port);
+        (Kafka::listening(name, port, proxy.port), proxy)
+    }
+
+    /// Starts a broker that directs clients to another port, where the caller runs its own proxy.
+    pub fn advertising(name: &str, advertised_port: u16) -> Kafka {
+        Kafka::listening(name, free_port(), advertised_port)
+    }
+
+    /// The broker's connections to itself bypass the advertised port, so that they survive a cut.
+    fn listening(name: &str, port: u16, advertised_port: u16) -> Kafka {
+        let (folder, internal) = (folder(name), free_port());
         let properties = folder.join("more.properties");
         let controller = format!("CONTROLLER://127.0.0.1:{}", port + 1);
         let plain = "PLAINTEXT";
         let own = format!("OWN://127.0.0.1:{internal}");
         let lines = [
             format!("listeners=PLAINTEXT://127.0.0.1:{port},{controller},{own}"),
-            format!("advertised.listeners=PLAINTEXT://127.0.0.1:{},{own}", proxy.port),
+            format!("advertised.listeners=PLAINTEXT://127.0.0.1:{advertised_port},{own}"),
             format!(
                 "listener.security.protocol.map=CONTROLLER:{plain},OWN:{plain},{plain}:{plain}"
             ),
@@ -57,7 +67,7 @@ impl Kafka {
         let format = String::new();
         let kafka = Kafka { folder, port, properties: Some(properties), format };
         kafka.start();
-        (kafka, proxy)
+        kafka
     }
 
     /// One that has further listeners: each by its name, its port, and its security protocol.

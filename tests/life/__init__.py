@@ -1,0 +1,17 @@
+"""A seeded random test of the whole gateway, called a life.
+
+A life starts one gateway or a site of three, performs random actions of clients and operators,
+and records in a model what the gateways have promised. Checkers, named after the promises in the
+README, compare the gateways with the model. The seed fixes the choices but not the timing.
+
+    __main__.py   the command line; runs each seed in a process of its own
+    life.py       one life: its state and main loop
+    registry.py   the decorators that add a feature, an action, a hook or a checker
+    model.py      records, partitions and topics as they should be
+    survey.py     reads what the gateways really hold
+    gateways.py   gateway processes, their configuration, CLI and HTTP
+    clients/      Kafka and MQTT clients
+    features/     the actions and checkers, one file per subject
+
+To add an action or a checker, write one decorated function in a file of `features/`.
+"""

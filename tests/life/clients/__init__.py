@@ -1,0 +1,1 @@
+"""The Kafka and MQTT clients of a life."""

@@ -1,0 +1,78 @@
+"""The decorators that add features, actions, hooks and checkers to the test."""
+
+import enum
+from dataclasses import dataclass
+from typing import Callable
+
+
+class Event(enum.Enum):
+    """When a hook runs."""
+
+    CONFIGURE = "before the first start"
+    SET_UP = "after the first start, before the first action"
+    RESTORED = "after restored gateways have started"
+    WIND_DOWN = "after the last action, before the last check"
+
+
+class Moment(enum.Enum):
+    """When a checker runs."""
+
+    STARTING = "repeatedly while a gateway starts; the checker also receives that gateway"
+    SETTLED = "between actions and after every fault; `life.survey` is up to date"
+    END = "after the last action, with the gateways still running"
+    STOPPED = "after the gateways have stopped for the last time"
+
+
+@dataclass(frozen=True)
+class Entry:
+    function: Callable
+    needs: frozenset
+    when: object = None
+    weight: float = 0
+    during_outage: bool = False
+    promise: str = ""
+
+    @property
+    def name(self):
+        return self.function.__name__
+
+
+FEATURES = {}
+ACTIONS = []
+HOOKS = []
+CHECKERS = []
+
+
+def feature(name, chance):
+    """Declares a feature that a seed enables with the given probability."""
+    FEATURES[name] = chance
+
+
+def action(weight, needs="", during_outage=False):
+    """Registers `function(life)` as an action.
+
+    `weight` is its relative frequency, and `needs` lists the features that it requires, separated
+    by spaces. With `during_outage` it may also run while one gateway of a site is down.
+    """
+    return _register(ACTIONS, needs, weight=weight, during_outage=during_outage)
+
+
+def hook(event, needs=""):
+    """Registers `function(life)` to run at an event, after the hooks of the files it imports."""
+    return _register(HOOKS, needs, when=event)
+
+
+def checker(promise, moment=Moment.SETTLED, needs=""):
+    """Registers `function(life)` as a checker of a promise.
+
+    It raises `Broken` for a violation, and `NotYet` for a difference that may still go away.
+    """
+    return _register(CHECKERS, needs, when=moment, promise=promise)
+
+
+def _register(entries, needs, **fields):
+    def decorate(function):
+        entries.append(Entry(function, frozenset(needs.split()), **fields))
+        return function
+
+    return decorate
