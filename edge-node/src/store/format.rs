@@ -2,11 +2,11 @@
 //! overwrites something.
 
 use super::device::{self, Content};
-use super::{advice, size};
+use super::{PRIVATE_FILE, advice, make_private, size};
 use crate::units::format_bytes;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use weir_core::log::inspect::{self, bytes_of};
 use weir_core::log::{Io, Start};
@@ -46,7 +46,7 @@ pub fn format(path: &Path, formatting: &Formatting) -> Result<Formatted, String>
         ));
     }
     let mut options = File::options();
-    options.read(true).write(true).create(!is_device).truncate(false);
+    options.read(true).write(true).create(!is_device).truncate(false).mode(PRIVATE_FILE);
     let existed = path.exists();
     let file = options.open(path).map_err(|error| advice(&error, "open", path))?;
     let made = make(path, &file, is_device, formatting);
@@ -88,6 +88,7 @@ fn make(
     let Start::Format { store, slot_bytes, slots } = start else {
         unreachable!("figures are those of a format")
     };
+    make_private(file, path);
     let end = if is_device { length } else { 0 };
     wipe(file, end, slot_bytes, slots).and_then(|()| write(file, start, formatting.node)).map_err(
         |error| {

@@ -30,10 +30,14 @@ use refusal::advice;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use weir_core::log::inspect::{Geometry, geometry};
 use weir_core::log::{OpenError, Start};
+
+/// The mode of files that hold records or credentials.
+const PRIVATE_FILE: u32 = 0o600;
 
 /// An open data folder. It and its log are locked as long as this lives.
 #[derive(Debug)]
@@ -69,6 +73,7 @@ impl Store {
         let identity = kept::identity(folder)?;
         let (file, bytes) = open_log(&path, identity.as_deref())?;
         claim(&file, &path)?;
+        make_private(&file, &path);
         let start = match bytes {
             0 => size::of_new(&path, flash)?,
             _ => Start::Recover,
@@ -194,7 +199,7 @@ fn open_log(path: &Path, identity: Option<&str>) -> Result<(File, u64), String> 
         return Err(format!("there is no device {}", path.display()));
     }
     let mut options = File::options();
-    options.read(true).write(true);
+    options.read(true).write(true).mode(PRIVATE_FILE);
     let opened = match length {
         0 => {
             let new = new_name(path);
@@ -256,6 +261,22 @@ pub fn claim(file: &File, path: &Path) -> Result<(), String> {
     flock(file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
         format!("the flash log {} is in use by a running weir: stop that one first", path.display())
     })
+}
+
+/// Takes all permissions of other users from a log file, which earlier releases left to the umask.
+/// Those of its group stay, as an operator may rely on them; udev sets those of a device.
+fn make_private(file: &File, path: &Path) {
+    let Some(metadata) = file.metadata().ok().filter(fs::Metadata::is_file) else { return };
+    let mode = metadata.permissions().mode();
+    if mode & 0o007 != 0
+        && let Err(error) = file.set_permissions(fs::Permissions::from_mode(mode & 0o770))
+    {
+        warn!(
+            "every user of this machine has access to the records and credentials in {0}, and its \
+             mode cannot be changed: {error}. Run chmod o= {0} as its owner",
+            path.display()
+        );
+    }
 }
 
 /// Creates the folder durably.

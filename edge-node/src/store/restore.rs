@@ -1,12 +1,12 @@
 //! Creates a data folder from a backup. Until that is complete, its log has the name of an
 //! unfinished one, which no gateway opens.
 
-use super::{advice, create_folder, has_room, kept, lock, new_name};
+use super::{PRIVATE_FILE, advice, create_folder, has_room, kept, lock, new_name};
 use crate::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use weir_core::log::inspect::{Geometry, superblocks};
 
@@ -38,6 +38,7 @@ pub fn restore(
     let lock = lock(folder)?;
     let path = new_name(&folder.join("flash.log"));
     let mut options = File::options();
+    options.mode(PRIVATE_FILE);
     let file = options.read(true).write(true).create(true).truncate(true).open(&path);
     let file = file.map_err(|error| advice(&error, "make", &path))?;
     copy(backup, &known, &file, tell).map_err(|error| advice(&error, "write", &path))?;
