@@ -38,8 +38,13 @@ impl Secret {
         let named = |why: String| format!("{}: {why}", path.display());
         let mut bytes = Vec::new();
         File::open(path)
-            .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
+            .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
             .map_err(|error| named(error.to_string()))?;
+        if bytes.len() as u64 > BYTES_MAX {
+            return Err(named(format!(
+                "it is longer than {BYTES_MAX} bytes: is it the right file?"
+            )));
+        }
         let text = text::decode(&bytes).map_err(named)?;
         let text = text.trim_end_matches(['\r', '\n']);
         if text.is_empty() {
@@ -72,6 +77,8 @@ mod tests {
         }
         std::fs::write(&path, "\n").unwrap();
         assert!(secret.read().unwrap_err().contains("empty"));
+        std::fs::write(&path, "x".repeat(70_000)).unwrap();
+        assert!(secret.read().unwrap_err().contains("longer than"));
         std::fs::remove_file(&path).unwrap();
         assert!(secret.read().unwrap_err().contains("weir-secret"));
         assert!(!format!("{:?}", Secret::Text("water".into())).contains("water"));

@@ -8,8 +8,11 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read};
 use weir_bridge::text;
 
-/// Longer ones are refused before they fill the memory.
-const BYTES_MAX: u64 = 4_096;
+/// The longest password that every listener accepts at a login.
+const BYTES_MAX: usize = 4_096;
+
+/// Input is read up to here, so that a password that is too long is seen to be, also in UTF-16.
+const INPUT_BYTES_MAX: usize = 4 * BYTES_MAX;
 
 /// A new password: asked for twice on a terminal, else a line of standard input.
 pub fn new_password(user: &str) -> Result<String, Failure> {
@@ -30,8 +33,11 @@ pub fn password(user: &str) -> Result<String, Failure> {
 
 fn line_of(input: impl BufRead) -> Result<String, Failure> {
     let mut bytes = Vec::new();
-    let read = input.take(BYTES_MAX).read_until(b'\n', &mut bytes);
+    let read = input.take(INPUT_BYTES_MAX as u64).read_until(b'\n', &mut bytes);
     read.map_err(|error| format!("cannot read the password: {error}"))?;
+    if bytes.len() == INPUT_BYTES_MAX {
+        return Err(too_long());
+    }
     let line = text::decode(&bytes).map_err(|why| format!("the password: {why}"))?;
     checked(line.trim_end_matches(['\r', '\n']))
 }
@@ -40,7 +46,14 @@ pub fn checked(password: &str) -> Result<String, Failure> {
     if password.is_empty() {
         return Err(Failure::Failed("the password is empty".into()));
     }
+    if password.len() > BYTES_MAX {
+        return Err(too_long());
+    }
     Ok(password.into())
+}
+
+fn too_long() -> Failure {
+    Failure::Failed(format!("the password is longer than {BYTES_MAX} bytes: use a shorter one"))
 }
 
 fn ask(prompt: &str) -> Result<String, Failure> {
@@ -99,7 +112,7 @@ fn edit(line: &mut Vec<u8>, keys: &[u8]) -> Option<io::Result<()>> {
                 // A character may be several bytes.
                 while line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
             }
-            key if line.len() < BYTES_MAX as usize => line.push(key),
+            key if line.len() < INPUT_BYTES_MAX => line.push(key),
             _ => {}
         }
     }
@@ -126,5 +139,10 @@ mod tests {
         assert_eq!(read(b"wa ter \r\nmore\n").unwrap(), "wa ter ");
         assert_eq!(read("\u{feff}wasser".as_bytes()).unwrap(), "wasser");
         assert_eq!(read(b"\n"), None);
+        for (bytes, is_taken) in [(4_096, true), (4_097, false), (100_000, false)] {
+            let password = "x".repeat(bytes);
+            let line = read(format!("{password}\r\n").as_bytes());
+            assert_eq!(line, is_taken.then_some(password), "{bytes}");
+        }
     }
 }
