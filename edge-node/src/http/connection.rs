@@ -1,6 +1,7 @@
 //! A client's connection: its requests, one after the other.
 
 use super::login::{self, Access, Visitor};
+use super::proxy::Ends;
 use super::request::{self, Head, Query, Request};
 use super::response::{Response, json, redirect, text};
 use super::status::Status;
@@ -18,14 +19,14 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Bytes of answers that clients have not read, beyond which others are asked to come back. The
 /// metrics of 10,000 partitions are 3 MB.
 const UNREAD_BYTES_MAX: usize = 8 << 20;
-/// Of a form: a login, and anything else.
-const LOGIN_BYTES_MAX: usize = 4 << 10;
+/// The login form has room for a name and the longest password, with every byte percent-encoded.
+const LOGIN_BYTES_MAX: usize = 13 << 10;
 const FORM_BYTES_MAX: usize = 256 << 10;
 
 pub struct Connection<'a> {
     pub state: &'a State,
     stream: Stream,
-    peer: SocketAddr,
+    ends: Ends,
     /// Among those of its address that have not logged in, until something that it has asked for is
     /// served.
     place: Option<Permit>,
@@ -40,8 +41,9 @@ impl Connection<'_> {
         peer: SocketAddr,
         place: Option<Permit>,
     ) -> io::Result<()> {
+        let ends = Ends { client: peer, gateway: stream.local_addr()? };
         let stream = Stream::new(stream, tls)?;
-        let mut connection = Connection { state, stream, peer, place, buffer: Vec::new() };
+        let mut connection = Connection { state, stream, ends, place, buffer: Vec::new() };
         loop {
             let patience = connection.patience();
             let read = request::read(&mut connection.stream, &mut connection.buffer);
@@ -99,13 +101,13 @@ impl Connection<'_> {
             return Err(text(code, &sentence));
         }
         let visitor = Visitor {
-            address: self.peer.ip(),
+            ends: self.ends,
             is_encrypted: self.stream.is_encrypted(),
             principal: self.stream.principal(),
         };
         // Whoever watches over gateways has no password for each. Whether one serves is asked by
         // what has started it, from this machine.
-        let is_local = visitor.address.to_canonical().is_loopback() && !head.is_forwarded;
+        let is_local = visitor.is_local(head);
         match &*head.path {
             "/healthz" => return Err(healthy(self.state).await),
             "/readyz" if is_local => return Err(ready(self.state).await),

@@ -12,11 +12,11 @@
 //! tokens.
 
 use super::pages;
+use super::proxy::Ends;
 use super::request::Head;
 use super::response::{Response, redirect, text};
 use base64ct::{Base64, Encoding};
 use smol::Timer;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::auth::Authority;
@@ -27,10 +27,34 @@ const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Where a request comes from.
 pub struct Visitor {
-    pub address: IpAddr,
+    pub ends: Ends,
     pub is_encrypted: bool,
     /// Who it is by its certificate.
     pub principal: Principal,
+}
+
+impl Visitor {
+    /// Whether the request comes from the gateway itself, and not through a proxy there.
+    pub fn is_local(&self, head: &Head) -> bool {
+        self.ends.is_loopback() && !self.ends.is_proxied(head)
+    }
+
+    /// The client's address as ACLs see it: empty behind a proxy, where it is unknown.
+    async fn host(&self, head: &Head, rights: &Rights, principal: &Principal) -> String {
+        let (ends, address) = (self.ends, self.ends.client.ip().to_string());
+        let standing = |host| {
+            let client = Client { principal, host };
+            (rights.lets_in(&client), rights.is_administrator(&client))
+        };
+        // Monitoring agents are services, too, and may read the metrics.
+        let replaces_login = ends.is_loopback()
+            && !rights.has_administrator()
+            && standing(&address) != standing("")
+            && head.path != "/metrics";
+        let is_proxied = ends.is_proxied(head)
+            || replaces_login && smol::unblock(move || ends.is_from_service()).await;
+        if is_proxied { String::new() } else { address }
+    }
 }
 
 /// What a request may do.
@@ -44,7 +68,8 @@ pub struct Access {
 
 /// Where passwords are refused.
 pub const NOT_PRIVATE: &str = "passwords are accepted only over TLS, or from the gateway itself: \
-                               use https:// and the port of http.listen_tls";
+                               use https:// and the port of http.listen_tls. A proxy that has \
+                               TLS must send X-Forwarded-Proto: https";
 
 impl Access {
     /// The answer to those who want to change something and may not.
@@ -91,8 +116,8 @@ pub async fn check(
 ) -> Result<Access, Response> {
     let authority = &door.authority;
     let rights = authority.rights();
-    let is_local = visitor.address.to_canonical().is_loopback() && !head.is_forwarded;
-    let is_private = visitor.is_encrypted || is_local || head.is_forwarded_tls;
+    let address = visitor.ends.client.ip();
+    let is_private = visitor.is_encrypted || visitor.is_local(head) || head.is_forwarded_tls;
     let mut principal = visitor.principal.clone();
     if let Some(user) = cookie(head, visitor).and_then(|token| authority.user_of(token, now)) {
         principal = Principal::User(user.into());
@@ -103,21 +128,17 @@ pub async fn check(
         }
         let is_right = authority.check(&user, &password).await;
         let pending = authority.pending();
-        let pause = pending.judged(Some(visitor.address), &user, is_right, Instant::now());
+        let pause = pending.judged(Some(address), &user, is_right, Instant::now());
         if !pause.is_zero() {
             Timer::after(pause).await;
         }
         if !is_right {
-            log::warn!("http: {}: wrong name or password", visitor.address);
+            log::warn!("http: {address}: wrong name or password");
             return Err(door.question(head, is_private, "The name or the password is wrong."));
         }
         principal = Principal::User(user.into());
     }
-    // Who comes by a proxy on this machine is not on it.
-    let host = match head.is_forwarded {
-        true => String::new(),
-        false => visitor.address.to_string(),
-    };
+    let host = visitor.host(head, &rights, &principal).await;
     let client = Client { principal: &principal, host: &host };
     if !rights.lets_in(&client) {
         return Err(door.question(head, is_private, ""));

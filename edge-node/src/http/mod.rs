@@ -4,7 +4,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `connection` | requests of a client, one after the other |
-//! | `guard`, `login` | who may ask, and from which page |
+//! | `guard`, `login`, `proxy` | who may ask, and from which page |
 //! | `pages`, `events` | what a browser shows, and what changes there |
 //! | `browse`, `operate`, `users` | the API: looks into topics; changes what runs, and who may |
 //!
@@ -26,6 +26,7 @@ mod metrics;
 mod node;
 mod operate;
 mod pages;
+mod proxy;
 mod request;
 mod response;
 mod status;

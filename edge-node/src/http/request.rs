@@ -8,6 +8,8 @@ use weir_bridge::client::escaped;
 
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
+const PROXY_HEADERS: [&str; 6] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 /// What stands behind the `?`, decoded.
 #[derive(Clone, Debug, Default)]
@@ -86,7 +88,7 @@ pub struct Head {
     pub cookie: String,
     /// Somebody looks at it in a browser: they all say which languages they would like.
     pub is_browser: bool,
-    /// A proxy has passed it on: whoever asks is not where the connection comes from.
+    /// Its headers or its version show that a proxy has passed it on (see `proxy`).
     pub is_forwarded: bool,
     /// That proxy has got it over TLS.
     pub is_forwarded_tls: bool,
@@ -166,7 +168,9 @@ fn parse(buffer: &mut Vec<u8>) -> Option<Request> {
         _ => header("connection").eq_ignore_ascii_case("keep-alive"),
     };
     let path = request.path.unwrap_or("/");
-    let forwarded = ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
+    let is_old = request.version != Some(1);
+    let is_forwarded = PROXY_HEADERS.iter().any(|name| !header(name).is_empty())
+        || is_old && header("connection").eq_ignore_ascii_case("close");
     let head = Head {
         method: request.method.unwrap_or("").into(),
         path: path.split(['?', '#']).next().unwrap_or(path).into(),
@@ -174,7 +178,7 @@ fn parse(buffer: &mut Vec<u8>) -> Option<Request> {
         form: Query::default(),
         body_bytes,
         keep,
-        is_old: request.version != Some(1),
+        is_old,
         sender: Sender {
             host: header("host").into(),
             origin: header("origin").into(),
@@ -183,7 +187,7 @@ fn parse(buffer: &mut Vec<u8>) -> Option<Request> {
         authorization: header("authorization").into(),
         cookie: header("cookie").into(),
         is_browser: !header("accept-language").is_empty(),
-        is_forwarded: forwarded.iter().any(|name| !header(name).is_empty()),
+        is_forwarded,
         is_forwarded_tls: header("x-forwarded-proto").eq_ignore_ascii_case("https"),
     };
     buffer.drain(..len);
