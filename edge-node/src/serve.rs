@@ -23,9 +23,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::LocalNode;
-use weir_bridge::auth::Authority;
+use weir_core::auth::Local;
 use weir_core::auth::scram::Nonces;
-use weir_core::auth::{Local, Rights};
 use weir_core::log::{ScrubPlan, Upkeep};
 use weir_core::node::{Release, Settings};
 use weir_core::types::{Nanos, NodeId};
@@ -78,15 +77,13 @@ async fn run(
     let Sockets { acceptor, kafka, kafka_tls, console, console_tls, peers } = sockets;
     let limits = limits(config, &store);
     let log_path = store.log_path();
-    let key = store::random().map_err(|error| format!("cannot read random numbers: {error}"))?;
-    let authority = Authority::new(&key);
-    authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
-    authority.set_files(files.clone());
+    let authority = logins::authority(&files)?;
     let medium = (log_path.as_path(), file, store.extent);
     let (driver, handle, progress) =
         Driver::new(settings, limits, medium, peers, authority.clone(), executor.clone())
             .map_err(|error| format!("cannot start a thread: {error}"))?;
     logins::watch(&files, &driver)?;
+    let access_file = driver.keep_access_copy(&config.node.data, handle.clone());
     let port: Arc<dyn LocalNode> = Arc::new(driver.port.clone());
     let (guard, rights) = (http::Guard::new(config), authority.clone());
     let bridge = Bridge::start(config, guard.websocket(), port.clone(), rights, acceptor.clone())?;
@@ -131,6 +128,7 @@ async fn run(
     let end = smol::future::or(node, keep_life(&mut store, &handle)).await;
     drop(watchdog);
     handle.written(LAST_WORDS).await;
+    access_file.write(&handle).await;
     drop(stop);
     ended(store, &handle, end)
 }

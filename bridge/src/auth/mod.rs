@@ -13,6 +13,7 @@ mod token;
 
 pub use salt::{nonce, random_salt, salted};
 
+use async_channel::{Receiver, Sender};
 use files::Files;
 use pending::PendingLogins;
 use ring::hmac;
@@ -36,6 +37,8 @@ pub struct Authority {
     rights: RwLock<Arc<Rights>>,
     /// Counts the rights there have been.
     version: AtomicU64,
+    /// Holds a message while there is a change that `changed` has not reported.
+    changes: (Sender<()>, Receiver<()>),
     key: hmac::Key,
     /// By user: the MAC of the secret and the password that were right last.
     remembered: Mutex<HashMap<String, hmac::Tag>>,
@@ -58,6 +61,7 @@ impl Authority {
         Arc::new(Authority {
             rights: RwLock::default(),
             version: AtomicU64::new(0),
+            changes: async_channel::bounded(1),
             key: hmac::Key::new(hmac::HMAC_SHA256, key),
             remembered: Mutex::default(),
             files: OnceLock::new(),
@@ -81,6 +85,12 @@ impl Authority {
     pub fn set_rights(&self, rights: Arc<Rights>) {
         *self.rights.write().unwrap_or_else(PoisonError::into_inner) = rights;
         self.version.fetch_add(1, Ordering::Release);
+        let _ = self.changes.0.try_send(());
+    }
+
+    /// Waits until the rights have been set since the last call. Only one task may call it.
+    pub async fn changed(&self) {
+        let _ = self.changes.1.recv().await;
     }
 
     /// Changes with the rights: who holds them asks this before each decision.

@@ -45,7 +45,7 @@ mod topics;
 pub use connections::MQTT_CLIENT_ID;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, Unguarded};
-pub use site::{Release, SiteStatus, renumber};
+pub use site::{AccessCopy, AccessState, Release, SiteStatus, renumber};
 pub use status::{
     ApiStatus, ConnectionStatus, GroupStatus, MemberStatus, OffsetStatus, PartitionStatus, Phase,
     Status, TopicStatus,
@@ -161,8 +161,8 @@ pub enum Output {
         user: String,
         password: Vec<u8>,
     },
-    /// Users or rights have changed: whoever decides by them decides by these from now on. The
-    /// first comes at the start.
+    /// Users or rights have changed: whoever decides by them decides by these from now on, as far
+    /// as [`Node::access_state`] allows. There is none before the log is read.
     Rights(Arc<Rights>),
     /// Read nothing more from this connection, for a quota, or read on.
     Mute {
@@ -257,8 +257,8 @@ impl Node {
             clock: Clock::default(),
             log,
             image,
-            rights: rights.clone(),
-            outputs: VecDeque::from([Output::Rights(rights)]),
+            rights,
+            outputs: VecDeque::new(),
             connections: connections::Connections::default(),
             counts: status::Counts::default(),
             start: start::Start::default(),
@@ -292,10 +292,7 @@ impl Node {
             Input::PasswordChecked { conn, is_right } => {
                 self.on_password_checked(now, conn, is_right);
             }
-            Input::LocalAccess(local) => {
-                let access = self.rights.access().clone();
-                self.set_rights(Rights::new(access, local));
-            }
+            Input::LocalAccess(local) => self.set_local_access(local),
             Input::Worked { conn, time } => self.on_worked(now, conn, time),
             Input::Request { conn, frame } => self.on_request(now, conn, &frame, None),
             Input::Closed { conn } => {
@@ -348,27 +345,6 @@ impl Node {
             return Some(Output::Stopped);
         }
         None
-    }
-
-    /// What is committed of users and ACLs holds for whatever comes next.
-    fn follow_access(&mut self) {
-        let (access, local) = (self.image.access(), self.rights.local());
-        let is_same = Arc::ptr_eq(access, self.rights.access());
-        if !is_same || self.cluster() != self.rights.cluster() {
-            self.set_rights(Rights::new(access.clone(), local.clone()));
-        }
-    }
-
-    fn cluster(&self) -> [u8; 16] {
-        self.image.cluster_id().map_or([0; 16], |id| id.0)
-    }
-
-    fn set_rights(&mut self, rights: Rights) {
-        self.rights = Arc::new(rights.of_cluster(self.cluster()));
-        self.outputs.push_back(Output::Rights(self.rights.clone()));
-        self.connections.judge(&self.rights, &mut self.outputs);
-        self.judge_fetches();
-        self.shares.end_waits();
     }
 
     pub fn deadline(&self) -> Option<Time> {

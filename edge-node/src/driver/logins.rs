@@ -1,6 +1,9 @@
 //! Checks passwords for the node, and passes on changes of users and rights.
 
-use super::Driver;
+use super::{Driver, Handle};
+use crate::store::AccessFile;
+use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use weir_core::auth::Local;
 use weir_core::node::Input;
@@ -11,6 +14,17 @@ impl Driver {
     pub fn set_local_access(&self) -> impl Fn(Arc<Local>) + Send + use<> {
         let inbox = self.shared.inbox.clone();
         move |local| inbox.push(Input::LocalAccess(local))
+    }
+
+    /// Gives the node the last run's copy of the site's users and ACLs, and keeps that up to date.
+    pub fn keep_access_copy(&self, folder: &Path, handle: Handle) -> Rc<AccessFile> {
+        let file = Rc::new(AccessFile::new(folder));
+        if let Some(copy) = file.read() {
+            self.node.borrow_mut().set_access_copy(copy);
+        }
+        let (followed, authority) = (file.clone(), self.authority.clone());
+        self.executor.spawn(async move { followed.follow(&handle, &authority).await }).detach();
+        file
     }
 
     /// Checks a password on a thread beside, as that takes milliseconds.

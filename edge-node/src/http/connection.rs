@@ -117,6 +117,7 @@ impl Connection<'_> {
                 }
             }
         }
+        self.state.starting.check(&parts.node, head, is_local).await?;
         let now = self.state.started.elapsed().as_secs();
         let access = login::check(&parts.door, &visitor, head, now).await?;
         self.place = None;

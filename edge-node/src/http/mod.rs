@@ -4,7 +4,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `connection` | requests of a client, one after the other |
-//! | `guard`, `login`, `proxy` | who may ask, and from which page |
+//! | `guard`, `login`, `proxy`, `starting` | who may ask, and from which page |
 //! | `pages`, `events` | what a browser shows, and what changes there |
 //! | `browse`, `operate`, `users` | the API: looks into topics; changes what runs, and who may |
 //!
@@ -29,6 +29,7 @@ mod pages;
 mod proxy;
 mod request;
 mod response;
+mod starting;
 mod status;
 mod users;
 
@@ -79,6 +80,7 @@ struct State {
     curve: Curve,
     ages: ages::Ages,
     started: Instant,
+    starting: starting::Starting,
     connections: Cell<usize>,
     /// Pages that are being kept up to date.
     watched: Cell<usize>,
@@ -108,6 +110,7 @@ pub fn start(
             curve: Curve::default(),
             ages: ages::Ages::default(),
             started,
+            starting: starting::Starting::default(),
             connections: Cell::new(0),
             watched: Cell::new(0),
             unread_bytes: Cell::new(0),

@@ -109,12 +109,12 @@ impl Past {
 }
 
 /// Replaces the content of a file atomically and durably. `mode`: its permissions, less the umask.
-pub fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
     // The file of an interrupted write may have other permissions.
     let _ = fs::remove_file(&new);
     let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(content.as_ref())?;
     file.sync_all()?;
     fs::rename(&new, path)?;
     sync_folder_of(path)

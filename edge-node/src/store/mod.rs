@@ -4,9 +4,11 @@
 //! lock           held by whoever uses the folder; nothing stands in it but that process's number
 //! flash.log      the log, unless flash.path says otherwise
 //! flash.log.new  a log whose format was cut short; started again at the next start
+//! access.copy    see `access_copy`
 //! identity.toml, life.toml    see `kept`
 //! ```
 
+mod access_copy;
 mod device;
 mod format;
 mod grow;
@@ -16,6 +18,7 @@ mod refusal;
 pub mod restore;
 mod size;
 
+pub use access_copy::AccessFile;
 pub use device::{length, read_up_to};
 pub use format::{Formatting, format};
 pub use kept::{Past, replace, store_name, sync_folder_of};

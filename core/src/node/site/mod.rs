@@ -14,6 +14,7 @@
 mod asks;
 mod entry;
 mod forward;
+mod known_access;
 mod lease;
 mod leave;
 mod ledger;
@@ -40,6 +41,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 pub(super) use forward::{is_for_controller, to_peer};
+pub use known_access::{AccessCopy, AccessState};
 pub(super) use ledger::{Found, PARTITIONS};
 pub use level::Release;
 pub(super) use level::{
@@ -60,6 +62,9 @@ pub(super) struct Site {
     node: NodeId,
     /// While the start reads.
     pub found: Found,
+    access: known_access::KnownAccess,
+    /// From an earlier run, until the start has read the log.
+    access_copy: Option<AccessCopy>,
     ledger: ledger::Ledger,
     quorum: Option<Quorum>,
     /// While this gateway leads the quorum.
@@ -183,7 +188,9 @@ impl Node {
             voters.push(me);
         }
         let alone = (voters == [me]).then(|| Formation::alone(me, directory));
+        let is_alone = alone.is_some();
         let store = found.into_store(directory, ends, alone);
+        self.read_access(&store, is_alone);
         let settings = quorum::Settings::new(me, voters, self.rng.next_u64());
         match Quorum::start(now, settings, store) {
             Ok(quorum) => self.site.quorum = Some(quorum),
@@ -399,6 +406,7 @@ impl Node {
             let numbers = self.log.partitions().map(|(number, _)| number);
             let highest = numbers.filter(|number| !number.is_reserved()).max();
             self.change(now, Change::NextPartition(highest.map_or(0, |number| number.0)));
+            self.repair_access(now);
         }
         self.next_change(now);
         self.site.asks.hurry();

@@ -1,0 +1,288 @@
+//! The users and ACLs that a gateway goes by, from the first moment of its start.
+//!
+//! The metadata image cannot serve for that at first: it is empty until the quorum is back, and then
+//! passes through older states, including the one before the first administrator. So the image
+//! counts only once it holds this run's own registration, which is newer than everything that was
+//! committed before the start.
+//!
+//! | state | event | next state |
+//! |---|---|---|
+//! | unread | the log is read; the gateway is alone, or was registered with this log | stored |
+//! | unread | the log is read and is damaged, and there is an [`AccessCopy`] | stored |
+//! | unread | the log is read, otherwise | missing |
+//! | stored, without an administrator | another gateway is the controller | missing |
+//! | stored, missing | this run's registration is applied | current |
+//!
+//! The fourth row is for a site that got its first administrator while this gateway was off: what
+//! arrives from now on must not be served by the rules of an open site.
+//!
+//! "Stored" includes entries that are not known to be committed, because the commit index is not
+//! stored. An administrator requested each of them.
+
+use super::super::changes::Change;
+use super::super::{Node, Output};
+use crate::auth::scram::Credential;
+use crate::auth::{Access, Acl, Local, Rights};
+use crate::metadata::{Image, Record};
+use crate::quorum::{self, Content, Position};
+use crate::types::Time;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// How much a gateway knows of its site's users and ACLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessState {
+    /// They are being read from the log or fetched from the controller: serve nobody.
+    Loading,
+    /// The log does not have them and there is no controller to ask, as with a new card. The
+    /// gateway's own status is all that may be shown.
+    Missing,
+    /// The last ones in the gateway's own log apply.
+    Stored,
+    /// The gateway has caught up with its site, and stays in this state.
+    Current,
+}
+
+/// A second copy of the users and ACLs, kept outside the log. Damage that takes an ACL from the
+/// metadata would otherwise open what that ACL had closed.
+///
+/// | bytes | content |
+/// |---|---|
+/// | 1 | version: 1 |
+/// | n | postcard: the log's UUID, the last metadata index that is included, the records |
+/// | 4 | CRC-32C of the above |
+#[derive(Clone, Debug, PartialEq)]
+pub struct AccessCopy {
+    store: [u8; 16],
+    index: u64,
+    access: Arc<Access>,
+}
+
+const COPY_VERSION: u8 = 1;
+
+impl AccessCopy {
+    /// Whether the site has neither users nor ACLs.
+    pub fn is_empty(&self) -> bool {
+        *self.access == Access::default()
+    }
+
+    pub fn has_same_access(&self, other: &AccessCopy) -> bool {
+        Arc::ptr_eq(&self.access, &other.access)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let records = difference(&Access::default(), &self.access);
+        let bytes = postcard::to_allocvec(&(COPY_VERSION, self.store, self.index, records));
+        let mut bytes = bytes.expect("a record has no type that postcard lacks");
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        bytes
+    }
+
+    /// Returns `None` for a copy that is damaged or of a newer release.
+    pub fn decode(bytes: &[u8]) -> Option<AccessCopy> {
+        let (body, crc) = bytes.split_last_chunk()?;
+        let body = body
+            .strip_prefix(&[COPY_VERSION])
+            .filter(|_| crc32c::crc32c(body) == u32::from_be_bytes(*crc))?;
+        let (store, index, records): (_, _, Vec<Record>) = postcard::from_bytes(body).ok()?;
+        Some(AccessCopy { store, index, access: access_after(records) })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) enum KnownAccess {
+    #[default]
+    Unread,
+    Missing,
+    Stored(Arc<Access>),
+    Current,
+}
+
+impl Node {
+    pub fn access_state(&self) -> AccessState {
+        // A site that is known to be closed does not even show its status without a login.
+        let is_closed = || self.image.access().acls.iter().any(Acl::makes_administrator);
+        match self.site.access {
+            KnownAccess::Unread => AccessState::Loading,
+            KnownAccess::Missing if self.site.controller_id().is_some() || is_closed() => {
+                AccessState::Loading
+            }
+            KnownAccess::Missing => AccessState::Missing,
+            KnownAccess::Stored(_) => AccessState::Stored,
+            KnownAccess::Current => AccessState::Current,
+        }
+    }
+
+    /// The copy to keep for the next start; `None` until the gateway has caught up.
+    pub fn access_copy(&self) -> Option<AccessCopy> {
+        matches!(self.site.access, KnownAccess::Current).then(|| AccessCopy {
+            store: self.log.store(),
+            index: self.site.applied,
+            access: self.image.access().clone(),
+        })
+    }
+
+    /// Hands over the copy that an earlier run kept. Call it before the first input.
+    pub fn set_access_copy(&mut self, copy: AccessCopy) {
+        self.site.access_copy = Some(copy);
+    }
+
+    /// Takes the last known users and ACLs from what the start has read.
+    pub(super) fn read_access(&mut self, found: &quorum::Found, is_alone: bool) {
+        let (me, store) = (self.settings.node, self.log.store());
+        let is_damaged = self.start.metadata_damaged;
+        let snapshot = found.snapshot.as_ref();
+        let snapshot_index = snapshot.map_or(0, |snapshot| snapshot.position.index);
+        let copy = self.site.access_copy.take();
+        let copy = copy.filter(|it| is_damaged && it.store == store && it.index >= snapshot_index);
+        let (base_index, base) = match (&copy, snapshot) {
+            (Some(copy), _) => (copy.index, Some(difference(&Access::default(), &copy.access))),
+            (None, Some(it)) => {
+                (snapshot_index, super::records(Position { term: 1, ..it.position }, &it.payload))
+            }
+            (None, None) => (0, None),
+        };
+        let entries = (found.first_index..).zip(&found.entries);
+        let later =
+            entries.filter(|(index, _)| *index > base_index).filter_map(|(index, entry)| {
+                let Content::Payload(payload) = &entry.content else { return None };
+                super::records(Position { index, term: entry.term }, payload)
+            });
+        let mut was_registered = false;
+        let access = access_after(base.into_iter().chain(later).flatten().inspect(|record| {
+            was_registered |= matches!(record, Record::Broker { node, directory, .. }
+                if (*node, *directory) == (me, store));
+        }));
+        let is_complete = is_alone || copy.is_some() || was_registered && !is_damaged;
+        self.site.access = match is_complete {
+            true => KnownAccess::Stored(access),
+            false => KnownAccess::Missing,
+        };
+    }
+
+    /// Writes again what damage has taken from the users and ACLs of a sole voter, which has no
+    /// peer to fetch them from. Its registration is queued behind these changes.
+    pub(super) fn repair_access(&mut self, now: Time) {
+        let is_sole = self.site.quorum().is_some_and(|it| it.members().voters.len() == 1);
+        let KnownAccess::Stored(stored) = &self.site.access else { return };
+        let lost = if is_sole { difference(self.image.access(), stored) } else { Vec::new() };
+        if !lost.is_empty() {
+            log::warn!(
+                "the damaged metadata lacks {} changes of users and ACLs: restoring them from the \
+                 copy in the data directory",
+                lost.len()
+            );
+        }
+        for record in lost {
+            self.change(now, Change::Record(record));
+        }
+    }
+
+    /// Applies changes of users and ACLs before the next request.
+    pub(in crate::node) fn follow_access(&mut self) {
+        let has_caught_up =
+            !matches!(self.site.access, KnownAccess::Current) && self.heartbeat().is_some();
+        if has_caught_up {
+            self.site.access = KnownAccess::Current;
+        }
+        let access = match &self.site.access {
+            KnownAccess::Unread | KnownAccess::Missing => return,
+            KnownAccess::Stored(access) => access,
+            KnownAccess::Current => self.image.access(),
+        };
+        let is_same = Arc::ptr_eq(access, self.rights.access());
+        if has_caught_up || !is_same || self.cluster() != self.rights.cluster() {
+            self.set_rights(Rights::new(access.clone(), self.rights.local().clone()));
+        }
+        if matches!(self.site.access, KnownAccess::Stored(_))
+            && !self.rights.has_administrator()
+            && self.site.controller_id().is_some_and(|node| node != self.settings.node)
+        {
+            self.site.access = KnownAccess::Missing;
+        }
+    }
+
+    pub(in crate::node) fn set_local_access(&mut self, local: Arc<Local>) {
+        self.set_rights(Rights::new(self.rights.access().clone(), local));
+    }
+
+    fn cluster(&self) -> [u8; 16] {
+        self.image.cluster_id().map_or([0; 16], |id| id.0)
+    }
+
+    fn set_rights(&mut self, rights: Rights) {
+        self.rights = Arc::new(rights.of_cluster(self.cluster()));
+        self.outputs.push_back(Output::Rights(self.rights.clone()));
+        self.connections.judge(&self.rights, &mut self.outputs);
+        self.judge_fetches();
+        self.shares.end_waits();
+    }
+}
+
+/// The users and ACLs that result from these records.
+fn access_after(records: impl IntoIterator<Item = Record>) -> Arc<Access> {
+    let mut image = Image::new(Default::default());
+    for record in records {
+        if matches!(record, Record::Credential { .. } | Record::Acl { .. }) {
+            image.apply(&record, 0);
+        }
+    }
+    image.access().clone()
+}
+
+/// The records that turn `from` into `to`.
+fn difference(from: &Access, to: &Access) -> Vec<Record> {
+    let mut records = Vec::new();
+    // Removals come first, since a changed password is one credential in place of another.
+    for (has, lacks, exists) in [(from, to, false), (to, from, true)] {
+        for (user, credentials) in &has.users {
+            let others = lacks.users.get(user).map_or(&[][..], Vec::as_slice);
+            let record = |credential: &Credential| Record::Credential {
+                user: user.clone(),
+                mechanism: credential.mechanism,
+                credential: exists.then(|| credential.clone()),
+            };
+            records.extend(credentials.iter().filter(|it| !others.contains(it)).map(record));
+        }
+        let acls = has.acls.difference(&lacks.acls);
+        records.extend(acls.map(|acl| Record::Acl { acl: acl.clone(), exists }));
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::scram::Mechanism;
+
+    fn access(users: &[(&str, &str)]) -> Access {
+        let mut access = Access::default();
+        for (user, password) in users {
+            let credential = Credential::new(Mechanism::Sha256, b"salt", 1, password.as_bytes());
+            access.set_credential(user, credential);
+        }
+        access
+    }
+
+    #[test]
+    fn the_difference_adds_changes_and_removes_users() {
+        let from = access(&[("ann", "old"), ("bob", "same"), ("cy", "gone")]);
+        let to = access(&[("ann", "new"), ("bob", "same"), ("di", "added")]);
+        let records = [difference(&Access::default(), &from), difference(&from, &to)].concat();
+        assert_eq!(*access_after(records), to);
+    }
+
+    #[test]
+    fn a_copy_is_read_whole_or_not_at_all() {
+        let copy = AccessCopy { store: [7; 16], index: 9, access: access(&[("ann", "a")]).into() };
+        let bytes = copy.encode();
+        assert!(bytes.starts_with(&[&[1][..], &[7; 16], b"\x09\x01\x12\x03ann"].concat()));
+        assert_eq!(AccessCopy::decode(&bytes), Some(copy));
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!(AccessCopy::decode(&flipped), None);
+            assert_eq!(AccessCopy::decode(&bytes[..at]), None);
+        }
+    }
+}
