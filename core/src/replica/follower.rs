@@ -194,7 +194,9 @@ impl Follower {
             Content::OutOfRange => {
                 self.matched = false;
                 self.outstanding = None;
-                if log.start == answer.log_start && log.end == log.start {
+                // Starting over also forgets the last epoch, which the leader may not know.
+                let is_new = log.end == log.start && log.last_epoch.is_none();
+                if log.start == answer.log_start && is_new {
                     self.failed(now);
                     return Vec::new();
                 }
@@ -228,6 +230,10 @@ impl Follower {
     fn cut(&mut self, now: Time, to: Offset, leader_start: Offset, log: &LogState) -> Vec<Step> {
         self.matched = false;
         self.outstanding = None;
+        if log.end == log.start && log.last_epoch.is_some() {
+            // Nothing is left to truncate but an epoch that the leader does not have.
+            return Vec::from([Step::RestartAt(leader_start)]);
+        }
         if to >= log.end {
             // A leader that contradicts itself is asked again, but not in a tight loop.
             self.failed(now);

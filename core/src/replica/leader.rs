@@ -169,6 +169,10 @@ impl Leader {
     /// The log has grown, was flushed, or was trimmed.
     pub fn advance(&mut self, now: Time, log: LogState) {
         assert!(log.end >= self.log.end, "a leader's log is only appended to");
+        if log.end > self.log.end {
+            let in_sync = self.remotes.iter_mut().filter(|remote| self.isr.contains(&remote.node));
+            in_sync.for_each(|remote| remote.before_append(now, self.log.end));
+        }
         self.log = log;
         self.raise(now);
     }
@@ -206,6 +210,14 @@ impl Leader {
             }
         }
         self.raise(now);
+    }
+
+    /// Notes which store a follower fetches with. What it confirmed with another one, such as a
+    /// card that was replaced since, says nothing about this one.
+    pub fn note_store(&mut self, node: NodeId, store: [u8; 16]) {
+        if let Some(remote) = self.remotes.iter_mut().find(|remote| remote.node == node) {
+            remote.note_store(store);
+        }
     }
 
     /// A follower's request. `epoch_end` looks into our log: the last epoch up to the given one,
@@ -407,7 +419,11 @@ fn part(
     if fetch.fetch_offset < log.start {
         return Some(Content::OutOfRange);
     }
-    if let Some(last) = fetch.last_epoch {
+    // A follower whose log is empty has nothing that could differ, whatever epoch it remembers.
+    let is_empty = fetch.fetch_offset == log.start
+        && fetch.starts.is_some_and(|starts| starts.own >= fetch.fetch_offset);
+    let has_no_epoch = |last| is_empty && epoch_end(last).is_none();
+    if let Some(last) = fetch.last_epoch.filter(|last| !has_no_epoch(*last)) {
         // Without an epoch that old nobody can say where the logs part: some epochs may have begun
         // and been trimmed since. Kafka lets the follower keep what is below our log's start.
         let Some((epoch, end)) = epoch_end(last) else { return Some(Content::OutOfRange) };

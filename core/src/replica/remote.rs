@@ -24,6 +24,8 @@ pub(super) struct Remote {
     /// It came back with less than this, which it had confirmed, and has not got there since.
     pub owes: Option<Offset>,
     pub lies: u32,
+    /// The store that `durable` refers to, if the owner says.
+    store: Option<[u8; 16]>,
     /// It left the in-sync set, or began again, and has not had since what our log had then. Nobody
     /// waits for it: however short it was away, it may be far behind.
     is_behind: bool,
@@ -48,6 +50,7 @@ impl Remote {
             starts: None,
             owes: None,
             lies: 0,
+            store: None,
             is_behind: false,
             caught_up: None,
             mark: (now, log_end),
@@ -65,6 +68,20 @@ impl Remote {
     pub fn falls_behind(&mut self, now: Time, log_end: Offset) {
         self.is_behind = true;
         self.mark = (now, log_end);
+    }
+
+    /// Our log is about to grow. A follower that has all of it is caught up until now, however long
+    /// ago it fetched: on a quiet partition its fetch waits for longer than the lag allows.
+    pub fn before_append(&mut self, now: Time, log_end: Offset) {
+        if self.has(log_end) {
+            self.caught_up = Some(now);
+        }
+    }
+
+    pub fn note_store(&mut self, store: [u8; 16]) {
+        if self.store.replace(store).is_some_and(|before| before != store) {
+            (self.durable, self.owes, self.lies) = (None, None, 0);
+        }
     }
 
     /// Takes note of a fetch that matched our log. `owed`: what it has to have on flash already.

@@ -1,5 +1,6 @@
 //! The rules of replication one by one; `core/tests/sim/replica` plays them all together.
 
+mod empty;
 mod joining;
 
 use super::*;

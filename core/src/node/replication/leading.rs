@@ -46,10 +46,17 @@ impl Node {
     ) {
         let log = &self.log;
         let epoch_end = |epoch: LeaderEpoch| log.epoch_end(number, epoch);
-        let Some(leading) = self.replicas.leading(number) else {
+        let registered = self.image.broker(from);
+        // A follower may learn of its own registration before this gateway does. Until then it
+        // still counts as in sync here, possibly with a card that it no longer has.
+        let is_ahead = registered.is_some_and(|it| fetch.broker_epoch > it.epoch.0 as i64);
+        let Some(leading) = self.replicas.leading(number).filter(|_| !is_ahead) else {
             let content = Content::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             return self.answer_follower(from, number, &fetch, content, Batches::new());
         };
+        if let Some(registered) = registered {
+            leading.leader.note_store(from, registered.directory);
+        }
         match leading.leader.fetched(now, from, &fetch, epoch_end) {
             Verdict::Ignore => {}
             Verdict::Say(content) => {

@@ -1,4 +1,4 @@
-//! When a follower joins the in-sync set.
+//! When a follower joins the in-sync set, and when it stays there.
 
 use super::*;
 
@@ -33,4 +33,15 @@ fn a_replica_that_is_added_joins_with_what_was_in_the_log_then() {
     assert_eq!((site.leader.high_watermark(), site.requests(NOW)), (Offset(20), None));
     site.confirms(NOW, 3, 30, 30);
     assert_eq!(site.requests(NOW), Some(vec![1, 2, 3]));
+}
+
+#[test]
+fn the_first_record_after_a_quiet_minute_costs_no_follower_its_place() {
+    let mut site = Site::new(&[1, 2, 3]);
+    site.confirms(NOW, 2, 10, 10);
+    site.confirms(NOW, 3, 10, 10);
+    site.leader.advance(at(60_000), log(0, 11, 11, 5));
+    assert_eq!(site.requests(at(60_001)), None);
+    site.confirms(at(60_002), 2, 11, 11);
+    assert_eq!(site.requests(at(70_000)), Some(vec![1, 2]));
 }
