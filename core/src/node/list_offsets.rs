@@ -226,12 +226,16 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Where an epoch ends, as far as it is committed.
+    /// Where an epoch ends, as Kafka's `LeaderEpochFileCache.endOffsetFor` answers: an epoch older
+    /// than all records ends where the log starts. Only the current epoch ends at the high
+    /// watermark: a new leader's may lag, and consumers would take that for a truncation.
     fn epoch_end(&self, number: PartitionNumber, epoch: i32) -> Option<(LeaderEpoch, Offset)> {
         let leader = self.replicas.leader(number).ok()?;
-        let asked = Some(LeaderEpoch(epoch)).filter(|asked| *asked <= leader.epoch())?;
-        let (epoch, end) = self.log.epoch_end(number, asked)?;
-        Some((epoch, end.min(leader.high_watermark())))
+        let asked = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;
+        let start = self.log.partition(number)?.log_start;
+        let (epoch, end) = self.log.epoch_end(number, asked).unwrap_or((asked, start));
+        let is_current = asked == leader.epoch() && leader.is_settled();
+        Some((epoch, if is_current { end.min(leader.high_watermark()) } else { end }))
     }
 }
 
