@@ -66,6 +66,7 @@ impl Transactions {
         match one.state {
             State::Ongoing => {
                 let timeout_ms = u64::try_from(one.timeout_ms).unwrap_or(0);
+                let timeout_ms = if one.predates_restore() { 0 } else { timeout_ms };
                 let at = *one.progress_mut().due.get_or_insert(now.plus_ms(timeout_ms));
                 self.outbox.wake_at(at);
             }
@@ -187,17 +188,19 @@ impl Transactions {
         }
     }
 
-    /// Aborts a transaction that exceeds `transaction.timeout.ms`, and fences its producer, which
-    /// would go on writing otherwise.
+    /// Aborts a transaction that exceeds `transaction.timeout.ms`, or that was open in a backup.
     fn time_out(&mut self, now: Time, id: &str) {
         let Some(one) = self.by_id.get_mut(id) else { return };
         if one.is_pending() {
             one.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
             return;
         }
-        log::info!("transactional id {id:?}: transaction aborted after {} ms", one.timeout_ms);
+        match (one.predates_restore(), one.timeout_ms) {
+            (true, _) => log::info!("transactional id {id:?}: aborted, as it was open in a backup"),
+            (false, ms) => log::info!("transactional id {id:?}: transaction aborted after {ms} ms"),
+        }
         one.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
-        let aborted = one.fenced(self.clock.wall_ms(now));
+        let aborted = one.aborted(one.producer(), self.clock.wall_ms(now));
         self.write(id, &aborted, Then::default());
     }
 
@@ -242,10 +245,15 @@ impl Transaction {
         }
     }
 
-    /// The transaction aborted in the next epoch, which fences its producer.
-    pub(super) fn fenced(&self, wall_ms: i64) -> Transaction {
+    /// The transaction aborted in the next epoch, so that its producer cannot write to it any more.
+    /// If `survivor` is that producer, it may ask for the new epoch and continue, as in Kafka
+    /// (KIP-360, KIP-890). Otherwise it is fenced.
+    pub(super) fn aborted(&self, survivor: (i64, i16), wall_ms: i64) -> Transaction {
         let mut aborted = self.next(State::PrepareAbort, wall_ms);
         aborted.producer_epoch = self.producer_epoch.saturating_add(1);
+        if survivor == self.producer() && !self.is_exhausted() {
+            aborted.previous = survivor;
+        }
         aborted
     }
 }

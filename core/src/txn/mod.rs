@@ -83,6 +83,9 @@ pub struct Settings {
     pub expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`.
     pub expiration_interval_ms: u64,
+    /// Producer ids below this one were given out before the site was restored from a backup.
+    /// Their open transactions are aborted, and their producers are fenced.
+    pub first_producer_id: i64,
 }
 
 impl Default for Settings {
@@ -91,6 +94,7 @@ impl Default for Settings {
             timeout_ms_max: 900_000,
             expiration_ms: 7 * 24 * 3_600_000,
             expiration_interval_ms: 3_600_000,
+            first_producer_id: 0,
         }
     }
 }
@@ -221,7 +225,11 @@ impl Transactions {
         };
         let Progress { pending, asked, due, .. } = *one.progress();
         let due = due.filter(|_| one.state == said.state);
+        let predates_restore = said.producer_id < self.settings.first_producer_id;
         *one = Transaction { previous, ..said };
+        if predates_restore {
+            one.progress_mut().predates_restore = true;
+        }
         if pending.is_some() || asked > 0 || due.is_some() {
             let progress = one.progress_mut();
             (progress.pending, progress.asked, progress.due) = (pending, asked, due);

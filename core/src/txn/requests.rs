@@ -71,7 +71,7 @@ impl Transactions {
             Err(code) => self.outbox.answer(ticket, uninitialised(code)),
             // The client retries, and gets the epoch after the one that the abort takes.
             Ok(_) if one.state == State::Ongoing => {
-                let aborted = one.fenced(wall_ms);
+                let aborted = one.aborted(producer, wall_ms);
                 let response = uninitialised(ErrorCode::CONCURRENT_TRANSACTIONS);
                 self.write(&id, &aborted, Then::answer(ticket, response));
             }
@@ -164,7 +164,7 @@ impl Transactions {
         if one.producer_id != producer.0 {
             return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
         }
-        if one.producer_epoch != producer.1 {
+        if one.producer_epoch != producer.1 || one.predates_restore() {
             return Err(ErrorCode::PRODUCER_FENCED);
         }
         if one.is_pending() {
@@ -183,6 +183,9 @@ impl Transaction {
     ) -> Result<(i64, i16), ErrorCode> {
         let is_new = self.producer_epoch < 0;
         if producer != NO_PRODUCER && !is_new {
+            if self.predates_restore() {
+                return Err(ErrorCode::PRODUCER_FENCED);
+            }
             if self.follows(producer) {
                 return Ok(self.producer());
             }

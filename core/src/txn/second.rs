@@ -64,7 +64,9 @@ impl Transactions {
             Some(one) if one.state.is_prepared() || one.progress().is_ending => {
                 Some(ErrorCode::CONCURRENT_TRANSACTIONS)
             }
-            Some(one) if one.producer_epoch != producer_epoch => Some(ErrorCode::PRODUCER_FENCED),
+            Some(one) if one.producer_epoch != producer_epoch || one.predates_restore() => {
+                Some(ErrorCode::PRODUCER_FENCED)
+            }
             Some(_) => None,
         };
         if let Some(code) = refused {
@@ -93,7 +95,7 @@ impl Transaction {
             State::PrepareCommit | State::PrepareAbort => is_repeated,
             State::CompleteCommit | State::CompleteAbort => is_current || is_repeated,
         };
-        if !is_valid {
+        if !is_valid || self.predates_restore() {
             return Err(ErrorCode::PRODUCER_FENCED);
         }
         match (self.state, commits) {

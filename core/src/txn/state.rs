@@ -138,6 +138,9 @@ pub(super) struct Progress {
     /// Ongoing: when the transaction times out. Prepared: when WriteTxnMarkers is sent again.
     /// Complete: when the record of that is written.
     pub due: Option<Time>,
+    /// The state comes from a backup. The producer may have ended this transaction since, begun
+    /// others, or reached any epoch, so only a new producer id is safe. Not in the record.
+    pub predates_restore: bool,
 }
 
 static NO_PROGRESS: Progress = Progress {
@@ -147,6 +150,7 @@ static NO_PROGRESS: Progress = Progress {
     is_ending: false,
     asked: 0,
     due: None,
+    predates_restore: false,
 };
 
 /// The last epoch that a producer gets. The one above is left to fence it.
@@ -197,6 +201,10 @@ impl Transaction {
         self.progress().pending.is_some()
     }
 
+    pub fn predates_restore(&self) -> bool {
+        self.progress().predates_restore
+    }
+
     pub fn set_due(&mut self, due: Option<Time>) {
         if due != self.progress().due {
             self.progress_mut().due = due;
@@ -226,9 +234,9 @@ impl Transaction {
         self.is_pending() || self.state.is_prepared()
     }
 
-    /// The producer needs another id, as the epochs of this one are used up.
+    /// The producer needs another id, as the epochs of this one are used up or unknown.
     pub fn is_exhausted(&self) -> bool {
-        self.producer_epoch >= EPOCH_LAST
+        self.producer_epoch >= EPOCH_LAST || self.predates_restore()
     }
 
     pub fn partitions_count(&self) -> usize {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod aborts;
 mod protocol;
 mod second;
 mod simulation;
@@ -20,6 +21,8 @@ struct World {
     transactions: Transactions,
     now: Time,
     epoch: i32,
+    /// Of the next coordinator.
+    settings: Settings,
     /// What is on flash.
     log: Vec<Record>,
     /// What is on its way there.
@@ -41,6 +44,7 @@ impl World {
             transactions: Transactions::new(Settings::default(), 0),
             now: Time::ZERO.plus_ms(1_000),
             epoch: 0,
+            settings: Settings::default(),
             log: Vec::new(),
             unflushed: VecDeque::new(),
             flushes_itself: true,
@@ -125,7 +129,7 @@ impl World {
         self.unflushed.clear();
         self.markers.clear();
         self.epoch += 1;
-        let begun = Transactions::new(Settings::default(), self.epoch);
+        let begun = Transactions::new(self.settings.clone(), self.epoch);
         let ended = core::mem::replace(&mut self.transactions, begun);
         for (ticket, response) in ended.resign(self.now) {
             assert!(self.answers.insert(ticket, response).is_none(), "answered twice");

@@ -91,7 +91,7 @@ fn init_producer_id_fences_the_previous_producer_and_aborts_its_transaction() {
 }
 
 #[test]
-fn a_transaction_that_times_out_is_aborted_and_its_producer_fenced() {
+fn a_transaction_that_times_out_is_aborted_and_takes_nothing_more() {
     let mut world = World::new();
     let producer = world.begin().unwrap();
     assert_eq!(world.enrol(producer, &[0]), NONE);

@@ -94,7 +94,7 @@ fn a_repeated_end_txn_gets_the_same_answer_also_from_the_next_coordinator() {
     assert_eq!(world.begun(ticket), Ok(second), "it begins with what it knows");
     // A producer that was fenced is none that lost an answer.
     world.enrol_by_producing(second, &[0]);
-    world.pass(61_000);
+    assert_eq!(world.begin(), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     world.mark(true);
     for _ in 0..2 {
         assert_eq!(world.bump(second, false), Err(ErrorCode::PRODUCER_FENCED));
