@@ -118,6 +118,7 @@ fn settings() -> Settings {
         local_access: Default::default(),
         nonces: Default::default(),
         replica_limits: Default::default(),
+        history: Default::default(),
         unguarded: Default::default(),
         seed: 7,
     }

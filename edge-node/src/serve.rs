@@ -175,7 +175,7 @@ async fn started(
             store.started()?;
         }
         match (progress, handle.peers()) {
-            (Progress::Ready, _) => return Ok(true),
+            (Progress::Ready, _) => return store.serving(&handle.status().log).map(|()| true),
             (Progress::Open, Some(peers)) => peers.join(),
             (Progress::Open, None) => {}
         }
@@ -226,6 +226,7 @@ fn settings(
         advertised_port: advertise.port,
         tls_port: port_of(sockets.kafka_tls.as_ref()),
         start: store.start,
+        history: store.history(),
         medium_bytes: store.bytes,
         flush_cap,
         upkeep: upkeep(config, store),

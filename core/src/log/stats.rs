@@ -8,6 +8,9 @@ use core::fmt::Write;
 /// Counters and levels for status, console and metrics.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 pub struct Stats {
+    /// The number of the last commit group on flash. It never goes back, not even at a start.
+    #[serde(skip)]
+    pub durable_group: u64,
     pub slot_bytes: u64,
     pub slots: u32,
     pub slots_free: u32,

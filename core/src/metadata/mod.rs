@@ -16,6 +16,7 @@ mod placement;
 mod plan;
 pub mod quotas;
 mod record;
+mod restore;
 
 pub use brokers::Broker;
 pub use partition::PartitionState;
@@ -23,6 +24,7 @@ pub use plan::{
     Change, ConfigOperation, CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults, check_name,
 };
 pub use record::{LEVEL_FIRST, Record};
+pub use restore::{RESTORE_POINT, RestorePoint, epoch_by_clock};
 
 use crate::auth::Access;
 use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};

@@ -35,6 +35,8 @@ pub(super) enum Change {
     Tick,
     /// Partition numbers up to this one are in use, though no record says so any more.
     NextPartition(u32),
+    /// The metadata comes from a backup.
+    Restored,
     /// Decided already.
     Record(Record),
     /// A gateway asks.
@@ -131,6 +133,7 @@ impl Change {
             Change::Cluster(_)
             | Change::Tick
             | Change::NextPartition(_)
+            | Change::Restored
             | Change::Record(_)
             | Change::Asked(..) => None,
             Change::Admin(caller, _)

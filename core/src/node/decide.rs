@@ -36,6 +36,9 @@ impl Node {
     }
 
     fn decide(&mut self, now: Time, change: Change) -> (Vec<Record>, Then) {
+        if let Some(controller) = &mut self.site.controller {
+            controller.set_wall_clock(self.clock.shown(now));
+        }
         let settings = &self.settings;
         let (image, node) = (&self.image, settings.node);
         // Only for what needs it: it counts the partitions on all gateways.
@@ -55,6 +58,10 @@ impl Node {
                 let own = own.map(|own| controller.heartbeat(now, &self.image, &own).records);
                 let due = controller.tick(now, &self.image);
                 (own.into_iter().flatten().chain(due).collect(), Then::Nothing)
+            }
+            Change::Restored => {
+                let records = self.site.controller.as_ref().map(|it| it.restored(image));
+                (records.unwrap_or_default(), Then::Nothing)
             }
             Change::Record(record) => (Vec::from([record]), Then::Nothing),
             Change::Asked(asker, ask) => self.decide_asked(now, asker, ask),
@@ -112,7 +119,8 @@ impl Node {
                 (decided.records, Told::Altered(decided.answer))
             }
             Ask::ProducerIds { node, epoch } => {
-                let decided = controller.producer_ids(image, node, epoch, producer_ids::BLOCK);
+                let block = producer_ids::next_block(&mut self.rng);
+                let decided = controller.producer_ids(image, node, epoch, block);
                 (decided.records, Told::ProducerIds(decided.answer))
             }
             Ask::Lost { node, epoch, number } => {

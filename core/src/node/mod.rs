@@ -45,7 +45,7 @@ mod topics;
 pub use connections::MQTT_CLIENT_ID;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, Unguarded};
-pub use site::{AccessCopy, AccessState, Release, SiteStatus, renumber};
+pub use site::{AccessCopy, AccessState, History, Release, SiteStatus, renumber};
 pub use status::{
     ApiStatus, ConnectionStatus, GroupStatus, MemberStatus, OffsetStatus, PartitionStatus, Phase,
     Status, TopicStatus,

@@ -6,6 +6,7 @@ use super::changes::{After, Ask};
 use super::connections::Caller;
 use crate::auth::{Operation, ResourceType};
 use crate::error::ErrorCode;
+use crate::rng::Rng;
 use crate::types::Time;
 use crate::wire::producers::{
     DescribeProducersRequest, DescribeProducersResponse, InitProducerIdRequest,
@@ -17,7 +18,18 @@ use alloc::collections::VecDeque;
 use core::ops::Range;
 
 /// Producer ids in a block, as in Kafka. A restart skips the rest of it.
-pub(super) const BLOCK: i64 = 1000;
+const BLOCK: i64 = 1000;
+
+/// A random number of ids, up to this many, is skipped before each block. A gateway that starts
+/// from an old copy of its card then does not hand out ids that living producers already have, and
+/// whose records would be dropped as duplicates. There is room for four billion blocks.
+const SKIPPED_MAX: u64 = 1 << 32;
+
+/// The next block, counted from the lowest unused id.
+pub(super) fn next_block(rng: &mut Rng) -> Range<i64> {
+    let first = rng.below(SKIPPED_MAX) as i64;
+    first..first + BLOCK
+}
 
 #[derive(Debug, Default)]
 pub(super) struct ProducerIds {

@@ -1,6 +1,6 @@
 //! What a node is told at its start.
 
-use super::Release;
+use super::{History, Release};
 use crate::auth::Local;
 use crate::auth::scram::Nonces;
 use crate::limits::ReplicaLimits;
@@ -22,6 +22,7 @@ pub struct Settings {
     /// The same for clients that speak TLS.
     pub tls_port: Option<u16>,
     pub start: Start,
+    pub history: History,
     pub medium_bytes: u64,
     pub flush_cap: Option<FlushCap>,
     pub flush_window: Nanos,

@@ -210,6 +210,7 @@ impl NodeRun {
             local_access: Default::default(),
             nonces: Default::default(),
             replica_limits: Default::default(),
+            history: Default::default(),
             unguarded: self.plan.node_unguarded(),
             seed: self.world.rng.next_u64(),
         };

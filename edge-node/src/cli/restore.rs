@@ -55,7 +55,9 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     }
     let set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
     print(&format!(
-        "gateway {node} is as it was on {}, {}; start it:\n  weir serve --data {}{set}\n",
+        "gateway {node} is as it was on {}, {}; start it:\n  weir serve --data {}{set}\nIts open \
+         transactions will be aborted, and consumers and mirrors told that later records are \
+         gone.\n",
         format_time(manifest.made_ms.max(0) as u64),
         format_bytes(manifest.bytes()),
         args.data.display()

@@ -3,6 +3,7 @@
 //! ```text
 //! identity.toml  node and store: written once; a log of another store is refused
 //! life.toml      counters of the wear governor, how long the log was, where the scrub is
+//! restored       left by `weir restore`, until the gateway has told its site and serves
 //! ```
 //!
 //! Each is replaced atomically: temporary file, `fsync`, rename, `fsync` of the folder. Unreadable
@@ -18,6 +19,7 @@ use weir_core::log::{Life, Stats};
 
 pub const IDENTITY: &str = "identity.toml";
 const LIFE: &str = "life.toml";
+const RESTORED: &str = "restored";
 
 /// The text form of a store's UUID.
 pub fn store_name(store: &[u8; 16]) -> String {
@@ -53,6 +55,26 @@ pub fn write_identity(folder: &Path, node: i32, store: &[u8; 16]) -> Result<(), 
     replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
 }
 
+/// Marks the log of this folder as older than what its clients have seen.
+pub fn mark_restored(folder: &Path) -> Result<(), String> {
+    let text =
+        "This log was put back from a backup. Weir deletes this file when it serves again.\n";
+    let path = folder.join(RESTORED);
+    replace(&path, text, 0o644).map_err(|error| advice(&error, "write", &path))
+}
+
+pub fn is_restored(folder: &Path) -> bool {
+    folder.join(RESTORED).exists()
+}
+
+pub fn clear_restored(folder: &Path) -> Result<(), String> {
+    let path = folder.join(RESTORED);
+    match fs::remove_file(&path).and_then(|()| sync_folder_of(&path)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(advice(&error, "delete", &path)),
+        _ => Ok(()),
+    }
+}
+
 /// Counters of the log from earlier runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Past {
@@ -61,6 +83,8 @@ pub struct Past {
     pub medium_bytes: u64,
     /// The slot that the scrub reads next.
     pub scrub_slot: u32,
+    /// The last commit group that was on flash. A log with fewer was rolled back.
+    pub durable_group: u64,
 }
 
 impl Past {
@@ -84,6 +108,7 @@ impl Past {
             },
             medium_bytes: if same { of("medium_bytes") } else { 0 },
             scrub_slot: if same { of("scrub_slot") as u32 } else { 0 },
+            durable_group: if same { of("durable_group") } else { 0 },
         }
     }
 
@@ -91,6 +116,7 @@ impl Past {
     pub fn take(&mut self, log: &Stats) {
         self.life = log.life;
         self.scrub_slot = log.scrub.slot;
+        self.durable_group = self.durable_group.max(log.durable_group);
     }
 
     pub fn write(&self, folder: &Path, store: &str) -> io::Result<()> {
@@ -101,8 +127,8 @@ impl Past {
              store = \"{store}\"\nseconds = {seconds}\nprogrammed_bytes = {programmed_bytes}\n\
              payload_bytes = {payload_bytes}\nwritten_bytes = {written_bytes}\n\
              zeroed_bytes = {zeroed_bytes}\nflushes = {flushes}\n\
-             medium_bytes = {}\nscrub_slot = {}\n",
-            self.medium_bytes, self.scrub_slot
+             medium_bytes = {}\nscrub_slot = {}\ndurable_group = {}\n",
+            self.medium_bytes, self.scrub_slot, self.durable_group
         );
         replace(&folder.join(LIFE), &text, 0o644)
     }
@@ -142,7 +168,7 @@ mod tests {
         assert!(identity(&folder).unwrap_err().contains("delete that file"));
 
         let life = Life { seconds: 7, programmed_bytes: 1 << 40, flushes: 9, ..Life::default() };
-        let past = Past { life, medium_bytes: 5 << 20, scrub_slot: 17 };
+        let past = Past { life, medium_bytes: 5 << 20, scrub_slot: 17, durable_group: 40 };
         past.write(&folder, "one").unwrap();
         fs::write(folder.join("life.new"), "half a fi").unwrap();
         assert_eq!(Past::read(&folder, "one"), past);

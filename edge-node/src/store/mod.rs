@@ -37,7 +37,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use weir_core::log::inspect::{Geometry, geometry};
-use weir_core::log::{OpenError, Start};
+use weir_core::log::{OpenError, Start, Stats};
+use weir_core::node::History;
 
 /// The mode of files that hold records or credentials.
 const PRIVATE_FILE: u32 = 0o600;
@@ -146,6 +147,21 @@ impl Store {
         self.past.medium_bytes = self.bytes;
         self.keep();
         Ok(())
+    }
+
+    /// What the data folder knows about the log's past.
+    pub fn history(&self) -> History {
+        let restored = kept::is_restored(&self.folder);
+        History { restored, durable_group: self.past.durable_group }
+    }
+
+    /// The gateway has joined its site, so any rollback has been handled.
+    pub fn serving(&mut self, log: &Stats) -> Result<(), String> {
+        if log.durable_group < self.past.durable_group {
+            self.past.durable_group = log.durable_group;
+            self.keep();
+        }
+        kept::clear_restored(&self.folder)
     }
 
     /// Writes the counters. A failure only loses counters, and is logged.

@@ -90,6 +90,7 @@ impl Restored {
                 .map_err(|error| advice(&error, "write", &self.path))?;
         }
         kept::write_identity(&self.folder, node, &self.known.store)?;
+        kept::mark_restored(&self.folder)?;
         fs::rename(&self.path, &to)
             .and_then(|()| kept::sync_folder_of(&to))
             .map_err(|error| advice(&error, "rename", &self.path))

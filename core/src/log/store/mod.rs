@@ -338,6 +338,7 @@ impl Store {
         let mut stats = self.stats.clone();
         stats.slot_bytes = u64::from(self.geometry.slot_bytes);
         stats.slots = self.space.count();
+        stats.durable_group = self.writer.durable_seq;
         stats.pending_bytes = self.pending_bytes() as u64;
         stats.slots_free = self.space.free();
         stats.slots_expire_below = self.space.pressure();

@@ -74,6 +74,7 @@ impl Controller {
                 _ => Left::WithItsLog,
             };
             draft.leave(asked.node, left);
+            draft.renew_epochs(asked.node, self.clock_epoch);
         }
         draft.push(Record::Broker {
             node: asked.node,
@@ -233,19 +234,19 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// Gives a gateway producer ids to hand out.
+    /// Gives a gateway producer ids to hand out: `block` counts from the lowest unused id.
     pub fn producer_ids(
         &self,
         image: &Image,
         node: NodeId,
         epoch: BrokerEpoch,
-        count: i64,
+        block: Range<i64>,
     ) -> Decision<Result<Range<i64>, ErrorCode>> {
         if let Err(code) = check_epoch(image, node, epoch) {
             return Decision::only(Err(code));
         }
-        let first = image.next_producer_id();
-        let end = first.saturating_add(count);
+        let unused = image.next_producer_id();
+        let (first, end) = (unused.saturating_add(block.start), unused.saturating_add(block.end));
         let records = Vec::from([Record::NextProducerId { id: end }]);
         Decision { records, answer: Ok(first..end) }
     }

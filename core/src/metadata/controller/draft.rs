@@ -23,6 +23,8 @@ pub(super) struct Draft<'a> {
     liveness: BTreeMap<NodeId, Liveness>,
     states: BTreeMap<PartitionNumber, PartitionState>,
     records: Vec<Record>,
+    /// The first leader epoch after the last restore.
+    restore_epoch: i32,
 }
 
 impl<'a> Draft<'a> {
@@ -31,7 +33,16 @@ impl<'a> Draft<'a> {
             let liveness = Liveness { alive: !broker.fenced, active: broker.is_active() };
             (broker.node, liveness)
         });
-        Draft { image, liveness: liveness.collect(), states: BTreeMap::new(), records: Vec::new() }
+        let (liveness, restore_epoch) = (liveness.collect(), image.restore_point().leader_epoch);
+        Draft { image, liveness, states: BTreeMap::new(), records: Vec::new(), restore_epoch }
+    }
+
+    pub fn restore_epoch(&self) -> i32 {
+        self.restore_epoch
+    }
+
+    pub fn set_state(&mut self, number: PartitionNumber, state: PartitionState) {
+        self.states.insert(number, state);
     }
 
     pub fn push(&mut self, record: Record) {
@@ -71,7 +82,12 @@ impl<'a> Draft<'a> {
         alter_partition(&mut requested);
         let liveness = |node| self.liveness(node);
         let changed = election::follow(before, requested, &topic.policy, cause, liveness);
-        changed.map(|state| self.states.insert(number, state)).is_some()
+        let Some(mut state) = changed else { return false };
+        if state.leader.is_some() {
+            state.leader_epoch = state.leader_epoch.max(self.restore_epoch);
+        }
+        self.set_state(number, state);
+        true
     }
 
     /// The controller no longer hears the gateway, or it stops: it leaves the in-sync sets, and
@@ -87,9 +103,11 @@ impl<'a> Draft<'a> {
         self.liveness.insert(node, Liveness { alive: false, active: false });
         for number in self.image.replicas_on(node) {
             let Some(state) = self.state(number) else { continue };
-            // Nobody else could lead it, and nobody else can have what its log may have lost:
-            // neither another leader nor another epoch is needed, its clients wait until it is
-            // back, and a gateway on its own writes no record for each of its partitions.
+            // After a restore, each gateway of the in-sync set may still claim the partition.
+            if self.is_unclaimed(state) && left != Left::Wiped {
+                continue;
+            }
+            // No other gateway could lead it: it keeps its leader, and clients wait for that.
             let alone = state.replicas == [node];
             let only = state.isr.iter().chain(&state.elr).all(|other| *other == node);
             let lost = match left {
@@ -108,6 +126,7 @@ impl<'a> Draft<'a> {
     /// The gateway is heard: it leads what nobody else could.
     pub fn unfence(&mut self, node: NodeId, draining: bool) {
         self.set_state_of(node, false, draining);
+        self.claim(node);
         for number in self.image.replicas_on(node) {
             if self.state(number).is_some_and(|state| state.leader.is_none()) {
                 self.change(number, Cause::default(), |_| {});

@@ -14,14 +14,15 @@
 //! | draining | heartbeat: it stops, and leads nothing more | fenced, and it may stop |
 //! | fenced | removed | unknown, if nobody needs what it has |
 //!
-//! Does not look at the wall clock, and does not move replicas by itself: a gateway that never
-//! comes back is replaced by a reassignment that an operator asks for.
+//! The wall clock only picks leader epochs (see `restore`). Replicas are not moved automatically: a
+//! gateway that never comes back is replaced by a reassignment that an operator asks for.
 
 mod brokers;
 mod draft;
 mod election;
 mod partitions;
 mod reassign;
+mod restore;
 
 pub use brokers::{Heartbeat, Registration, Standing};
 pub use election::Election;
@@ -86,6 +87,8 @@ pub struct Controller {
     settings: Settings,
     sessions: BTreeMap<NodeId, Session>,
     imbalance_check: Time,
+    /// See [`epoch_by_clock`](super::epoch_by_clock).
+    clock_epoch: i32,
 }
 
 impl Controller {
@@ -95,6 +98,7 @@ impl Controller {
             settings,
             sessions: image.brokers().map(|broker| (broker.node, session)).collect(),
             imbalance_check: now.plus_ms(settings.imbalance_check_ms),
+            clock_epoch: 0,
         }
     }
 

@@ -1,5 +1,7 @@
 //! What the controller answers, fact by fact. Its promises under faults are simulated.
 
+mod restore;
+
 use super::super::configs::Configs;
 use super::super::{CreatedTopic, NewTopic, PartitionState, Plan, TopicDefaults};
 use super::*;
@@ -286,14 +288,15 @@ fn a_wiped_gateway_is_neither_in_sync_nor_eligible() {
 }
 
 #[test]
-fn the_only_replica_leads_on_after_a_restart_without_another_epoch() {
+fn the_only_replica_leads_on_after_a_restart() {
     let mut world = World::new(1);
     world.create(&[1], "1");
     let before = world.state().clone();
     world.register(1, 1, 1).unwrap();
     assert_eq!(world.image.leader(world.number()), None);
     world.beat(1, false).unwrap();
-    assert_eq!((world.image.leader(world.number()), world.state()), (Some(NodeId(1)), &before));
+    let after = PartitionState { leader_epoch: 1, partition_epoch: 1, ..before };
+    assert_eq!((world.image.leader(world.number()), world.state()), (Some(NodeId(1)), &after));
 }
 
 #[test]

@@ -315,6 +315,11 @@ impl<'a> Plan<'a> {
         states: Vec<PartitionState>,
     ) {
         self.records.push(Record::Partitions { topic, first_index, numbers });
+        // A partition of this name may have existed in a history that was rolled back.
+        let others = self.image.topic_by_id(topic).into_iter().flat_map(|it| &it.partitions);
+        let epochs = others.filter_map(|number| Some(self.image.state(*number)?.leader_epoch));
+        let leader_epoch = epochs.fold(self.image.restore_point().leader_epoch, i32::max);
+        let states = states.into_iter().map(|state| PartitionState { leader_epoch, ..state });
         let record = |(index, state)| Record::Partition { topic, index, state };
         self.records.extend((first_index..).zip(states).map(record));
     }

@@ -11,7 +11,7 @@ use super::{
 use crate::error::ErrorCode;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_PORT};
 use crate::metadata::group_configs::GROUP_CONFIGS;
-use crate::metadata::{Broker, Image, Refusal};
+use crate::metadata::{Broker, Image, RESTORE_POINT, Refusal};
 use crate::types::NodeId;
 use crate::wire::configs::{
     ConfigResource, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsSynonym,
@@ -56,6 +56,10 @@ impl Node {
         let set = node.and_then(|node| self.image.broker(node)).map(|broker| &broker.configs);
         let set = set.into_iter().flatten().filter(|(name, _)| *name != TLS_PORT);
         known.extend(set.map(|(name, value)| {
+            if name == RESTORE_POINT {
+                let about = "The first leader epoch and producer id after the last restore.";
+                return broker_config((name, value.clone(), STRING, about), Source::DynamicBroker);
+            }
             let documentation = match name == FOLLOWER_RATE {
                 true => "Bytes a second that are taken for replicas that are moved here.",
                 false => "No effect: followers are throttled, not leaders.",

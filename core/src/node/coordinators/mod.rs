@@ -181,7 +181,10 @@ impl Node {
                     CoordinatorState::Groups(Groups::new(group::Settings::default(), seed))
                 }
                 false => CoordinatorState::Transactions(Transactions::new(
-                    txn::Settings::default(),
+                    txn::Settings {
+                        first_producer_id: self.image.restore_point().producer_id,
+                        ..txn::Settings::default()
+                    },
                     epoch.0,
                 )),
             };

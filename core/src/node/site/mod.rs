@@ -22,6 +22,7 @@ mod level;
 mod members;
 mod peers;
 mod renumber;
+mod rollback;
 mod status;
 mod successor;
 mod votes;
@@ -49,6 +50,7 @@ pub(super) use level::{
     TOOLS_LEVEL, TRANSACTIONS_LEVEL,
 };
 pub use renumber::renumber;
+pub use rollback::History;
 pub use status::SiteStatus;
 pub(super) use votes::{Vote, Votes};
 
@@ -91,6 +93,7 @@ pub(super) struct Site {
     controller_before: Option<NodeId>,
     /// The others of the site are not waited for any longer than that.
     serve_by: Option<Time>,
+    rollback: rollback::Rollback,
     /// Made at the start.
     incarnation: [u8; 16],
 }
@@ -189,8 +192,9 @@ impl Node {
         }
         let alone = (voters == [me]).then(|| Formation::alone(me, directory));
         let is_alone = alone.is_some();
-        let store = found.into_store(directory, ends, alone);
+        let mut store = found.into_store(directory, ends, alone);
         self.read_access(&store, is_alone);
+        self.detect_rollback(&mut store, is_alone);
         let settings = quorum::Settings::new(me, voters, self.rng.next_u64());
         match Quorum::start(now, settings, store) {
             Ok(quorum) => self.site.quorum = Some(quorum),
@@ -401,6 +405,7 @@ impl Node {
         if let Some(cluster) = formed.filter(|_| self.image.cluster_id().is_none()) {
             self.change(now, Change::Cluster(TopicId(cluster.0)));
         }
+        self.announce_rollback(now);
         if self.start.metadata_damaged {
             // Numbers that the damaged records gave out must not be given out again.
             let numbers = self.log.partitions().map(|(number, _)| number);
@@ -435,7 +440,7 @@ impl Node {
             peer: settings.peer_address.clone(),
             kafka,
             holds_partitions: settings.holds_partitions,
-            intact: !self.start.metadata_damaged,
+            intact: !self.start.metadata_damaged && self.site.rollback == rollback::Rollback::None,
         }
     }
 

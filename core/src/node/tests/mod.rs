@@ -115,6 +115,7 @@ impl World {
             local_access: Default::default(),
             nonces: Default::default(),
             replica_limits: Default::default(),
+            history: Default::default(),
             unguarded: Default::default(),
             seed: 7,
         };

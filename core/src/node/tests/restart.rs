@@ -148,7 +148,16 @@ fn the_metadata_stays_short_though_it_changes_often() {
     let world = world.restarted();
     let after = &world.node.image;
     assert_eq!(after.cluster_id(), before.cluster_id());
-    assert!(after.topics().eq(before.topics()) && after.states().eq(before.states()));
+    assert!(
+        after.topics().eq(before.topics()) && after.states().count() == before.states().count()
+    );
+    for ((_, after), (_, before)) in after.states().zip(before.states()) {
+        assert!(after.leader_epoch > before.leader_epoch, "each start has its own epoch");
+        assert_eq!(
+            (&after.replicas, &after.isr, after.leader),
+            (&before.replicas, &before.isr, before.leader)
+        );
+    }
     let epoch = |image: &Image| image.broker(NodeId(1)).map(|broker| broker.epoch);
     assert!(epoch(after) > epoch(&before), "it has registered again");
 }

@@ -132,6 +132,7 @@ impl Gateway {
             local_access: Default::default(),
             nonces: Default::default(),
             replica_limits: plan.replica_limits(),
+            history: Default::default(),
             unguarded: plan.bug.unguarded(),
             seed: match plan.bug {
                 Bug::SameIncarnation => index as u64 + 1,

@@ -61,7 +61,7 @@ impl Site {
             13 => self.alter(),
             14 => {
                 let epoch = self.gateways[&node].epoch.unwrap_or_default();
-                let decision = self.controller.producer_ids(&self.image, node, epoch, 1_000);
+                let decision = self.controller.producer_ids(&self.image, node, epoch, 0..1_000);
                 self.commit(decision.records).map(drop)
             }
             _ => Ok(()),

@@ -1,0 +1,69 @@
+//! Handles a log that is older than what this gateway has already served.
+//!
+//! | the log | this gateway is alone | it is part of a site |
+//! |---|---|---|
+//! | was restored from a backup | new restore point | the same, set by the first controller |
+//! | has fewer commits than it once had | new restore point | it leaves the in-sync sets |
+//!
+//! The controller decides the rest: see `metadata::controller::restore`.
+
+use super::super::Node;
+use super::super::changes::Change;
+use crate::quorum::Found;
+use crate::types::Time;
+
+/// A restored voter skips between this many terms and twice as many. Other voters' backups may
+/// hold entries of terms that this one has never seen, and no term may have two leaders.
+const TERMS_SKIPPED: u64 = 1 << 20;
+
+/// What the data folder says about the log's past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The log comes from a backup, and the gateway has not served since.
+    pub restored: bool,
+    /// The number of the last commit group that the log is known to have had on flash.
+    pub durable_group: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Rollback {
+    #[default]
+    None,
+    /// The other gateways know what this one has lost.
+    Gateway,
+    /// The metadata went back as well.
+    Site,
+}
+
+impl Node {
+    /// Compares the log with its history, before the quorum starts with `store`.
+    pub(super) fn detect_rollback(&mut self, store: &mut Found, is_alone: bool) {
+        let History { restored, durable_group } = self.settings.history;
+        let is_older = self.log.stats().durable_group < durable_group;
+        if restored {
+            log::info!("this log was restored from a backup: clients are told of the truncation");
+        } else if is_older {
+            log::warn!(
+                "the flash log is older than the rest of the data folder: it was copied back, or \
+                 has lost its newest records. It is treated as a restored backup"
+            );
+        }
+        self.site.rollback = match (restored, is_older) {
+            (false, false) => return,
+            (false, true) if !is_alone => Rollback::Gateway,
+            _ => Rollback::Site,
+        };
+        if let Some(state) = store.election_state.as_mut().filter(|_| restored && !is_alone) {
+            state.term += TERMS_SKIPPED + self.rng.below(TERMS_SKIPPED);
+            state.vote = None;
+        }
+    }
+
+    /// This gateway has become the controller. If another one registered it before, that one has
+    /// either set a restore point already or never lost its metadata.
+    pub(super) fn announce_rollback(&mut self, now: Time) {
+        if self.site.rollback == Rollback::Site && self.heartbeat().is_none() {
+            self.change(now, Change::Restored);
+        }
+    }
+}
