@@ -95,7 +95,9 @@ impl State {
         let max = |key: ApiKey, max: i16| {
             self.script.versions_max.get(&key).copied().unwrap_or(i16::MAX).min(max)
         };
-        let api_keys = CLIENT.iter().map(|range| ApiVersion {
+        // Rollbacks of the source are tested with real gateways.
+        let served = CLIENT.iter().filter(|range| range.key != ApiKey::OffsetForLeaderEpoch);
+        let api_keys = served.map(|range| ApiVersion {
             api_key: range.key as i16,
             min_version: range.min,
             max_version: max(range.key, range.max),

@@ -82,10 +82,19 @@ impl Client {
     /// The value of one config of a topic, such as `cleanup.policy`; `None` when the broker tells
     /// none.
     pub async fn topic_config(&self, topic: &str, config: &str) -> Result<Option<String>> {
+        self.config(RESOURCE_TOPIC, topic, config).await
+    }
+
+    pub(super) async fn config(
+        &self,
+        resource_type: i8,
+        name: &str,
+        config: &str,
+    ) -> Result<Option<String>> {
         let request = DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
-                resource_type: RESOURCE_TOPIC,
-                resource_name: topic.to_string(),
+                resource_type,
+                resource_name: name.to_string(),
                 configuration_keys: Some(vec![config.to_string()]),
             }],
             ..Default::default()
@@ -94,7 +103,7 @@ impl Client {
             let response = self.request(Broker::Any, &request).await?;
             let mut value = None;
             for answer in response.results {
-                Error::check(answer.error_code, || format!("asking for {config} of {topic}"))?;
+                Error::check(answer.error_code, || format!("asking for {config} of {name}"))?;
                 let found = answer.configs.into_iter().find(|found| found.name == config);
                 value = found.and_then(|found| found.value);
             }

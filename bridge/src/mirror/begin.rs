@@ -36,6 +36,8 @@ pub(super) struct Known {
 pub(super) struct Begin {
     pub place: PartitionProgress,
     pub pairs: Vec<Pair>,
+    /// The leader epoch that was committed with the position.
+    pub epoch: Option<i32>,
     pub gap: Option<Gap>,
     /// The target knows no position, and more may have come there than the site knows of: its
     /// records from this offset on may tell.
@@ -60,7 +62,7 @@ pub(super) fn begin(known: Known) -> Begin {
         Some((position, metadata)) if !is_another(metadata.topic_id, source_id) => {
             let target_next = metadata.target_next().max(place.target_next);
             let place = PartitionProgress { position, target_next, ..place };
-            Begin { place, pairs: metadata.pairs, ..Begin::default() }
+            Begin { place, pairs: metadata.pairs, epoch: metadata.epoch, ..Begin::default() }
         }
         Some(_) if is_confirmed => Begin { place, ..Begin::default() },
         Some((position, _)) => Begin { place, gap: Some(recreated(position)), ..Begin::default() },
@@ -92,7 +94,7 @@ mod tests {
         target_id: TopicId,
         place: PartitionProgress,
     ) -> Option<TopicRecord> {
-        Some(TopicRecord { source_id, target_id, is_older: false, places: vec![place] })
+        Some(TopicRecord { source_id, target_id, places: vec![place], ..TopicRecord::default() })
     }
 
     fn committed(position: i64, topic_id: TopicId) -> Option<(i64, Metadata)> {

@@ -8,14 +8,16 @@ use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;
 
 use super::backlog::wanted;
-use super::begin::{Known, begin};
+use super::begin::{Begin, Known, begin};
+use super::gap::Gap;
 use super::position::Metadata;
 use super::reader::{Key, ReadPartition};
 use super::recover::last_mirrored;
+use super::rollback::last_contact_end;
 use super::session::{Ended, Session};
 use super::store::{PartitionProgress, TopicRecord, is_another};
 use super::writer::Written;
-use crate::client::{Broker, Error, ErrorKind, LATEST, NewTopic, Topic};
+use crate::client::{Broker, Error, ErrorKind, LATEST, NewTopic, Partition, Topic};
 
 /// How often the source is asked for new topics and partitions.
 const DISCOVER_INTERVAL: Duration = Duration::from_secs(10);
@@ -109,7 +111,7 @@ impl Session<'_> {
 
     /// Creates the topic on the target, or gives it as many partitions as the source's has.
     async fn ensure_target(&self, topic: &Topic) -> Result<TargetTopic, Error> {
-        let name = format!("{}{}", self.route.settings.prefix, topic.name);
+        let name = self.target_name(topic);
         let count = topic.partitions.len() as i32;
         let target = &self.writer.target;
         match target.topic(&name).await {
@@ -142,12 +144,12 @@ impl Session<'_> {
     /// Takes a topic's partitions in, each where it goes on.
     async fn add(&mut self, topic: &Topic, target: TargetTopic) -> Result<(), Ended> {
         let name: Arc<str> = topic.name.as_str().into();
-        let target_topic = format!("{}{}", self.route.settings.prefix, topic.name);
         let policy = self.reader.source.topic_config(&topic.name, "cleanup.policy").await;
         // A source that does not say is believed to compact: no false alarms.
         let policy = policy.ok().flatten();
         let compacted = policy.is_none_or(|policy| policy.contains("compact"));
-        let saved = self.route.store.topic(&topic.name);
+        let saved = self.route.store.topic(&topic.name).filter(|it| it.source_id == topic.id);
+        let TopicRecord { is_older, history, .. } = saved.unwrap_or_default();
         let mut places = Vec::new();
         for partition in &topic.partitions {
             let key: Key = (name.clone(), partition.index);
@@ -156,36 +158,15 @@ impl Session<'_> {
                 places.push(PartitionProgress { position: written.position, ..place });
                 continue;
             }
-            let committed = self.committed.remove(&(target_topic.clone(), partition.index));
-            let committed = committed
-                .map(|(position, text)| (position, Metadata::decode(&text).unwrap_or_default()));
-            let place = self.route.store.place(&name, topic.id, partition.index);
-            let is_target_new = target.is_new
-                || target.id == TopicId::NONE
-                    && committed.is_none()
-                    && self.ends_before(&target_topic, partition.index, place.target_next).await?;
-            let mut begin = begin(Known {
-                partition: partition.index,
-                source_id: topic.id,
-                is_target_new,
-                target_id: target.id,
-                saved: saved.clone(),
-                committed,
-            });
-            if begin.is_anew {
-                log::warn!(
-                    "mirror {}: {target_topic} was deleted and created again: {name}-{} is sent \
-                     there again from offset {}",
-                    self.route.settings.name,
-                    partition.index,
-                    begin.place.position
-                );
-            }
-            if let Some(from) = begin.search_from.filter(|_| !target.is_new) {
-                let found = self.recover(&key, &target_topic, from).await?;
-                begin.place.position = found.unwrap_or_default().max(begin.place.position);
-            }
+            let end = self.rollback.as_ref().map_or(i64::MAX, |rollback| rollback.end(&key));
+            let is_first = !self.committed.contains_key(&(self.target_name(topic), key.1));
+            let mut begin = self.begin(topic, partition, &target).await?;
+            begin.place.position = begin.place.position.min(end);
             let position = begin.place.position;
+            if is_first && history.unmarked.contains(&key.1) && self.rollback.is_none() {
+                let reason = Gap::RESTORED.into();
+                begin.gap.get_or_insert(Gap { from: position, to: position, reason });
+            }
             self.reader.partitions.push(ReadPartition {
                 key: key.clone(),
                 position,
@@ -196,16 +177,67 @@ impl Session<'_> {
                 error: None,
                 is_refused: false,
                 gap: begin.gap,
+                leader_epoch: partition.leader_epoch,
+                last_batch: None,
+                end,
             });
-            let mut written = Written::new(target_topic.clone(), position, topic.id);
-            (written.metadata.pairs, written.metadata.token) = (begin.pairs, self.token);
+            let mut written = Written::new(self.target_name(topic), position, topic.id);
+            (written.metadata.pairs, written.metadata.epoch) = (begin.pairs, begin.epoch);
+            written.metadata.token = self.token;
             self.writer.written.insert(key, written);
             places.push(begin.place);
         }
-        let is_older = saved.is_some_and(|saved| saved.is_older && saved.source_id == topic.id);
-        let record = TopicRecord { source_id: topic.id, target_id: target.id, is_older, places };
+        let (source_id, target_id) = (topic.id, target.id);
+        let record = TopicRecord { source_id, target_id, is_older, places, history };
         self.route.store.set_topic(&name, record);
         Ok(())
+    }
+
+    /// Decides where a partition goes on.
+    async fn begin(
+        &mut self,
+        topic: &Topic,
+        partition: &Partition,
+        target: &TargetTopic,
+    ) -> Result<Begin, Ended> {
+        let (target_topic, index) = (self.target_name(topic), partition.index);
+        let committed = self.committed.remove(&(target_topic.clone(), index));
+        let committed = committed
+            .map(|(position, text)| (position, Metadata::decode(&text).unwrap_or_default()));
+        let place = self.route.store.place(&topic.name, topic.id, index);
+        let is_target_new = target.is_new
+            || target.id == TopicId::NONE
+                && committed.is_none()
+                && self.ends_before(&target_topic, index, place.target_next).await?;
+        let mut begin = begin(Known {
+            partition: index,
+            source_id: topic.id,
+            is_target_new,
+            target_id: target.id,
+            saved: self.route.store.topic(&topic.name),
+            committed,
+        });
+        if begin.is_anew {
+            log::warn!(
+                "mirror {}: {target_topic} was deleted and created again: {}-{index} is sent there \
+                 again from offset {}",
+                self.route.settings.name,
+                topic.name,
+                begin.place.position
+            );
+        }
+        if let Some(from) = begin.search_from.filter(|_| !target.is_new) {
+            let key: Key = (topic.name.as_str().into(), index);
+            let found = self.recover(&key, &target_topic, from).await?.unwrap_or_default();
+            // The target's records may be those of a history that was rolled back.
+            let shared = last_contact_end(self.route, topic, partition).await?;
+            begin.place.position = found.min(shared.unwrap_or(found)).max(begin.place.position);
+        }
+        Ok(begin)
+    }
+
+    fn target_name(&self, topic: &Topic) -> String {
+        format!("{}{}", self.route.settings.prefix, topic.name)
     }
 
     /// Without topic ids only this tells that a topic was created again: it is shorter than it was.

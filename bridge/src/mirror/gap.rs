@@ -29,6 +29,9 @@ impl Gap {
     pub const TRIMMED: &str = "trimmed at the source before it was mirrored";
     /// The source's log ends before what was mirrored; what it has lost is on the target.
     pub const TRUNCATED: &str = "the source lost records that the target has";
+    /// The offsets that follow are those of a new history.
+    pub const RESTORED: &str =
+        "the source was restored from a backup; later records that were not mirrored yet are lost";
     /// A hole where compaction makes none: the source's disk has lost what stood there.
     pub const DAMAGED: &str = "lost at the source to damage";
     /// Another topic of the same name.

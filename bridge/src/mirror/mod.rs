@@ -54,6 +54,7 @@ mod rebatch;
 mod recover;
 mod refusal;
 mod rights;
+mod rollback;
 mod route;
 #[cfg(test)]
 mod route_tests;

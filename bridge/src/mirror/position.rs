@@ -1,10 +1,11 @@
 //! The metadata beside a committed source position.
 //!
 //! ```text
-//! weir1 <source topic id, 32 hex digits> <pair>,<pair>,… [<token>]
+//! weir1 <source topic id, 32 hex digits> <pair>,<pair>,… [<token> [e<epoch>]]
 //! pair: <first source offset>-<last source offset>@<base offset on the target>+<records>
 //! token: of the process that committed it, 16 hex digits; releases before it leave it out and
 //!        ignore it
+//! epoch: the leader epoch of the last source batch before the position; likewise optional
 //! ```
 //!
 //! Each process that runs a route draws a token and has it saved at its site before it commits
@@ -42,6 +43,8 @@ pub(super) struct Metadata {
     pub pairs: Vec<Pair>,
     /// Of the process that committed it.
     pub token: Option<u64>,
+    /// The position is valid only if the source's log has this leader epoch up to there.
+    pub epoch: Option<i32>,
 }
 
 impl Metadata {
@@ -49,7 +52,11 @@ impl Metadata {
     pub fn encode(&self) -> String {
         let mut text = format!("{MAGIC} {:?} ", self.topic_id);
         let mut kept: Vec<String> = Vec::new();
-        let token = self.token.map_or(String::new(), |token| format!(" {token:016x}"));
+        let token = match (self.token, self.epoch) {
+            (Some(token), Some(epoch)) => format!(" {token:016x} e{epoch}"),
+            (Some(token), None) => format!(" {token:016x}"),
+            (None, _) => String::new(),
+        };
         let mut bytes = text.len() + token.len();
         for pair in self.pairs.iter().rev() {
             let pair = format!("{}-{}@{}+{}", pair.first, pair.last, pair.target, pair.records);
@@ -78,7 +85,8 @@ impl Metadata {
         let pairs = words.next()?.split(',').filter(|pair| !pair.is_empty()).map(Pair::decode);
         let pairs = pairs.collect::<Option<_>>()?;
         let token = words.next().and_then(|token| u64::from_str_radix(token, 16).ok());
-        Some(Metadata { topic_id: TopicId(id.to_be_bytes()), pairs, token })
+        let epoch = words.next().and_then(|epoch| epoch.strip_prefix('e')?.parse().ok());
+        Some(Metadata { topic_id: TopicId(id.to_be_bytes()), pairs, token, epoch })
     }
 
     /// The offset on the target after the last record.
@@ -116,6 +124,7 @@ mod tests {
             topic_id: TopicId([0xab; 16]),
             pairs: (0..3).map(pair).collect(),
             token: Some(7),
+            epoch: Some(31_000_000),
         };
         assert_eq!(Metadata::decode(&metadata.encode()), Some(metadata.clone()));
         assert_eq!(metadata.target_next(), 12);

@@ -38,6 +38,8 @@ pub(super) struct LoadPart {
     pub pieces: Vec<Piece>,
     /// The source position after it.
     pub next: i64,
+    /// The leader epoch of the batch that ends at `next`, if one does.
+    pub epoch: Option<i32>,
     pub loops: u64,
 }
 
@@ -69,8 +71,14 @@ pub(super) struct ReadPartition {
     pub error: Option<String>,
     /// The error is the target's.
     pub is_refused: bool,
-    /// Found before the first read: an earlier topic of the same name.
+    /// Found before the first read: an earlier topic of the same name, or a restore.
     pub gap: Option<Gap>,
+    /// The leader's epoch when the partition was added to the session.
+    pub leader_epoch: i32,
+    /// The leader epoch of the last batch that was read, and the offset after it.
+    pub last_batch: Option<(i32, i64)>,
+    /// Records from here on are left to the route's next identity: see [`super::rollback`].
+    pub end: i64,
 }
 
 pub(super) struct Reader {
@@ -153,14 +161,12 @@ impl Reader {
     fn wanted(&mut self, open: &BTreeMap<Key, Rebatcher>) -> Vec<FetchFrom> {
         let now = Instant::now();
         let free = |p: &&ReadPartition| p.blocked_until.is_none_or(|until| until <= now);
-        let partitions = self.partitions.iter().filter(free);
-        partitions
-            .map(|p| FetchFrom {
-                topic: p.key.0.to_string(),
-                partition: p.key.1,
-                offset: open.get(&p.key).map_or(p.position, |rebatcher| rebatcher.position),
-            })
-            .collect()
+        let from = |p: &ReadPartition| {
+            let offset = open.get(&p.key).map_or(p.position, |rebatcher| rebatcher.position);
+            let (topic, partition) = (p.key.0.to_string(), p.key.1);
+            (offset < p.end).then_some(FetchFrom { topic, partition, offset })
+        };
+        self.partitions.iter().filter(free).filter_map(from).collect()
     }
 
     async fn take(&mut self, open: &mut BTreeMap<Key, Rebatcher>, fetched: Fetched) -> Result<()> {
@@ -190,18 +196,29 @@ impl Reader {
         if fetched.records.is_empty() {
             return Ok(());
         }
-        let key = partition.key.clone();
         let rebatcher = self.open(open, index);
+        let partition = &mut self.partitions[index];
         for batch in Batches::new(&fetched) {
-            match batch {
-                Ok(Batch::Data(header, batch)) => rebatcher.batch(&header, &batch),
-                Ok(Batch::Skipped(header)) => rebatcher.skip(&header),
+            let (header, records) = match batch {
+                Ok(Batch::Data(header, batch)) => (header, Some(batch)),
+                Ok(Batch::Skipped(header)) => (header, None),
                 Err(error) => {
-                    log::error!("mirror: {error}; {}-{} is retried", key.0, key.1);
-                    self.partitions[index].block(&error.to_string(), BLOCKED_FOR);
+                    let (topic, number) = &partition.key;
+                    log::error!("mirror: {error}; {topic}-{number} is retried");
+                    partition.block(&error.to_string(), BLOCKED_FOR);
                     break;
                 }
+            };
+            if header.base_offset.0 >= partition.end {
+                rebatcher.position = rebatcher.position.max(partition.end);
+                break;
             }
+            match records {
+                Some(batch) => rebatcher.batch(&header, &batch),
+                None => rebatcher.skip(&header),
+            }
+            let epoch = Some(header.partition_leader_epoch).filter(|epoch| *epoch >= 0);
+            partition.last_batch = epoch.map(|epoch| (epoch, header.last_offset().0 + 1));
         }
         Ok(())
     }
@@ -248,6 +265,12 @@ impl Reader {
             partition.blocked_until = Some(Instant::now() + time);
             (partition.error, partition.is_refused) = (Some(reason), true);
         }
+    }
+
+    /// Whether every partition is read up to its `end`, unless the target refuses it.
+    pub fn is_at_end(&self) -> bool {
+        let is_stuck = |p: &ReadPartition| p.blocked_until.is_some_and(|it| it > Instant::now());
+        self.partitions.iter().all(|p| p.position >= p.end || p.is_refused && is_stuck(p))
     }
 
     /// Log start offset and last stable offset.
@@ -300,9 +323,11 @@ impl Reader {
             let Some(partition) = partition else { continue };
             (partition.position, partition.gap) = (rebatcher.position, None);
             load.bytes += rebatcher.pieces.iter().map(Piece::link_bytes).sum::<usize>();
+            let last_batch = partition.last_batch.filter(|(_, end)| *end == rebatcher.position);
             load.parts.push(LoadPart {
                 key,
                 next: rebatcher.position,
+                epoch: last_batch.map(|(epoch, _)| epoch),
                 loops: rebatcher.loops,
                 pieces: rebatcher.pieces,
             });

@@ -1,8 +1,11 @@
 //! Batches that the target refuses for good: which of their records are the cause, and why.
 
-use weir_core::batch;
+use weir_core::batch::{self, Codec};
+use weir_core::error::ErrorCode;
 
+use super::reader::Key;
 use super::rebatch::{HEADER_OFFSET, Piece};
+use super::route::Running;
 use crate::client::Error;
 use crate::compress::{SECTION_BYTES_MAX, decompress};
 
@@ -39,4 +42,48 @@ fn source_offsets(piece: &Piece) -> Vec<i64> {
         std::str::from_utf8(offset?).ok()?.parse().ok()
     });
     offsets.collect::<Option<_>>().unwrap_or_default()
+}
+
+impl Running {
+    /// Remembers what the target will not take, so that it comes in another shape next time:
+    /// unpacked, then in smaller batches, then without what the mirror adds, and a single record at
+    /// last as a gap.
+    pub fn refuse(&mut self, key: Key, refusal: Refusal) {
+        let Refusal { piece, error, records } = refusal;
+        log::warn!("mirror {}: {error}", self.settings.name);
+        self.handle.update(|status| status.last_error = Some(error.to_string()));
+        let refused = self.refused.entry(key).or_default();
+        let until = piece.last + 1;
+        if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
+            let reason = |message| format!("refused by the target: {message}");
+            refused.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
+        } else if error.code() == Some(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)
+            && piece.codec != Codec::None
+        {
+            // The writer has told the reader; the same records come with another codec.
+        } else if piece.passed {
+            refused.unpack_until = refused.unpack_until.max(until);
+        } else if error.code() == Some(ErrorCode::INVALID_TIMESTAMP)
+            && refused.timeless_until < until
+        {
+            refused.refuse_timestamps(&piece, records.into_iter().map(|(offset, _)| offset));
+        } else if piece.header.records_count > 1 {
+            let half = piece.header.records_count / 2;
+            // Never larger again before all of it has arrived, or two pieces would undo each
+            // other's.
+            refused.split_records = match refused.split_records {
+                0 => half,
+                before => before.min(half),
+            };
+            refused.split_until = refused.split_until.max(until);
+        } else if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE)
+            && refused.bare.insert(piece.first)
+        {
+            // As large as the target takes them: what the mirror adds is too much.
+        } else {
+            let (name, at) = (&self.settings.name, piece.first);
+            log::warn!("mirror {name}: the record at source offset {at} is left out: {error}");
+            refused.records.push((at, format!("refused by the target: {error}")));
+        }
+    }
 }

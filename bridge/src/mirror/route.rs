@@ -19,7 +19,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
-use weir_core::batch::Codec;
 use weir_core::error::ErrorCode;
 
 use super::backlog::{Backlog, offsets, wanted};
@@ -28,14 +27,13 @@ use super::budget::{Bucket, Turns};
 use super::link::Link;
 use super::reader::{Key, Load};
 use super::rebatch::Refused;
-use super::refusal::Refusal;
 use super::session::{Ended, Session, next_load_bytes};
 use super::settings::{Route, StartAt, TRANSACTION_BYTES_MIN, TopicFilter};
 use super::status::{RouteHandle, State};
 use super::store::{PartitionProgress, RouteStore, TopicRecord};
 use super::writer::Writer;
 use super::{Shared, Stopping, login};
-use crate::client::{Client, EARLIEST, Error, ErrorKind, LATEST, Topic};
+use crate::client::{Client, Cluster, EARLIEST, Error, ErrorKind, LATEST, Topic};
 
 /// The source is this gateway or near it: looked for often while it comes up, and never waited for
 /// for minutes.
@@ -77,6 +75,8 @@ pub(super) struct Running {
     pub refused: BTreeMap<Key, Refused>,
     /// The source's cluster id.
     pub cluster: String,
+    /// The records from before a restore have been sent, as far as the target takes them.
+    pub is_drained: bool,
     /// What this process marks its positions at the target with, once it is saved.
     token: Option<u64>,
     /// Whether the source has answered since it last failed.
@@ -106,6 +106,7 @@ impl Running {
             link: Link::new(Duration::from_millis(settings.request_timeout_ms)),
             refused: BTreeMap::new(),
             cluster: String::new(),
+            is_drained: false,
             token: None,
             source_seen: false,
             store_failures: 0,
@@ -204,12 +205,35 @@ impl Running {
         }
         self.handle.saved(self.store.is_paused());
         self.handle.update(|status| status.transactional_id = self.identity());
+        self.note_restore(&cluster).await?;
         self.note(&wanted(&self.filter, cluster)).await?;
         self.handle.set_ours(true);
         if let Err(error) = self.backlog.look().await {
             log::debug!("mirror {}: {error}", self.settings.name);
         }
         Ok(())
+    }
+
+    /// Notes a restore of the site, even while the link is down: another one may follow.
+    async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), Ended> {
+        let Some(gateway) = cluster.brokers.keys().next() else { return Ok(()) };
+        let epoch = match self.source.restore_epoch(*gateway).await {
+            Err(error) if error.handling(None).repeats() => return Err(Ended::Source(error)),
+            answer => answer.unwrap_or_default(),
+        };
+        let mut record = self.store.route().unwrap_or_default();
+        if epoch > record.history.last_restore && self.store_failures == 0 {
+            record.history.last_restore = epoch;
+            record.history.pending_restore.get_or_insert(epoch);
+            self.store.set_route(record);
+            self.save().await;
+        }
+        Ok(())
+    }
+
+    /// Whether partitions without a leader are still waited for.
+    pub fn is_starting(&self) -> bool {
+        self.started.elapsed() < LEADERS_WITHIN
     }
 
     /// Notes where the topics begin that are older than the route. All that come later are carried
@@ -225,7 +249,7 @@ impl Running {
         let at = if self.settings.start == StartAt::Latest { LATEST } else { EARLIEST };
         let found = offsets(&self.source, &topics, at).await;
         let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
-        if found.len() < count && self.started.elapsed() < LEADERS_WITHIN {
+        if found.len() < count && self.is_starting() {
             let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
             return Err(Ended::Source(Error::new(code, "asking where the topics begin")));
         }
@@ -277,24 +301,16 @@ impl Running {
         self.token
     }
 
-    /// Whether a position at the target was committed by a process that this site does not know. A
-    /// site that has saved none believes the target.
-    pub fn is_foreign(&self, token: Option<u64>) -> bool {
-        let known = self.store.route().unwrap_or_default().tokens;
-        token.is_some_and(|token| !known.is_empty() && !known.contains(&token))
-    }
-
-    /// Another gateway goes by the same identity: takes a new one, and goes on where this site has
-    /// saved that its own records were confirmed.
-    pub async fn renew_identity(&mut self) {
+    /// Takes an identity that the target has never seen, and so has no positions of.
+    pub async fn renew_identity(&mut self, cause: &str) {
         let old = self.identity();
         let mut record = self.store.route().unwrap_or_default();
         record.suffix = format!(".{:08x}", random() as u32);
+        record.history.pending_restore = None;
         self.store.set_route(record);
         self.save().await;
         log::warn!(
-            "mirror {}: another gateway uses the identity {old}: was this card copied, or restored \
-             from a backup? This gateway goes on as {}, at its own positions",
+            "mirror {}: {cause}. The route leaves the identity {old} and continues as {}",
             self.settings.name,
             self.identity()
         );
@@ -405,48 +421,6 @@ impl Running {
         );
         let wait_max = if forgotten { Duration::from_secs(1) } else { Duration::MAX };
         self.back_off(error, wait_max).await;
-    }
-
-    /// Remembers what the target will not take, so that it comes in another shape next time:
-    /// unpacked, then in smaller batches, then without what the mirror adds, and a single record at
-    /// last as a gap.
-    pub fn refuse(&mut self, key: Key, refusal: Refusal) {
-        let Refusal { piece, error, records } = refusal;
-        log::warn!("mirror {}: {error}", self.settings.name);
-        self.handle.update(|status| status.last_error = Some(error.to_string()));
-        let refused = self.refused.entry(key).or_default();
-        let until = piece.last + 1;
-        if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
-            let reason = |message| format!("refused by the target: {message}");
-            refused.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
-        } else if error.code() == Some(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)
-            && piece.codec != Codec::None
-        {
-            // The writer has told the reader; the same records come with another codec.
-        } else if piece.passed {
-            refused.unpack_until = refused.unpack_until.max(until);
-        } else if error.code() == Some(ErrorCode::INVALID_TIMESTAMP)
-            && refused.timeless_until < until
-        {
-            refused.refuse_timestamps(&piece, records.into_iter().map(|(offset, _)| offset));
-        } else if piece.header.records_count > 1 {
-            let half = piece.header.records_count / 2;
-            // Never larger again before all of it has arrived, or two pieces would undo each
-            // other's.
-            refused.split_records = match refused.split_records {
-                0 => half,
-                before => before.min(half),
-            };
-            refused.split_until = refused.split_until.max(until);
-        } else if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE)
-            && refused.bare.insert(piece.first)
-        {
-            // As large as the target takes them: what the mirror adds is too much.
-        } else {
-            let (name, at) = (&self.settings.name, piece.first);
-            log::warn!("mirror {name}: the record at source offset {at} is left out: {error}");
-            refused.records.push((at, format!("refused by the target: {error}")));
-        }
     }
 
     async fn back_off(&mut self, error: Error, wait_max: Duration) {

@@ -1,12 +1,12 @@
 //! One session of a route: from fencing and reading the committed positions to the first error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::position::Metadata;
 use super::reader::{Key, Load, Reader};
+use super::rollback::Rollback;
 use super::route::Running;
 use super::settings::TRANSACTION_BYTES_MIN;
 use super::status::{RefusedTopic, State};
@@ -41,6 +41,8 @@ pub(super) struct Session<'a> {
     pub topics_failed: BTreeMap<String, String>,
     /// What marks the positions as those of this process.
     pub token: Option<u64>,
+    /// While the records from before a restore are sent under the old identity.
+    pub rollback: Option<Rollback>,
     pub discover_due: Instant,
     refresh_due: Instant,
     pub sent_at: Instant,
@@ -62,11 +64,14 @@ impl<'a> Session<'a> {
             status.target_cluster = target_cluster.clone();
             status.transactional_id = id;
         });
-        let token_of = |metadata: &str| Metadata::decode(metadata)?.token;
-        if committed.iter().any(|committed| route.is_foreign(token_of(&committed.metadata))) {
-            route.renew_identity().await;
-            return Err(Ended::Again);
-        }
+        let rollback = match Rollback::detect(route, &committed).await? {
+            Some(rollback) if route.is_drained || !rollback.has_backlog() => {
+                route.is_drained = false;
+                rollback.resume(route).await;
+                return Err(Ended::Again);
+            }
+            rollback => rollback,
+        };
         let (cluster, token) = (route.origin_cluster(), route.token().await);
         let settings = &route.settings;
         let keeps_names = settings.prefix.is_empty();
@@ -91,6 +96,7 @@ impl<'a> Session<'a> {
                 .collect(),
             topics_failed: BTreeMap::new(),
             token,
+            rollback,
             discover_due: Instant::now(),
             refresh_due: Instant::now(),
             sent_at: Instant::now(),
@@ -123,7 +129,11 @@ impl<'a> Session<'a> {
                 return Ok(());
             }
             self.publish();
-            let all = Instant::now() >= self.refresh_due && !self.writer.written.is_empty();
+            if self.rollback.is_some() && load.parts.is_empty() && self.reader.is_at_end() {
+                self.route.is_drained = true;
+                return Ok(());
+            }
+            let all = self.is_refresh_due();
             if !self.turn(&load).await {
                 return Ok(());
             }
@@ -150,7 +160,8 @@ impl<'a> Session<'a> {
             let (committed, next) = commit_and_read_ahead(commit, reader.next_load(bytes)).await;
             self.sent_at = Instant::now();
             // Records that pass through do not say where they come from: only this does.
-            if load.parts.iter().flat_map(|part| &part.pieces).any(|piece| piece.passed) {
+            let passed = load.parts.iter().flat_map(|part| &part.pieces).any(|piece| piece.passed);
+            if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&load, it, all)) || passed {
                 self.route.save().await;
             }
             let outcomes = committed.map_err(Ended::Target)?;
@@ -167,6 +178,29 @@ impl<'a> Session<'a> {
                 self.settle(part.key, outcome, &mut load);
             }
         }
+    }
+
+    /// Whether all positions are to be committed again. Those of an old identity are left alone.
+    fn is_refresh_due(&self) -> bool {
+        let is_due = Instant::now() >= self.refresh_due;
+        is_due && !self.writer.written.is_empty() && self.rollback.is_none()
+    }
+
+    /// Notes the leader epochs of the partitions whose positions were committed with a load.
+    /// Returns whether that has to be saved.
+    fn confirm_epochs(&self, load: &Load, outcomes: &[Outcome], all: bool) -> bool {
+        let arrived = load.parts.iter().zip(outcomes);
+        let arrived = arrived.filter(|(_, outcome)| matches!(outcome, Outcome::Committed));
+        let arrived: BTreeSet<&Key> = arrived.map(|(part, _)| &part.key).collect();
+        let mut is_news = false;
+        for read in self.reader.partitions.iter().filter(|_| self.rollback.is_none()) {
+            let has_arrived = arrived.contains(&read.key);
+            if all || has_arrived {
+                is_news |=
+                    self.route.store.confirm_epoch(&read.key, read.leader_epoch, has_arrived);
+            }
+        }
+        is_news
     }
 
     /// Reads a part again that did not arrive: what was read behind it meanwhile cannot go first.

@@ -7,6 +7,9 @@
 //! topic <route> <topic>   TopicRecord: the topic's ids on both sides, how far each partition is
 //! ```
 //!
+//! A route's and a topic's record are followed by their history, also in postcard. Releases that
+//! do not know it ignore it and do not write it.
+//!
 //! The positions that the target has committed win, but a target forgets them after seven days
 //! (`offsets.retention.minutes`); then these say what it has confirmed. Like any topic it is
 //! replicated, so that the next gateway that runs the route knows as much.
@@ -23,11 +26,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use weir_core::batch::Builder;
 use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;
 
+use super::reader::Key;
 use crate::client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
 
 /// Where it is kept.
@@ -54,6 +59,25 @@ pub(super) struct RouteRecord {
     pub tokens: Vec<u64>,
     /// The route's patterns of topics when it last ran.
     pub patterns: Vec<String>,
+    #[serde(skip)]
+    pub history: RouteHistory,
+}
+
+/// The restores that a route knows of, each by the first leader epoch after it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RouteHistory {
+    pub last_restore: i32,
+    /// The earliest restore for which the route has not taken a new identity yet.
+    pub pending_restore: Option<i32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TopicHistory {
+    /// By partition: the leader epoch in which this site last held the route's identity at the
+    /// target. A process that commits later has the same records up to the end of that epoch.
+    pub epochs: Vec<i32>,
+    /// Partitions whose gap marker for a restore has not arrived yet.
+    pub unmarked: BTreeSet<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +90,8 @@ pub(super) struct TopicRecord {
     pub is_older: bool,
     /// By partition. What is missing starts at offset 0.
     pub places: Vec<PartitionProgress>,
+    #[serde(skip)]
+    pub history: TopicHistory,
 }
 
 /// How far the target has a partition.
@@ -167,6 +193,23 @@ impl RouteStore {
         }
     }
 
+    /// The route holds its identity at the target in this leader epoch of a partition, and any
+    /// marker that was due has arrived if `is_marked`. Returns whether that is news.
+    pub fn confirm_epoch(&self, (topic, partition): &Key, epoch: i32, is_marked: bool) -> bool {
+        let mut state = self.0.state.borrow_mut();
+        let Some(record) = state.topics.get_mut(&**topic) else { return false };
+        let (history, index) = (&mut record.history, *partition as usize);
+        if history.epochs.len() <= index {
+            history.epochs.resize(index + 1, -1);
+        }
+        let is_news = std::mem::replace(&mut history.epochs[index], epoch) != epoch;
+        let is_news = is_marked && history.unmarked.remove(partition) || is_news;
+        if is_news {
+            state.unsaved.insert(topic.to_string());
+        }
+        is_news
+    }
+
     /// The target has confirmed a partition up to a position.
     pub fn confirm(&self, topic: &str, partition: i32, position: i64, target_next: i64) {
         let mut state = self.0.state.borrow_mut();
@@ -209,12 +252,14 @@ impl RouteStore {
             state.saved_at = Some(Instant::now());
             let names = std::mem::take(&mut state.unsaved);
             let record = |name: &String| {
-                let value = encode(state.topics.get(name)?);
+                let topic = state.topics.get(name)?;
+                let value = encode(&(topic, &topic.history));
                 Some((format!("topic {} {name}", self.0.route), Some(value)))
             };
             let mut records: Vec<_> = names.iter().filter_map(record).collect();
             if let Some(route) = state.route.as_ref().filter(|_| state.is_route_unsaved) {
-                records.push((format!("route {}", self.0.route), Some(encode(route))));
+                let value = encode(&(route, route.history));
+                records.push((format!("route {}", self.0.route), Some(value)));
             }
             (names, records)
         };
@@ -259,11 +304,14 @@ impl RouteStore {
         match (kind, topic) {
             (Some("paused"), None) => state.is_paused = value.is_some(),
             (Some("route"), None) if !is_newer(state.is_route_unsaved) => {
-                state.route = value.and_then(decode);
+                let route = value.and_then(decode);
+                state.route = route.map(|(route, history)| RouteRecord { history, ..route });
             }
             (Some("topic"), Some(topic)) if !is_newer(state.unsaved.contains(topic)) => {
                 match value.and_then(decode) {
-                    Some(record) => state.topics.insert(topic.to_string(), record),
+                    Some((record, history)) => {
+                        state.topics.insert(topic.to_string(), TopicRecord { history, ..record })
+                    }
                     None => state.topics.remove(topic),
                 };
             }
@@ -295,8 +343,8 @@ fn encode(record: &impl Serialize) -> Vec<u8> {
     [&[VERSION][..], &record].concat()
 }
 
-/// `None` for what a later release wrote.
-fn decode<T: for<'a> Deserialize<'a>>(value: &[u8]) -> Option<T> {
-    let (version, record) = value.split_first()?;
-    (*version == VERSION).then(|| postcard::from_bytes(record).ok())?
+/// Decodes a record and its history. `None` for what a later release wrote.
+fn decode<T: DeserializeOwned, H: DeserializeOwned + Default>(value: &[u8]) -> Option<(T, H)> {
+    let (record, rest) = postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()?;
+    Some((record, postcard::from_bytes(rest).unwrap_or_default()))
 }

@@ -304,6 +304,7 @@ impl Writer {
         for Slice { part, from, to } in &slices {
             let Some(written) = self.written.get(&part.key) else { continue };
             let mut written = written.clone();
+            written.metadata.epoch = part.epoch;
             match from == to {
                 true => written.position = part.next,
                 // The pairs are those of the newest transaction.

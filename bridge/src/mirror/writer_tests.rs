@@ -50,7 +50,7 @@ fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -
         let (section, codec) = (section.into(), Codec::None);
         Piece { header, codec, section, first, last, passed: false, is_marker: false }
     });
-    LoadPart { key: key(topic), pieces: pieces.collect(), next: to, loops: 0 }
+    LoadPart { key: key(topic), pieces: pieces.collect(), next: to, loops: 0, epoch: None }
 }
 
 fn load(parts: Vec<LoadPart>) -> Load {

@@ -1,0 +1,235 @@
+//! Detects that the target's positions belong to another history of the source, and continues
+//! under a new identity from the point where the two histories fork.
+//!
+//! | evidence | cause | the histories are the same up to |
+//! |---|---|---|
+//! | the site has a new restore point | `weir restore` | the first epoch after the restore |
+//! | a position lies beyond the end of its epoch | a card was copied back | the end of that epoch |
+//! | a position has an unknown token | the same, or a clone | the last epoch with contact |
+//!
+//! A partition resumes at the target's position or at the fork, whichever is lower. If the fork is
+//! unknown, it resumes at the position that the site has saved: that may repeat records, but skips
+//! none.
+//!
+//! After `weir restore` the records before the fork are still sent under the old identity. Its
+//! positions then say that they have arrived, in case the same backup is restored once more.
+
+use std::collections::BTreeMap;
+
+use super::backlog::wanted;
+use super::position::Metadata;
+use super::reader::Key;
+use super::route::Running;
+use super::session::Ended;
+use super::store::{PartitionProgress, TopicRecord, is_another};
+use crate::client::{CommittedOffset, EpochEnd, ErrorKind, Partition, Topic};
+
+/// How the source's history differs from the one that the target has.
+#[derive(Debug, Default)]
+pub(super) struct Rollback {
+    topics: Vec<Topic>,
+    forks: BTreeMap<Key, Fork>,
+    /// The first leader epoch after the restore, if that is the cause.
+    restore_epoch: Option<i32>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Fork {
+    /// The first offset that may hold another record than it did in the target's history.
+    offset: i64,
+    /// The progress of the route, limited to the shared history.
+    place: PartitionProgress,
+    /// Whether the source is known to have lost records here. A clone has lost none.
+    is_loss: bool,
+}
+
+/// A position at the target, and what the source's log says about its epoch.
+struct Position {
+    offset: i64,
+    metadata: Metadata,
+    epoch_end: Option<EpochEnd>,
+    /// The source has not reached the position's epoch yet.
+    is_from_the_future: bool,
+}
+
+impl Position {
+    fn is_beyond_its_epoch(&self) -> bool {
+        self.epoch_end.is_some_and(|end| end.offset < self.offset)
+    }
+
+    /// Whether the source has never had a record in the position's epoch.
+    fn has_unknown_epoch(&self) -> bool {
+        self.epoch_end.is_some_and(|end| Some(end.epoch) != self.metadata.epoch)
+    }
+}
+
+impl Rollback {
+    /// Compares the positions that the target has committed with the source's log.
+    pub async fn detect(
+        route: &Running,
+        committed: &[CommittedOffset],
+    ) -> Result<Option<Rollback>, Ended> {
+        let cluster = route.source.cluster(None).await.map_err(Ended::Source)?;
+        let topics = wanted(&route.filter, cluster);
+        let (positions, has_lost_partitions) = positions(route, &topics, committed).await?;
+        let record = route.store.route().unwrap_or_default();
+        let is_foreign = match record.tokens.is_empty() {
+            true => positions.values().any(Position::has_unknown_epoch),
+            false => {
+                let tokens =
+                    committed.iter().filter_map(|it| Metadata::decode(&it.metadata)?.token);
+                tokens.into_iter().any(|token| !record.tokens.contains(&token))
+            }
+        };
+        let is_foreign = is_foreign || positions.values().any(|it| it.is_from_the_future);
+        let restore_epoch = record.history.pending_restore;
+        let is_behind =
+            has_lost_partitions || positions.values().any(Position::is_beyond_its_epoch);
+        if restore_epoch.is_none() && !is_foreign && !is_behind {
+            return Ok(None);
+        }
+        let mut forks = BTreeMap::new();
+        for topic in &topics {
+            for partition in &topic.partitions {
+                let key: Key = (topic.name.as_str().into(), partition.index);
+                let position = positions.get(&key);
+                let shared = match restore_epoch {
+                    Some(first) => {
+                        end_of(route, topic, partition, first - 1).await?.map(|it| it.offset)
+                    }
+                    // Without transactions nothing stops two clones from committing in turn.
+                    None if is_foreign && !route.settings.transactional => None,
+                    None if is_foreign => last_contact_end(route, topic, partition).await?,
+                    None => Some(i64::MAX),
+                };
+                let saved = route.store.place(&topic.name, topic.id, partition.index);
+                let is_behind = !is_foreign && position.is_some_and(Position::is_beyond_its_epoch);
+                let is_loss = restore_epoch.is_some() || is_behind;
+                forks.insert(key, Fork::new(shared, saved, position, is_loss));
+            }
+        }
+        Ok(Some(Rollback { topics, forks, restore_epoch }))
+    }
+
+    /// Whether records from before a restore still have to be sent under the old identity.
+    pub fn has_backlog(&self) -> bool {
+        let is_unsent = |fork: &Fork| fork.place.position < fork.offset;
+        self.restore_epoch.is_some() && self.forks.values().any(is_unsent)
+    }
+
+    /// The offset up to which a partition may be sent under the old identity.
+    pub fn end(&self, key: &Key) -> i64 {
+        self.forks.get(key).map_or(0, |fork| fork.offset.max(fork.place.position))
+    }
+
+    /// Saves where each partition resumes, and gives the route a new identity.
+    pub async fn resume(self, route: &mut Running) {
+        for topic in &self.topics {
+            let forks = topic.partitions.iter().filter_map(|partition| {
+                let key: Key = (topic.name.as_str().into(), partition.index);
+                Some((partition.index, self.forks.get(&key)?))
+            });
+            let mut record = match route.store.topic(&topic.name) {
+                // Its next session writes a marker for the topic that was created again.
+                Some(saved) if is_another(saved.source_id, topic.id) => continue,
+                Some(saved) => saved,
+                None => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
+            };
+            record.places = forks.clone().map(|(_, fork)| fork.place).collect();
+            record.history.epochs.clear();
+            let lost = forks.filter(|(_, fork)| fork.is_loss).map(|(index, _)| index);
+            record.history.unmarked.extend(lost);
+            route.store.set_topic(&topic.name, record);
+        }
+        let cause = match self.restore_epoch {
+            Some(_) => "this gateway was restored from a backup",
+            None => "the centre has records that this gateway lacks, as after a card was copied",
+        };
+        route.renew_identity(cause).await;
+    }
+}
+
+impl Fork {
+    /// `shared`: up to where the histories are known to be the same, if anything is known.
+    fn new(
+        shared: Option<i64>,
+        saved: PartitionProgress,
+        position: Option<&Position>,
+        is_loss: bool,
+    ) -> Fork {
+        let own_end = position.filter(|it| it.is_beyond_its_epoch()).and_then(|it| it.epoch_end);
+        let offset = shared.unwrap_or(0).min(own_end.map_or(i64::MAX, |end| end.offset));
+        let mut place = saved;
+        if let Some(position) = position {
+            place.position = saved.position.max(position.offset.min(offset));
+            place.target_next = saved.target_next.max(position.metadata.target_next());
+        }
+        if let Some(end) = own_end.filter(|_| shared == Some(i64::MAX)) {
+            // An unclean election can take back even what this site has saved as confirmed.
+            place.position = place.position.min(end.offset);
+        }
+        Fork { offset, place, is_loss }
+    }
+}
+
+/// The committed positions of the source's partitions, and whether there are positions of
+/// partitions that its topics do not have.
+async fn positions(
+    route: &Running,
+    topics: &[Topic],
+    committed: &[CommittedOffset],
+) -> Result<(BTreeMap<Key, Position>, bool), Ended> {
+    let topics: BTreeMap<&str, &Topic> = topics.iter().map(|it| (it.name.as_str(), it)).collect();
+    let (mut positions, mut has_lost_partitions) = (BTreeMap::new(), false);
+    for one in committed {
+        let name = one.topic.strip_prefix(&route.settings.prefix);
+        let Some(topic) = name.and_then(|name| topics.get(name)) else { continue };
+        let metadata = Metadata::decode(&one.metadata).unwrap_or_default();
+        if is_another(metadata.topic_id, topic.id) {
+            continue;
+        }
+        let Some(partition) = topic.partitions.get(one.partition as usize) else {
+            has_lost_partitions |= metadata.token.is_some();
+            continue;
+        };
+        let is_from_the_future =
+            partition.leader_epoch >= 0 && metadata.epoch > Some(partition.leader_epoch);
+        let epoch_end = match metadata.epoch {
+            Some(epoch) => end_of(route, topic, partition, epoch).await?,
+            None => None,
+        };
+        let key: Key = (topic.name.as_str().into(), one.partition);
+        positions
+            .insert(key, Position { offset: one.offset, metadata, epoch_end, is_from_the_future });
+    }
+    Ok((positions, has_lost_partitions))
+}
+
+/// The end of the epoch in which this site last held its identity at the target.
+pub(super) async fn last_contact_end(
+    route: &Running,
+    topic: &Topic,
+    partition: &Partition,
+) -> Result<Option<i64>, Ended> {
+    let saved = route.store.topic(&topic.name).filter(|it| !is_another(it.source_id, topic.id));
+    let epoch = saved.and_then(|it| it.history.epochs.get(partition.index as usize).copied());
+    let Some(epoch) = epoch else { return Ok(None) };
+    Ok(end_of(route, topic, partition, epoch).await?.map(|end| end.offset))
+}
+
+/// Where an epoch ends at the source. `None` if the source cannot tell: a partition without a
+/// leader must not stop the others for long.
+async fn end_of(
+    route: &Running,
+    topic: &Topic,
+    partition: &Partition,
+    epoch: i32,
+) -> Result<Option<EpochEnd>, Ended> {
+    if partition.leader < 0 && !route.is_starting() {
+        return Ok(None);
+    }
+    match route.source.epoch_end(&topic.name, partition.index, epoch).await {
+        Err(error) if error.kind == ErrorKind::Unsupported => Ok(None),
+        answer => answer.map_err(Ended::Source),
+    }
+}

@@ -1,0 +1,211 @@
+//! A gateway whose history goes back, by `weir restore` or by a copy made by hand, and what its
+//! mirror, its consumers and its producers make of that.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use weir_bridge::client::{Acks, Broker, OwnedRecord};
+use weir_bridge::mirror::GAP;
+use weir_core::wire::producers::InitProducerIdRequest;
+use weir_tests::numbered::{batch, client, create, numbers, try_records};
+use weir_tests::tools::run;
+use weir_tests::{Gateway, wait_for};
+
+const TOPIC: &str = "numbers";
+
+/// A gateway that mirrors to another one.
+struct Station {
+    gateway: Gateway,
+    centre: Gateway,
+}
+
+impl Station {
+    fn new(name: &str) -> Station {
+        let mut centre = Gateway::new(&format!("{name}-centre")).set("flash.bytes=128MiB");
+        centre.start();
+        let route = format!(
+            "[[mirror]]\nname = 'centre'\nbootstrap = ['{}']\ntopics = ['{TOPIC}']\n\
+             prefix = 'gw.'\nlinger_ms = 10\n",
+            centre.bootstrap()
+        );
+        let mut gateway = Gateway::new(name).set("flash.bytes=128MiB").config(&route);
+        gateway.start();
+        smol::block_on(create(&client(&gateway.bootstrap()), TOPIC, 1));
+        // A starting mirror finds the topic at once.
+        gateway.restart();
+        Station { gateway, centre }
+    }
+
+    fn write(&self, numbers: Range<u32>) {
+        let client = client(&self.gateway.bootstrap());
+        smol::block_on(client.produce(TOPIC, 0, batch(numbers, false), Acks::All)).unwrap();
+    }
+
+    /// Writes records and waits until the last one is at the centre.
+    fn mirror(&self, numbers: Range<u32>) {
+        self.write(numbers.clone());
+        self.wait_for(numbers.end - 1);
+    }
+
+    fn wait_for(&self, number: u32) {
+        wait_for("the record is mirrored", Duration::from_secs(90), || {
+            numbers(&self.at_centre().0).contains(&number).then_some(())
+        });
+    }
+
+    /// The records at the centre, and the gap markers.
+    fn at_centre(&self) -> (Vec<OwnedRecord>, Vec<OwnedRecord>) {
+        let (client, topic) = (client(&self.centre.bootstrap()), format!("gw.{TOPIC}"));
+        let is_there = smol::block_on(client.topic(&topic)).is_ok();
+        let records = is_there.then(|| smol::block_on(try_records(&client, &topic, 0)).ok());
+        let is_data = |record: &OwnedRecord| record.key.as_deref() != Some(GAP.as_bytes());
+        records.flatten().unwrap_or_default().into_iter().partition(is_data)
+    }
+
+    /// The centre has the numbers up to `count`, no source offset twice, and this many markers.
+    fn check(&self, count: u32, markers_count: usize) {
+        self.wait_for(count - 1);
+        let (records, markers) = self.at_centre();
+        assert_eq!(numbers(&records), (0..count).collect::<Vec<_>>());
+        let origin = |record: &OwnedRecord| {
+            let is_origin = |name: &str| name == "weir.cluster" || name == "weir.offset";
+            record.headers.iter().filter(|(name, _)| is_origin(name)).cloned().collect::<Vec<_>>()
+        };
+        assert_eq!(records.iter().map(origin).collect::<BTreeSet<_>>().len(), records.len());
+        assert_eq!(markers.len(), markers_count, "{markers:?}");
+    }
+
+    fn backup(&self) {
+        let folder = self.gateway.folder().join("backup");
+        self.gateway.weir(&["backup", folder.to_str().unwrap()]).success();
+    }
+
+    /// Loses the card and restores the backup, without starting the gateway.
+    fn restore(&mut self) {
+        self.gateway.kill();
+        let (backup, data) = (self.gateway.folder().join("backup"), self.gateway.data());
+        fs::remove_dir_all(&data).unwrap();
+        let restore = ["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()];
+        self.gateway.weir(&restore).success();
+    }
+
+    /// Starts the gateway without a link, writes records, and restarts it with the link.
+    fn write_offline(&mut self, numbers: Range<u32>) {
+        let centre = self.centre.bootstrap();
+        let online = self.gateway.reconfigure(|it| it.replace(&centre, "127.0.0.1:1"));
+        self.gateway.start();
+        self.write(numbers);
+        assert!(self.gateway.stop().success());
+        self.gateway.reconfigure(|_| online.clone());
+        self.gateway.start();
+    }
+
+    fn leader_epoch(&self) -> i32 {
+        let topic = smol::block_on(client(&self.gateway.bootstrap()).topic(TOPIC)).unwrap();
+        topic.partitions[0].leader_epoch
+    }
+
+    fn epoch_end(&self, epoch: i32) -> i64 {
+        let client = client(&self.gateway.bootstrap());
+        smol::block_on(client.epoch_end(TOPIC, 0, epoch)).unwrap().unwrap().offset
+    }
+
+    fn producer_id(&self) -> i64 {
+        let (client, request) =
+            (client(&self.gateway.bootstrap()), InitProducerIdRequest::default());
+        smol::block_on(client.request(Broker::Any, &request)).unwrap().producer_id
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    run(Command::new("cp").args(["-aT", "--sparse=always"]).arg(from).arg(to)).success();
+}
+
+#[test]
+fn after_a_restore_the_centre_gets_each_record_once_and_clients_see_new_ids() {
+    for restarts in [0, 2] {
+        let mut station = Station::new(&format!("restore-{restarts}"));
+        station.mirror(0..100);
+        station.backup();
+        (0..restarts).for_each(|_| station.gateway.restart());
+        station.mirror(100..200);
+        let (epoch, producer_id) = (station.leader_epoch(), station.producer_id());
+        station.restore();
+        station.write_offline(200..350);
+        station.check(350, 1);
+        assert!(station.leader_epoch() > epoch && station.producer_id() > producer_id);
+        assert_eq!(station.epoch_end(epoch), 100, "consumers are told where the log forks");
+    }
+}
+
+#[test]
+fn a_backlog_arrives_once_however_often_its_backup_is_restored() {
+    let mut station = Station::new("restore-twice");
+    station.mirror(0..50);
+    station.gateway.weir(&["mirror", "pause", "centre"]).success();
+    wait_for("the route pauses", Duration::from_secs(30), || {
+        let status = station.gateway.http("/api/v1/mirror")?.1;
+        status.contains(r#""state":"paused""#).then_some(())
+    });
+    station.write(50..100);
+    station.backup();
+    for (round, new) in [(1, 100..130), (2, 130..300)] {
+        station.restore();
+        station.gateway.start();
+        station.write(new.clone());
+        station.gateway.weir(&["mirror", "resume", "centre"]).success();
+        station.check(new.end, round);
+    }
+}
+
+#[test]
+fn a_card_that_is_copied_back_loses_and_repeats_nothing_at_the_centre() {
+    for (is_stopped, markers) in [(false, 1), (true, 0)] {
+        let mut station = Station::new(&format!("copied-back-{is_stopped}"));
+        station.mirror(0..100);
+        let (data, image) = (station.gateway.data(), station.gateway.folder().join("image"));
+        if is_stopped {
+            assert!(station.gateway.stop().success());
+            copy(&data, &image);
+            station.gateway.start();
+        } else {
+            weir_tests::tools::signal(station.gateway.pid(), "STOP");
+            copy(&data, &image);
+            weir_tests::tools::signal(station.gateway.pid(), "CONT");
+        }
+        station.mirror(100..200);
+        let producer_id = station.producer_id();
+        station.gateway.kill();
+        copy(&image, &data);
+        station.write_offline(200..350);
+        station.check(350, markers);
+        assert_ne!(station.producer_id(), producer_id);
+    }
+}
+
+#[test]
+fn a_log_that_is_older_than_its_data_folder_counts_as_restored() {
+    let mut station = Station::new("older-log");
+    station.mirror(0..100);
+    let (log, old) =
+        (station.gateway.data().join("flash.log"), station.gateway.folder().join("old"));
+    assert!(station.gateway.stop().success());
+    copy(&log, &old);
+    station.gateway.start();
+    station.mirror(100..200);
+    let epoch = station.leader_epoch();
+    assert!(station.gateway.stop().success());
+    // A shorter file is refused outright. A raw partition or a log that has wrapped is not shorter.
+    let bytes = fs::metadata(&log).unwrap().len();
+    copy(&old, &log);
+    fs::File::options().write(true).open(&log).unwrap().set_len(bytes).unwrap();
+    station.write_offline(200..350);
+    station.check(350, 1);
+    assert_eq!(station.epoch_end(epoch), 100);
+    assert_eq!(station.gateway.log().matches("older than the rest of the data folder").count(), 1);
+}
