@@ -3,11 +3,15 @@
 //! ```text
 //! backup.json             whose backup it is, and which slots it has; written last
 //! slots/SEG_SEQ-BYTES     what a slot held, as far as it counted
+//! slots/SEG_SEQ-BYTES.N   the same, if the backup before had other contents under that name
 //! ```
 //!
-//! A use of a slot has a number that never comes back, and what it holds does not change. So the
-//! next backup into the same folder copies only what is new, and one that is interrupted leaves the
-//! one before as it was.
+//! A use of a slot has a number, and its contents do not change. So the next backup into the same
+//! folder copies only what is new, and one that is interrupted leaves the one before as it was.
+//! The numbers do repeat after a restore or a rollback by hand, so a file is only kept if it
+//! matches the gateway's slot.
+//!
+//! A backup has version 1 unless it has a file of the second form, which needs version 2.
 //!
 //! Why one file for each slot: sticks are often formatted with FAT, where a file has 4 GiB at most
 //! and no holes.
@@ -22,7 +26,8 @@ use std::path::{Path, PathBuf};
 use weir_core::log::inspect::{Geometry, bytes_of, superblocks};
 use weir_core::node::Node;
 
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+const VERSION_WITHOUT_VARIANTS: u32 = 1;
 const MANIFEST: &str = "backup.json";
 const SLOTS: &str = "slots";
 
@@ -52,6 +57,26 @@ pub struct Use {
     pub slot: u32,
     pub seg_seq: u64,
     pub bytes: u32,
+    /// Tells apart the files of uses that have the same number and size.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub variant: u32,
+}
+
+fn is_zero(variant: &u32) -> bool {
+    *variant == 0
+}
+
+impl Use {
+    fn file_name(&self) -> String {
+        match self.variant {
+            0 => format!("{:012x}-{:x}", self.seg_seq, self.bytes),
+            variant => format!("{:012x}-{:x}.{variant}", self.seg_seq, self.bytes),
+        }
+    }
+
+    pub fn path(&self, backup: &Path) -> PathBuf {
+        backup.join(SLOTS).join(self.file_name())
+    }
 }
 
 impl Manifest {
@@ -59,7 +84,7 @@ impl Manifest {
         let (log, status) = (node.log(), node.log().stats());
         let uses = log.slot_uses().into_iter();
         Manifest {
-            version: VERSION,
+            version: VERSION_WITHOUT_VARIANTS,
             weir: env!("WEIR_VERSION").into(),
             made_ms,
             node: node.id().0,
@@ -69,7 +94,7 @@ impl Manifest {
             slots: status.slots,
             medium_bytes: medium_bytes.min(bytes_of(status.slot_bytes as u32, status.slots)),
             uses: uses
-                .map(|it| Use { slot: it.slot, seg_seq: it.seg_seq, bytes: it.bytes })
+                .map(|it| Use { slot: it.slot, seg_seq: it.seg_seq, bytes: it.bytes, variant: 0 })
                 .collect(),
         }
     }
@@ -108,7 +133,10 @@ pub struct Backup {
 
 impl Backup {
     /// What a folder is going to hold.
-    pub fn new(folder: &Path, manifest: Manifest) -> Result<Backup, String> {
+    pub fn new(folder: &Path, mut manifest: Manifest) -> Result<Backup, String> {
+        if manifest.uses.iter().any(|one| one.variant > 0) {
+            manifest.version = VERSION;
+        }
         let superblock = manifest.superblock();
         let superblock = superblock.ok_or("the backup speaks of slots that no log has")?;
         let by_slot = manifest.uses.iter().map(|one| (one.slot, *one)).collect();
@@ -159,7 +187,7 @@ impl Backup {
     }
 
     pub fn path(&self, of: &Use) -> PathBuf {
-        self.slots_folder().join(format!("{:012x}-{:x}", of.seg_seq, of.bytes))
+        of.path(&self.folder)
     }
 
     /// What is not there in whole.

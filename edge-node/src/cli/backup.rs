@@ -11,27 +11,33 @@ use crate::backup::{Backup, Manifest, Use};
 use crate::http::PIECE_BYTES;
 use crate::store::has_room;
 use crate::units::format_bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// How often the copy starts again at most. Each time less is left, unless the gateway writes its
 /// whole log faster than it can be copied.
 const ROUNDS_MAX: u32 = 50;
 
+/// The end of a slot, with the trailer of its footer.
+const TAIL_BYTES: u32 = 4096;
+
 pub fn command(args: &BackupArgs) -> Outcome {
     let before = may_hold(&args.folder)?;
     let mut copied = Copied::default();
     for _ in 0..ROUNDS_MAX {
-        let manifest: Manifest = args.target.get(PATH)?;
+        let mut manifest: Manifest = args.target.get(PATH)?;
         if before.as_ref().is_some_and(|before| before.store != manifest.store) {
             return Err(Failure::Failed(format!(
                 "{} holds the backup of another gateway, or of one that began with an empty log \
                  since: name a folder of its own",
                 args.folder.display()
             )));
+        }
+        if !choose_files(args, before.as_ref(), &mut manifest, &copied)? {
+            continue;
         }
         let backup = Backup::new(&args.folder, manifest)?;
         if !copy(args, &backup, &mut copied)? {
@@ -79,6 +85,68 @@ fn may_hold(folder: &Path) -> Result<Option<Manifest>, Failure> {
     Ok(before)
 }
 
+/// Picks a file for each slot: an existing one only if it matches the slot, and never one that the
+/// backup before still needs for other contents. False when the gateway has reused a slot.
+fn choose_files(
+    args: &BackupArgs,
+    before: Option<&Manifest>,
+    manifest: &mut Manifest,
+    copied: &Copied,
+) -> Result<bool, Failure> {
+    let before = before.iter().flat_map(|manifest| &manifest.uses);
+    let before: BTreeMap<_, _> = before.map(|it| ((it.seg_seq, it.bytes), it.variant)).collect();
+    let slot_bytes = manifest.slot_bytes;
+    for one in &mut manifest.uses {
+        let needed = before.get(&(one.seg_seq, one.bytes)).copied();
+        for variant in needed.into_iter().chain([needed.map_or(0, |variant| variant + 1)]) {
+            one.variant = variant;
+            let path = one.path(&args.folder);
+            let is_fresh = Some(variant) != needed && copied.uses.contains(&one.seg_seq);
+            let file = File::open(&path).ok().filter(|_| !is_fresh);
+            let Some(file) = file else { continue };
+            match matches(args, one, &file, slot_bytes)? {
+                None => return Ok(false),
+                Some(true) => break,
+                Some(false) if Some(variant) == needed => {}
+                Some(false) => drop(fs::remove_file(path)),
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Whether a file has the contents of a slot; `None` when the gateway has reused the slot. Of a
+/// full slot only the last block is compared: it holds the checksum of the last commit group, which
+/// covers all earlier ones.
+fn matches(
+    args: &BackupArgs,
+    one: &Use,
+    file: &File,
+    slot_bytes: u32,
+) -> Result<Option<bool>, Failure> {
+    let from = if one.bytes == slot_bytes { one.bytes.saturating_sub(TAIL_BYTES) } else { 0 };
+    for at in (from..one.bytes).step_by(PIECE_BYTES as usize) {
+        let Some(piece) = piece(args, one, at)? else { return Ok(None) };
+        let mut kept = vec![0; piece.len()];
+        if file.read_exact_at(&mut kept, at.into()).is_err() || kept != piece {
+            return Ok(Some(false));
+        }
+    }
+    Ok(Some(true))
+}
+
+/// Reads the next piece of a slot; `None` when the gateway has reused the slot.
+fn piece(args: &BackupArgs, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failure> {
+    let bytes = PIECE_BYTES.min(one.bytes - at);
+    let Use { slot, seg_seq, .. } = one;
+    let path = format!("{PATH}/{slot}?seg_seq={seg_seq}&at={at}&bytes={bytes}");
+    match args.target.ask("GET", &path)? {
+        (code, piece) if code == "200" && piece.len() == bytes as usize => Ok(Some(piece)),
+        (code, _) if code == "409" => Ok(None),
+        (code, said) => Err(args.target.refused(&code, &String::from_utf8_lossy(&said))?),
+    }
+}
+
 /// Copies what is missing; false when the gateway has reused something of it.
 fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool, Failure> {
     let cannot = |error: std::io::Error| {
@@ -97,22 +165,13 @@ fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool,
         let file = options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = file.open(backup.path(one)).map_err(cannot)?;
         for at in (0..one.bytes).step_by(PIECE_BYTES as usize) {
-            let bytes = PIECE_BYTES.min(one.bytes - at);
-            let Use { slot, seg_seq, .. } = one;
-            let path = format!("{PATH}/{slot}?seg_seq={seg_seq}&at={at}&bytes={bytes}");
-            let piece = match args.target.ask("GET", &path)? {
-                (code, piece) if code == "200" && piece.len() == bytes as usize => piece,
-                (code, _) if code == "409" => {
-                    drop(fs::remove_file(backup.path(one)));
-                    return Ok(false);
-                }
-                (code, said) => {
-                    return Err(args.target.refused(&code, &String::from_utf8_lossy(&said))?);
-                }
+            let Some(piece) = piece(args, one, at)? else {
+                drop(fs::remove_file(backup.path(one)));
+                return Ok(false);
             };
             file.write_all(&piece).map_err(cannot)?;
-            copied.bytes += u64::from(bytes);
-            progress.add(u64::from(bytes));
+            copied.bytes += piece.len() as u64;
+            progress.add(piece.len() as u64);
         }
         file.sync_data().map_err(cannot)?;
         copied.uses.insert(one.seg_seq);

@@ -5,12 +5,13 @@
 //! records arrived; `cluster-level-4` has a user and ACLs; `cluster-level-5` has transactions that
 //! were committed, aborted and left open, `cluster-level-6` also some of the second protocol;
 //! `cluster-level-7` has a consumer group of KIP-848 with a member, `cluster-level-8` a share
-//! group, and `cluster-level-9` a streams group with a member. A new format gets a test and a pair
-//! of its own, which the binary in `WEIR_BIN` makes:
+//! group, and `cluster-level-9` a streams group with a member. `backups` has the fixtures with
+//! backups. A new format gets a test and a pair of its own, which the binary in `WEIR_BIN` makes:
 //! `FIXTURE=log-format-2 cargo test -p weir-tests --test released log_format_2`.
 
 #![allow(clippy::unwrap_used)]
 
+mod backups;
 mod surface;
 
 use serde_json::{Value, json};
@@ -307,6 +308,13 @@ fn opens_whole(name: &str) {
 }
 
 fn make(name: &str) {
+    let mut gateway = filled();
+    gateway.start();
+    pack(gateway, name, &["data"]);
+}
+
+/// A stopped gateway whose store has something of everything.
+fn filled() -> Gateway {
     let mut gateway = gateway("released-made");
     for turn in ["0", "1", "2"] {
         gateway.start();
@@ -319,11 +327,15 @@ fn make(name: &str) {
         // One power cut and one orderly stop lie behind it, and another cut at its end.
         if turn == "1" { assert!(gateway.stop().success()) } else { gateway.kill() }
     }
-    gateway.start();
+    gateway
+}
+
+/// Kills a gateway, and keeps some of its folders and what its clients found as a fixture.
+fn pack(mut gateway: Gateway, name: &str, folders: &[&str]) {
     let ledger = serde_json::to_string_pretty(&found(&gateway)).unwrap();
     gateway.kill();
     std::fs::write(here(&format!("{name}.json")), ledger + "\n").unwrap();
     let mut pack = Command::new("tar");
     pack.env("XZ_OPT", "-9e").arg("-C").arg(gateway.folder()).args(["-S", "-cJf"]);
-    run(pack.arg(here(&format!("{name}.tar.xz"))).arg("data")).success();
+    run(pack.arg(here(&format!("{name}.tar.xz"))).args(folders)).success();
 }
