@@ -85,7 +85,9 @@ fn the_first_user_is_the_administrator_and_gives_rights_to_others() {
     let last = weir_as(&gateway, "root", "first", &["user", "remove", "root"]);
     assert!(last.stderr.contains("last administrator"), "{}", last.stderr);
     let removed = list(&["user", "remove", "device-7"]);
-    assert!(removed.contains("2 ACLs"), "{removed}");
+    assert!(removed.contains("the ACL that named them"), "{removed}");
+    let table = list(&["acl", "list"]);
+    assert!(table.contains("deny read") && table.contains("Weir:closed"), "{table}");
     let gone = weir_as(&gateway, "device-7", "wa ter", &["topic", "list"]);
     assert_eq!(gone.code, Some(1));
 }

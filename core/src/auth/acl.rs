@@ -96,6 +96,9 @@ codes! {
     }
 }
 
+/// The principal of placeholders. Its type is not `User`, so it matches no client.
+pub const PLACEHOLDER: &str = "Weir:closed";
+
 /// One entry of the access control lists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acl {
@@ -118,6 +121,30 @@ impl Acl {
             && self.operation == Operation::All
             && self.permission == Permission::Allow
             && self.principal != "User:*"
+    }
+
+    /// An ACL that allows nothing and keeps this one's resource closed.
+    pub fn placeholder(&self) -> Acl {
+        Acl {
+            resource: self.resource,
+            pattern: self.pattern,
+            name: self.name.clone(),
+            principal: PLACEHOLDER.into(),
+            host: "*".into(),
+            operation: Operation::All,
+            permission: Permission::Deny,
+        }
+    }
+
+    pub fn is_placeholder(&self) -> bool {
+        self.principal == PLACEHOLDER
+    }
+
+    /// Whether this ACL closes a resource that `auth.default = "allow"` would open. Having an
+    /// administrator does not keep other users from describing the cluster.
+    pub fn closes_resource(&self) -> bool {
+        !self.makes_administrator()
+            && !matches!(self.resource, ResourceType::DelegationToken | ResourceType::User)
     }
 }
 

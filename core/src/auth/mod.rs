@@ -1,40 +1,53 @@
-//! Who somebody is and what he may do: one authorizer for Kafka, MQTT and the console.
+//! Authentication and authorization: one authorizer for Kafka, MQTT, HTTP and the console.
 //!
 //! | part | holds |
 //! |---|---|
-//! | [`Access`] | users and ACLs of the site, as the metadata's records say |
-//! | [`Local`] | what this gateway's configuration adds: files of Mosquitto's, anonymous access |
-//! | [`Rights`] | both, made ready for questions; never changes, a change makes a new one |
+//! | [`Access`] | the site's users and ACLs, from the metadata |
+//! | [`Local`] | this gateway's `[auth]` settings and Mosquitto files |
+//! | [`Rights`] | both; immutable, so a change makes a new one |
 //!
-//! Who may do what:
+//! The first row that applies decides:
 //!
-//! | who | may |
+//! | client or resource | decision |
 //! |---|---|
-//! | the gateways of the site | everything |
-//! | an administrator: an ACL allows him ALL on the cluster | everything |
-//! | anybody, while there is no administrator | everything, if anonymous access or loopback |
-//! | who has logged in, or may be anonymous | what an ACL allows; without one, read and write |
+//! | a gateway of the site, or a user whom an ACL allows ALL on the cluster | allowed |
+//! | there is no administrator yet, and the client is local or the gateway is open | allowed |
+//! | an ACL denies it | denied |
+//! | an ACL allows it | allowed |
+//! | the resource has other ACLs | denied |
+//! | the client is confined to `auth.acl_file` | denied |
+//! | any other | `auth.default` |
 //!
-//! So a gateway begins as open as its configuration says, and the first administrator closes it.
-//! Kafka's rules hold for ACLs (`StandardAuthorizer`): literal, prefixed and `*`, a denial wins.
+//! ACLs match as in Kafka's `StandardAuthorizer`: by literal name, by prefix, or by `*`.
+//!
+//! Why there are placeholders ([`Acl::placeholder`]): with `auth.default = "allow"`, removing the
+//! last ACL that allows something on a resource would open it to all users. A placeholder is an
+//! ordinary ACL that names no user, so older releases honour it, too.
 
 mod acl;
+mod acls;
+mod decision;
 mod failures;
+mod local;
 mod mqtt;
 mod rights;
 pub mod scram;
+mod sorted;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub(crate) mod tests;
 
-pub use acl::{Acl, Operation, PatternType, Permission, ResourceType};
+pub use acl::{Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType};
+pub use acls::Acls;
+pub use decision::Decision;
 pub use failures::{Failures, network};
+pub use local::{AclFile, LOCAL_SETTINGS, Local, Mapping};
 pub use mqtt::{MqttAction, MqttRule, matches};
 pub(crate) use rights::is_loopback;
-pub use rights::{Client, Rights};
+pub use rights::{ANY_HOST, Client, Rights};
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -74,7 +87,7 @@ impl Principal {
 pub struct Access {
     /// By name; a user has a credential for each mechanism.
     pub users: BTreeMap<String, Vec<Credential>>,
-    pub acls: BTreeSet<Acl>,
+    pub acls: Acls,
 }
 
 impl Access {
@@ -93,24 +106,5 @@ impl Access {
         if credentials.is_empty() {
             self.users.remove(user);
         }
-    }
-}
-
-/// What the configuration of one gateway says.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Local {
-    /// Whether who does not log in may do something.
-    pub anonymous: bool,
-    /// Users of `auth.password_file` whose passwords are kept in a way that SCRAM can use.
-    pub users: BTreeMap<String, Vec<Credential>>,
-    /// All names of that file.
-    pub names: BTreeSet<String>,
-    /// The rules of `auth.acl_file`. Without such a file MQTT topics without a rule are open.
-    pub mqtt: Option<Vec<MqttRule>>,
-}
-
-impl Default for Local {
-    fn default() -> Local {
-        Local { anonymous: true, users: BTreeMap::new(), names: BTreeSet::new(), mqtt: None }
     }
 }

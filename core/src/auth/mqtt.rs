@@ -1,9 +1,9 @@
-//! Rights on MQTT topics: rules of the site's ACLs and of Mosquitto's ACL files, found by one walk
-//! through a tree of levels.
+//! Permissions on MQTT topics: rules from the site's ACLs and from a Mosquitto ACL file.
 
-use super::{ACL_FILE, Acl, Operation, PatternType, Permission, Principal, ResourceType};
-use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use super::sorted::SortedSet;
+use super::{
+    ACL_FILE, Acl, Client, Decision, Operation, PatternType, Permission, Principal, ResourceType,
+};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -21,7 +21,7 @@ pub enum MqttAction {
 /// Of a file, those for everybody are Mosquitto's `pattern` lines: a right that a user has by a
 /// `topic` line wins over a `pattern deny` (`acl_check.c`). What an ACL of the site denies nothing
 /// gives back.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MqttRule {
     /// `None`: it is for everybody.
     pub principal: Option<Principal>,
@@ -68,197 +68,249 @@ impl MqttRule {
         }
     }
 
-    fn is_for(&self, principal: &Principal, action: MqttAction) -> bool {
-        let acts = match action {
-            MqttAction::Publish => self.publish,
-            MqttAction::Receive => self.receive,
-        };
-        acts && self.principal.as_ref().is_none_or(|one| one == principal)
-    }
-
-    /// The filter for one device; `None` if its name cannot stand in one: a name with a wildcard
-    /// would be a right to everything (CVE-2017-7650).
-    fn filter_for(&self, principal: &Principal, client_id: &str) -> Option<String> {
-        let is_plain = |name: &str| !name.is_empty() && !name.contains(['+', '#', '/']);
-        let user = if let Principal::User(name) = principal { name } else { "" };
-        let fits = (!self.filter.contains("%u") || is_plain(user))
-            && (!self.filter.contains("%c") || is_plain(client_id));
-        fits.then(|| {
-            // In one pass: a name may itself hold `%c`.
-            let mut filter = String::new();
-            let mut rest = &*self.filter;
-            while let Some(at) = rest.find('%') {
-                filter.push_str(&rest[..at]);
-                rest = &rest[at..];
-                let (with, len) = match rest.as_bytes().get(1) {
-                    Some(b'u') => (user, 2),
-                    Some(b'c') => (client_id, 2),
-                    _ => ("%", 1),
-                };
-                filter.push_str(with);
-                rest = &rest[len..];
-            }
-            filter.push_str(rest);
-            filter
-        })
+    /// The filter with `%u` and `%c` replaced, in one pass: a name may itself contain `%c`.
+    fn filter_for(&self, user: &str, client_id: &str) -> String {
+        let mut filter = String::new();
+        let mut rest = &*self.filter;
+        while let Some(at) = rest.find('%') {
+            filter.push_str(&rest[..at]);
+            rest = &rest[at..];
+            let (with, len) = match rest.as_bytes().get(1) {
+                Some(b'u') => (user, 2),
+                Some(b'c') => (client_id, 2),
+                _ => ("%", 1),
+            };
+            filter.push_str(with);
+            rest = &rest[len..];
+        }
+        filter.push_str(rest);
+        filter
     }
 }
 
-/// All rules, by the levels of their filters.
-#[derive(Clone, Debug, Default)]
-pub(super) struct MqttRules {
-    /// Those of the file come first.
-    rules: Vec<MqttRule>,
-    of_file: usize,
-    root: Node,
+/// An MQTT client that is being authorized.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Device<'a> {
+    pub client: &'a Client<'a>,
+    pub client_id: &'a str,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Node {
-    levels: BTreeMap<Box<str>, Node>,
-    /// Behind a `+`, or a level with `%u` or `%c`.
-    any: Option<Box<Node>>,
-    /// Rules that end here, and those that end here with a `#`.
-    here: Vec<usize>,
-    rest: Vec<usize>,
+impl Device<'_> {
+    /// Empty for an anonymous client.
+    fn user(&self) -> &str {
+        if let Principal::User(name) = self.client.principal { name } else { "" }
+    }
+
+    fn has_in_names(&self, characters: &[char]) -> bool {
+        self.user().contains(characters) || self.client_id.contains(characters)
+    }
+
+    fn scopes(&self) -> [Scope; 2] {
+        [Scope::Client(self.client.principal.clone()), Scope::Everybody]
+    }
 }
 
-/// What a rule of a file stands in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Line {
-    Topic,
-    Pattern,
+/// An index of rules. Each rule is in it twice: under the clients that it is for, and under
+/// [`Scope::Any`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct MqttRules(SortedSet<Entry>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    scope: Scope,
+    /// The filter, with `+` for each level that has a `%`.
+    shape: Arc<str>,
+    rule: Arc<Rule>,
 }
 
-/// What the rules say of one question.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Allowed,
-    Denied,
-    /// There are rules for the topic, and none is for this device.
-    Others,
-    /// There is no rule for the topic.
-    Silent,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    Client(Principal),
+    Everybody,
+    /// All rules, to find out whether a topic has any.
+    Any,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rule {
+    rule: MqttRule,
+    /// `None` for a line of the file.
+    acl: Option<Arc<Acl>>,
 }
 
 impl MqttRules {
-    pub fn new(file: &[MqttRule], acls: impl Iterator<Item = MqttRule>) -> MqttRules {
-        let (of_file, rules) = (file.len(), file.iter().cloned().chain(acls));
-        let rules: Vec<MqttRule> = rules.collect();
-        let mut root = Node::default();
-        for (number, rule) in rules.iter().enumerate() {
-            root.insert(&rule.filter, number);
-        }
-        MqttRules { rules, of_file, root }
+    pub fn of_file(lines: &[MqttRule]) -> MqttRules {
+        let rules = lines.iter().map(|rule| Rule { rule: rule.clone(), acl: None });
+        let mut index = MqttRules::default();
+        // A file closes every topic, so nothing asks whether it has rules for other clients.
+        rules.map(Rule::entries).for_each(|[own, _]| _ = index.0.insert(own));
+        index
     }
 
-    /// Whether a rule is a `pattern` line of the file, or a `topic` line.
-    fn line(&self, number: usize) -> Option<Line> {
-        let is_pattern = self.rules[number].principal.is_none();
-        (number < self.of_file).then_some(if is_pattern { Line::Pattern } else { Line::Topic })
+    pub fn insert_acl(&mut self, acl: Arc<Acl>) {
+        Rule::of_acl(acl).entries().into_iter().for_each(|entry| _ = self.0.insert(entry));
+    }
+
+    pub fn remove_acl(&mut self, acl: Arc<Acl>) {
+        Rule::of_acl(acl).entries().iter().for_each(|entry| _ = self.0.remove(entry));
     }
 
     pub fn is_empty(&self) -> bool {
-        self.rules.is_empty()
+        self.0.len() == 0
     }
 
-    pub fn judge(
-        &self,
-        principal: &Principal,
-        client_id: &str,
-        action: MqttAction,
-        topic: &str,
-    ) -> Verdict {
+    /// Whether any rule, for any client, matches a topic, or all topics of a filter.
+    pub fn has_rule_for(&self, topic: &str) -> bool {
+        let shapes = self.shapes(&Scope::Any, topic);
+        let mut shapes = shapes.iter().filter(|shape| covers(shape, topic));
+        shapes.any(|shape| self.of_shape(&Scope::Any, shape).next().is_some())
+    }
+
+    /// The rules for a device that may match a topic; without a topic, all of them.
+    fn candidates(&self, device: &Device, topic: Option<&str>) -> Vec<&Rule> {
         let mut found = Vec::new();
-        self.root.find(Some(topic), !topic.starts_with('$'), &mut found);
-        let (mut verdict, mut by_topic, mut pattern_denies) = (Verdict::Silent, false, false);
-        for number in found {
-            let rule = &self.rules[number];
-            // The tree takes a level with `%u` or `%c` for any.
-            let matches_named = || {
-                let filter = rule.filter_for(principal, client_id);
-                filter.is_some_and(|filter| matches(&filter, topic))
-            };
-            let applies =
-                rule.is_for(principal, action) && (!rule.filter.contains('%') || matches_named());
-            match rule.permission {
-                _ if !applies && verdict == Verdict::Silent => verdict = Verdict::Others,
-                _ if !applies => {}
-                Permission::Deny if self.line(number) == Some(Line::Pattern) => {
-                    pattern_denies = true;
+        for scope in &device.scopes() {
+            // A name with `/` fills several levels, where a shape has only one.
+            match topic.filter(|_| !device.has_in_names(&['/'])) {
+                Some(topic) => {
+                    for shape in self.shapes(scope, topic) {
+                        found.extend(self.of_shape(scope, &shape));
+                    }
                 }
-                Permission::Deny => return Verdict::Denied,
-                Permission::Allow => {
-                    verdict = Verdict::Allowed;
-                    by_topic |= self.line(number) == Some(Line::Topic);
-                }
+                None => found.extend(self.from(scope, "").map(|entry| &*entry.rule)),
             }
         }
-        if pattern_denies && !by_topic { Verdict::Denied } else { verdict }
+        found
     }
 
-    /// Whether a device may receive some topic that a filter matches: by a rule, or, if what has no
-    /// rule `is_open`, unless a denial covers the whole filter.
-    pub fn may_subscribe(
-        &self,
-        principal: &Principal,
-        client_id: &str,
-        filter: &str,
-        is_open: bool,
-    ) -> bool {
-        let mine = |rule: &MqttRule| rule.is_for(principal, MqttAction::Receive);
-        let (mut is_allowed, mut by_topic, mut pattern_denies) = (is_open, false, false);
-        for (number, rule) in self.rules.iter().enumerate().filter(|(_, rule)| mine(rule)) {
-            let Some(said) = rule.filter_for(principal, client_id) else { continue };
-            match (rule.permission, self.line(number)) {
-                (Permission::Deny, line) if covers(&said, filter) => match line {
-                    Some(Line::Pattern) => pattern_denies = true,
-                    _ => return false,
-                },
-                (Permission::Allow, line) if overlap(&said, filter) => {
-                    is_allowed = true;
-                    by_topic |= line == Some(Line::Topic);
+    /// The shapes that match a topic and may have rules. Walks the sorted shapes like a tree.
+    fn shapes(&self, scope: &Scope, topic: &str) -> Vec<String> {
+        let (mut shapes, mut branches) = (Vec::new(), Vec::from([(String::new(), topic)]));
+        while let Some((start, rest)) = branches.pop() {
+            let next = self.from(scope, &start).next();
+            if !next.is_some_and(|entry| entry.shape.starts_with(&start)) {
+                continue;
+            }
+            // A leading wildcard does not match a topic that starts with `$` (MQTT-4.7.2-1).
+            let has_wildcards = !start.is_empty() || !topic.starts_with('$');
+            if has_wildcards {
+                shapes.push(format!("{start}#"));
+            }
+            let split = rest.split_once('/');
+            let level = split.map_or(rest, |(level, _)| level);
+            let wildcard = (has_wildcards && level != "+").then_some("+");
+            for level in [level].into_iter().chain(wildcard) {
+                match split {
+                    Some((_, rest)) => branches.push((format!("{start}{level}/"), rest)),
+                    None => shapes.extend([format!("{start}{level}"), format!("{start}{level}/#")]),
                 }
-                _ => {}
             }
         }
-        is_allowed && (by_topic || !pattern_denies)
+        shapes
+    }
+
+    fn of_shape<'a>(&'a self, scope: &Scope, shape: &str) -> impl Iterator<Item = &'a Rule> {
+        let entries = self.from(scope, shape).take_while(move |entry| *entry.shape == *shape);
+        entries.map(|entry| &*entry.rule)
+    }
+
+    fn from<'a>(&'a self, scope: &Scope, shape: &str) -> impl Iterator<Item = &'a Entry> {
+        let entries = self.0.seek(move |entry| (&entry.scope, &*entry.shape) < (scope, shape));
+        entries.take_while(move |entry| entry.scope == *scope)
     }
 }
 
-impl Node {
-    fn insert(&mut self, filter: &str, rule: usize) {
-        let mut node = self;
-        let mut levels = filter.split('/').peekable();
-        while let Some(level) = levels.next() {
-            if level == "#" && levels.peek().is_none() {
-                return node.rest.push(rule);
-            }
-            node = match level {
-                "+" => node.any.get_or_insert_default(),
-                level if level.contains('%') => node.any.get_or_insert_default(),
-                level => node.levels.entry(level.into()).or_default(),
-            };
-        }
-        node.here.push(rule);
+/// The rule that decides whether a device may use a topic, if any applies.
+pub(super) fn decide<'a>(
+    indexes: impl Iterator<Item = &'a MqttRules>,
+    device: &Device,
+    action: MqttAction,
+    topic: &str,
+) -> Option<Decision<'a>> {
+    let rules = indexes.flat_map(|index| index.candidates(device, Some(topic)));
+    strongest(rules.filter(|rule| {
+        rule.filter_for(device, action).is_some_and(|filter| matches(&filter, topic))
+    }))
+}
+
+/// The rule that denies a device all topics of a filter, or allows it some of them.
+pub(super) fn decide_filter<'a>(
+    indexes: impl Iterator<Item = &'a MqttRules>,
+    device: &Device,
+    filter: &str,
+) -> Option<Decision<'a>> {
+    let topic = Some(filter).filter(|filter| !filter.contains(['+', '#']));
+    let rules = indexes.flat_map(|index| index.candidates(device, topic));
+    strongest(rules.filter(|rule| {
+        rule.filter_for(device, MqttAction::Receive).is_some_and(|own| match rule.rule.permission {
+            Permission::Deny => covers(&own, filter),
+            Permission::Allow => overlap(&own, filter),
+        })
+    }))
+}
+
+/// Denials win, except that Mosquitto tries a user's `topic` lines before any `pattern` line.
+fn strongest<'a>(rules: impl Iterator<Item = &'a Rule>) -> Option<Decision<'a>> {
+    let found = rules.min_by_key(|rule| match rule.rule.permission {
+        Permission::Deny if !rule.is_pattern_line() => 0,
+        Permission::Allow if rule.acl.is_none() && !rule.is_pattern_line() => 1,
+        Permission::Deny => 2,
+        Permission::Allow => 3,
+    })?;
+    Some(found.acl.as_deref().map_or(Decision::Line(&found.rule), Decision::Acl))
+}
+
+impl Rule {
+    fn of_acl(acl: Arc<Acl>) -> Rule {
+        Rule { rule: MqttRule::of_acl(&acl), acl: Some(acl) }
     }
 
-    /// `is_wild`: wildcards at the beginning are not for topics that begin with `$` (MQTT-4.7.2-1).
-    fn find(&self, topic: Option<&str>, is_wild: bool, found: &mut Vec<usize>) {
-        if is_wild {
-            found.extend(&self.rest);
-        }
-        let Some(topic) = topic else { return found.extend(&self.here) };
-        let (level, rest) = match topic.split_once('/') {
-            Some((level, rest)) => (level, Some(rest)),
-            None => (topic, None),
+    fn entries(self) -> [Entry; 2] {
+        let filter = &self.rule.filter;
+        let levels = filter.split('/').map(|level| if level.contains('%') { "+" } else { level });
+        let shape: Arc<str> = match filter.contains('%') {
+            true => levels.collect::<Vec<_>>().join("/").into(),
+            false => filter.clone(),
         };
-        if let Some(node) = self.levels.get(level) {
-            node.find(rest, true, found);
+        let own = self.rule.principal.clone().map_or(Scope::Everybody, Scope::Client);
+        let rule = Arc::new(self);
+        [own, Scope::Any].map(|scope| Entry { scope, shape: shape.clone(), rule: rule.clone() })
+    }
+
+    fn is_pattern_line(&self) -> bool {
+        self.acl.is_none() && self.rule.principal.is_none()
+    }
+
+    /// The rule's filter for a device; `None` if the rule does not apply to it.
+    ///
+    /// A name with a wildcard would be a permission for other clients' topics (CVE-2017-7650).
+    /// Mosquitto grants such a client nothing by `pattern` lines, not even by those without `%`,
+    /// and substitutes names with `/` as they are (`src/security_default.c` of 2.0). An ACL of the
+    /// site grants nothing by a name with `/` either, but its denials hold for such a name.
+    fn filter_for(&self, device: &Device, action: MqttAction) -> Option<String> {
+        let Rule { rule, acl } = self;
+        let has_action = match action {
+            MqttAction::Publish => rule.publish,
+            MqttAction::Receive => rule.receive,
+        };
+        if !has_action || acl.as_ref().is_some_and(|acl| !device.client.is_named_by(acl)) {
+            return None;
         }
-        if let Some(node) = self.any.as_ref().filter(|_| is_wild) {
-            node.find(rest, true, found);
+        let is_allow = rule.permission == Permission::Allow;
+        if is_allow && self.is_pattern_line() && device.has_in_names(&['+', '#']) {
+            return None;
         }
+        let forbidden: &[char] =
+            if is_allow && acl.is_some() { &['+', '#', '/'] } else { &['+', '#'] };
+        // Nor does a name open the topics that start with `$`.
+        let fits = |variable: &str, name: &str| {
+            !rule.filter.contains(variable)
+                || !(name.is_empty()
+                    || name.contains(forbidden)
+                    || name.starts_with('$') && rule.filter.starts_with(variable))
+        };
+        let (user, client_id) = (device.user(), device.client_id);
+        (fits("%u", user) && fits("%c", client_id)).then(|| rule.filter_for(user, client_id))
     }
 }
 

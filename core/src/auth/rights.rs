@@ -1,46 +1,36 @@
 //! The authorizer: joins the site's ACLs ([`Access`]) with the gateway's own configuration
 //! ([`Local`]).
 
-use super::mqtt::{MqttRules, Verdict};
+use super::mqtt::{self, Device, MqttRules};
 use super::scram::{Credential, Exchange, Failed, Mechanism};
 use super::{
-    Access, Acl, CLUSTER, Local, MqttAction, MqttRule, Operation, PatternType, Permission,
-    Principal, ResourceType,
+    Access, Acl, CLUSTER, Decision, Local, MqttAction, Operation, Permission, Principal,
+    ResourceType,
 };
 use crate::types::is_reserved;
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-/// Who asks.
+/// The host of a client that may have come from any address: it gets no permission that is limited
+/// to an address, and every such denial.
+pub const ANY_HOST: &str = "*";
+
+/// The client that is being authorized.
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
     pub principal: &'a Principal,
-    /// The address that he has connected from; empty when it is not known.
+    /// The address that it has connected from; empty when it is not known.
     pub host: &'a str,
 }
 
-/// See the module. A value of this type never changes.
+/// See the module. A value of this type never changes, and making one copies nothing.
 #[derive(Clone, Debug)]
 pub struct Rights {
     access: Arc<Access>,
     local: Arc<Local>,
-    resources: BTreeMap<ResourceType, Rules>,
-    mqtt: MqttRules,
-    has_administrator: bool,
     /// The id of the cluster; 0 before there is one.
     cluster: [u8; 16],
-}
-
-/// The ACLs of one type of resource.
-#[derive(Clone, Debug, Default)]
-struct Rules {
-    literal: BTreeMap<String, Vec<Acl>>,
-    prefixed: BTreeMap<String, Vec<Acl>>,
-    /// Lengths that prefixes have.
-    lengths: BTreeSet<usize>,
 }
 
 impl Default for Rights {
@@ -51,15 +41,7 @@ impl Default for Rights {
 
 impl Rights {
     pub fn new(access: Arc<Access>, local: Arc<Local>) -> Rights {
-        let mut resources: BTreeMap<ResourceType, Rules> = BTreeMap::new();
-        let is_mqtt = |acl: &&Acl| acl.resource == ResourceType::MqttTopic;
-        for acl in access.acls.iter().filter(|acl| !is_mqtt(acl)) {
-            resources.entry(acl.resource).or_default().add(acl);
-        }
-        let has_administrator = access.acls.iter().any(Acl::makes_administrator);
-        let acls = access.acls.iter().filter(is_mqtt).map(MqttRule::of_acl);
-        let mqtt = MqttRules::new(local.mqtt.as_deref().unwrap_or_default(), acls);
-        Rights { access, local, resources, mqtt, has_administrator, cluster: [0; 16] }
+        Rights { access, local, cluster: [0; 16] }
     }
 
     /// The same for this cluster.
@@ -82,7 +64,7 @@ impl Rights {
     /// Whether somebody was made an administrator. Until then nothing is closed to those who may be
     /// anonymous, or are on the gateway itself.
     pub fn has_administrator(&self) -> bool {
-        self.has_administrator
+        self.access.acls.administrators_count() > 0
     }
 
     /// What a password of this user is checked with: the site's word counts, then that of the
@@ -113,24 +95,12 @@ impl Rights {
     pub fn lets_in(&self, client: &Client) -> bool {
         *client.principal != Principal::Anonymous
             || self.local.anonymous
-            || !self.has_administrator && is_loopback(client.host)
+            || !self.has_administrator() && is_loopback(client.host)
     }
 
     /// Whether a client may do everything.
     pub fn is_administrator(&self, client: &Client) -> bool {
-        match client.principal {
-            Principal::Gateway => true,
-            _ if !self.has_administrator => {
-                // The first administrator is made on the gateway itself.
-                self.local.anonymous || is_loopback(client.host)
-            }
-            Principal::Anonymous => false,
-            Principal::User(_) => {
-                let rules = self.resources.get(&ResourceType::Cluster);
-                let acls = rules.into_iter().flat_map(|rules| rules.of(CLUSTER));
-                acls.filter(|acl| acl.makes_administrator()).any(|acl| is_for(acl, client))
-            }
-        }
+        self.as_administrator(client).is_some()
     }
 
     /// Whether a client may do this to a resource.
@@ -141,58 +111,99 @@ impl Rights {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        self.is_administrator(client)
-            || self.lets_in(client) && self.grants(client, operation, resource, name)
+        self.decide(client, operation, resource, name).is_allowed()
     }
 
-    /// The same of a client who is let in, and is no administrator.
-    pub(crate) fn grants(
+    /// The same, with the reason.
+    pub fn decide(
         &self,
         client: &Client,
         operation: Operation,
         resource: ResourceType,
         name: &str,
-    ) -> bool {
-        if resource == ResourceType::Topic && is_reserved(name) {
-            return false;
+    ) -> Decision<'_> {
+        match self.as_administrator(client) {
+            Some(decision) => decision,
+            None if !self.lets_in(client) => Decision::NotLoggedIn,
+            None => self.decide_by_acls(client, operation, resource, name),
         }
-        let (mut is_silent, mut is_allowed) = (true, false);
-        for acl in self.resources.get(&resource).into_iter().flat_map(|rules| rules.of(name)) {
-            // That somebody administers the site is no reason to keep others from describing it.
-            is_silent &= acl.makes_administrator();
-            if is_for(acl, client) && acl.permission.covers(acl.operation, operation) {
-                if acl.permission == Permission::Deny {
-                    return false;
-                }
-                is_allowed = true;
-            }
-        }
-        is_allowed || is_silent && is_open(operation, resource)
     }
 
-    /// Whether a client may do this to some resource of a type: Kafka asks so before it gives out a
-    /// producer id.
+    /// The same for a client that is let in and is not an administrator.
+    pub(crate) fn decide_by_acls(
+        &self,
+        client: &Client,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> Decision<'_> {
+        if resource == ResourceType::Topic && is_reserved(name) {
+            return Decision::Internal;
+        }
+        // An ACL for `*` is meant for the groups of applications, not for the gateway's own.
+        let is_internal = is_gateways_own(resource, name)
+            && !matches!(operation, Operation::Describe | Operation::DescribeConfigs);
+        let mut allowed = None;
+        for acl in self.acls_for(client, resource, name) {
+            match acl.permission {
+                permission if !permission.covers(acl.operation, operation) => {}
+                Permission::Deny => return Decision::Acl(acl),
+                Permission::Allow if is_internal && !is_gateways_own(resource, &acl.name) => {}
+                Permission::Allow => allowed = allowed.or(Some(acl)),
+            }
+        }
+        let acls = &self.access.acls;
+        let closes = |first: &Acl| {
+            acls.of_pattern(resource, first.pattern, &first.name).any(Acl::closes_resource)
+        };
+        match allowed {
+            Some(acl) => Decision::Acl(acl),
+            None if is_internal => Decision::Internal,
+            None if acls.patterns(resource, name).any(closes) => Decision::NotAllowed,
+            None if !is_open(operation, resource) => Decision::NeedsAcl,
+            None => self.by_default(client),
+        }
+    }
+
+    /// Whether a client may do this to some resource of a type: Kafka checks that before it hands
+    /// out a producer id.
     pub fn allows_any(
         &self,
         client: &Client,
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
-        let Some(rules) = self.resources.get(&resource) else {
-            return self.allows(client, operation, resource, "");
-        };
-        let names = rules.literal.keys().chain(rules.prefixed.keys());
-        // What no ACL names is open, so it is closed only by one for all names.
+        let mut own = self.access.acls.of_type(resource).filter(|acl| client.is_named_by(acl));
+        // No ACL names this resource, so it stands for all that have none of their own.
         self.allows(client, operation, resource, "\0")
-            || names.into_iter().any(|name| self.allows(client, operation, resource, name))
+            || own.any(|acl| self.allows(client, operation, resource, &acl.name))
     }
 
-    /// Whether MQTT topics have no rules, and everybody who is let in may use them.
+    /// Whether a client may see the site's status: its gateways, topics, groups and devices. An
+    /// ACL that gives another user something on the cluster does not take this away.
+    pub fn allows_status(&self, client: &Client) -> bool {
+        match self.decide(client, Operation::Describe, ResourceType::Cluster, CLUSTER) {
+            Decision::NotAllowed => self.by_default(client).is_allowed(),
+            decision => decision.is_allowed(),
+        }
+    }
+
+    /// Whether a client may list users, ACLs and quotas, which Kafka guards by this operation on
+    /// the cluster. `auth.default` does not allow that.
+    pub fn allows_listing(&self, client: &Client, operation: Operation) -> bool {
+        let decision = self.decide(client, operation, ResourceType::Cluster, CLUSTER);
+        decision.is_allowed() && decision != Decision::DefaultAllow
+    }
+
+    /// Whether every client that is let in may use every MQTT topic.
     pub fn is_mqtt_open(&self) -> bool {
-        self.mqtt.is_empty() && self.local.mqtt.is_none()
+        self.access.acls.mqtt().is_empty()
+            && self.local.mqtt.is_none()
+            && self.local.default == Permission::Allow
     }
 
-    /// Whether a device may publish to a topic or receive what is published there.
+    /// Whether a device may publish to a topic or receive what is published there. See also
+    /// [`Rights::topic_denial`].
     pub fn allows_mqtt(
         &self,
         client: &Client,
@@ -200,69 +211,155 @@ impl Rights {
         action: MqttAction,
         topic: &str,
     ) -> bool {
-        if self.is_mqtt_open() || self.rules_mqtt(client) {
-            return self.lets_in(client);
-        }
-        match self.mqtt.judge(client.principal, client_id, action, topic) {
-            _ if !self.lets_in(client) => false,
-            Verdict::Allowed => true,
-            Verdict::Silent => self.local.mqtt.is_none(),
-            Verdict::Denied | Verdict::Others => false,
+        self.decide_mqtt(client, client_id, action, topic).is_allowed()
+    }
+
+    /// The same, with the reason.
+    pub fn decide_mqtt(
+        &self,
+        client: &Client,
+        client_id: &str,
+        action: MqttAction,
+        topic: &str,
+    ) -> Decision<'_> {
+        let device = Device { client, client_id };
+        let decided = self.before_mqtt_rules(client);
+        match decided.or_else(|| mqtt::decide(self.mqtt_rules(), &device, action, topic)) {
+            Some(decision) => decision,
+            None if self.local.mqtt.is_some() => Decision::NotInFile,
+            None if self.access.acls.mqtt().has_rule_for(topic) => Decision::NotAllowed,
+            None => self.by_default(client),
         }
     }
 
-    /// Whether a subscription can bring a device anything. Each message is judged once more.
+    /// Whether a subscription can bring a device anything. Each message is authorized again.
     pub fn allows_subscription(&self, client: &Client, client_id: &str, filter: &str) -> bool {
-        let is_open = self.local.mqtt.is_none();
-        self.lets_in(client)
-            && (self.is_mqtt_open()
-                || self.rules_mqtt(client)
-                || self.mqtt.may_subscribe(client.principal, client_id, filter, is_open))
-    }
-
-    /// Whether a client is above the rules of MQTT topics. Those of a file hold for everybody who
-    /// was not made an administrator, also while there is none.
-    fn rules_mqtt(&self, client: &Client) -> bool {
-        match client.principal {
-            Principal::Gateway => true,
-            _ => self.has_administrator && self.is_administrator(client),
+        let device = Device { client, client_id };
+        let decided = self.before_mqtt_rules(client);
+        match decided.or_else(|| mqtt::decide_filter(self.mqtt_rules(), &device, filter)) {
+            Some(decision) => decision.is_allowed(),
+            None if self.local.mqtt.is_some() => false,
+            None if self.access.acls.mqtt().has_rule_for(filter) => false,
+            None => self.by_default(client).is_allowed(),
         }
     }
-}
 
-impl Rules {
-    fn add(&mut self, acl: &Acl) {
-        let names = match acl.pattern {
-            PatternType::Literal => &mut self.literal,
-            PatternType::Prefixed => {
-                self.lengths.insert(acl.name.len());
-                &mut self.prefixed
-            }
+    /// Whether [`Rights::topic_denial`] can find anything.
+    pub fn has_topic_denials(&self) -> bool {
+        self.access.acls.has_topic_denials()
+    }
+
+    /// The ACL that keeps a device from the Kafka topic in which a message is stored.
+    ///
+    /// Only an explicit denial does. Devices need no ACL for the Kafka topic: allowing one user to
+    /// read `sensors` must not stop every device from publishing.
+    pub fn topic_denial(&self, client: &Client, action: MqttAction, topic: &str) -> Option<&Acl> {
+        let operation = match action {
+            MqttAction::Publish => Operation::Write,
+            MqttAction::Receive => Operation::Read,
         };
-        names.entry(acl.name.clone()).or_default().push(acl.clone());
+        let denies = |acl: &&Acl| {
+            acl.permission == Permission::Deny && acl.permission.covers(acl.operation, operation)
+        };
+        let denial = self.acls_for(client, ResourceType::Topic, topic).find(denies);
+        denial.filter(|_| !self.is_administrator(client))
     }
 
-    /// All that say something of a name.
-    fn of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Acl> {
-        let literal = [name, "*"].into_iter().filter_map(|name| self.literal.get(name));
-        let prefixes = self.lengths.iter().filter_map(move |len| name.get(..*len));
-        let prefixed = prefixes.filter_map(|prefix| self.prefixed.get(prefix));
-        literal.chain(prefixed).flatten()
+    fn as_administrator(&self, client: &Client) -> Option<Decision<'_>> {
+        match client.principal {
+            Principal::Gateway => Some(Decision::Gateway),
+            Principal::User(_) if self.has_administrator() => {
+                let mut acls = self.acls_for(client, ResourceType::Cluster, CLUSTER);
+                acls.find(|acl| acl.makes_administrator()).map(Decision::Acl)
+            }
+            Principal::Anonymous if self.has_administrator() => None,
+            Principal::User(_) if self.is_confined(client) => None,
+            // The first administrator is made on the gateway itself, unless the gateway is open.
+            _ => {
+                let is_open = self.local.anonymous && self.local.default == Permission::Allow;
+                (is_open || is_loopback(client.host)).then_some(Decision::NoAdministrator)
+            }
+        }
+    }
+
+    /// Decides for clients to which MQTT rules do not apply. Those rules hold even while there is
+    /// no administrator, and a local client is not exempt from logging in: it may be a proxy.
+    fn before_mqtt_rules(&self, client: &Client) -> Option<Decision<'_>> {
+        match self.lets_in(&Client { host: "", ..*client }) {
+            true => self.as_administrator(client).filter(|it| *it != Decision::NoAdministrator),
+            false => Some(Decision::NotLoggedIn),
+        }
+    }
+
+    fn mqtt_rules(&self) -> impl Iterator<Item = &MqttRules> {
+        self.local.mqtt.iter().map(|file| file.index()).chain([self.access.acls.mqtt()])
+    }
+
+    /// The ACLs of a resource that name a client.
+    fn acls_for<'a>(
+        &'a self,
+        client: &Client,
+        resource: ResourceType,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Acl> {
+        let acls = &self.access.acls;
+        let patterns = acls.patterns(resource, name);
+        let named = patterns.flat_map(move |first| acls.of_user(first, client.principal.name()));
+        named.filter(move |acl| client.is_named_by(acl))
+    }
+
+    /// Decides about a resource that has no ACL.
+    fn by_default(&self, client: &Client) -> Decision<'static> {
+        match self.local.default {
+            _ if self.is_confined(client) => Decision::NotInFile,
+            Permission::Allow => Decision::DefaultAllow,
+            Permission::Deny => Decision::DefaultDeny,
+        }
+    }
+
+    /// Whether a client has only what `auth.acl_file` and ACLs allow, on every interface. That is
+    /// every client of a gateway with such a file, except for site users that it never named.
+    fn is_confined(&self, client: &Client) -> bool {
+        let name = client.principal.name();
+        let file = self.local.mqtt.as_ref();
+        file.is_some_and(|file| file.has_user(name) || !self.access.users.contains_key(name))
     }
 }
 
-fn is_for(acl: &Acl, client: &Client) -> bool {
-    let name = acl.principal.strip_prefix("User:");
-    let is_he = name.is_some_and(|name| name == "*" || name == client.principal.name());
-    is_he && (acl.host == "*" || acl.host == client.host)
+impl Client<'_> {
+    /// Whether an ACL's principal and host match this client.
+    pub(super) fn is_named_by(&self, acl: &Acl) -> bool {
+        let user = acl.principal.strip_prefix("User:");
+        user.is_some_and(|user| user == "*" || user == self.principal.name())
+            && (acl.host == "*"
+                || acl.host == self.host
+                || self.host == ANY_HOST && acl.permission == Permission::Deny
+                || address(&acl.host).is_some_and(|host| address(self.host) == Some(host)))
+    }
+}
+
+/// An address has several spellings: Java writes `::1` as `0:0:0:0:0:0:0:1`, and a listener on `::`
+/// sees `10.0.0.9` as `::ffff:10.0.0.9`.
+fn address(host: &str) -> Option<IpAddr> {
+    host.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+}
+
+/// Whether a name is one of those under which gateways keep the positions of shared subscriptions
+/// and downlinks.
+fn is_gateways_own(resource: ResourceType, name: &str) -> bool {
+    match resource {
+        ResourceType::Group => name.starts_with("$share/") || name.starts_with("weir.mqtt."),
+        ResourceType::TransactionalId => name.starts_with("weir.mqtt."),
+        _ => false,
+    }
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {
-    host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+    address(host).is_some_and(|address| address.is_loopback())
 }
 
-/// What everybody who is let in may do where no ACL says anything: read and write, and what
-/// producers, consumers and Kafka Streams need for that.
+/// The operations that `auth.default = "allow"` opens: reading and writing, and what producers,
+/// consumers and Kafka Streams need for that.
 fn is_open(operation: Operation, resource: ResourceType) -> bool {
     use Operation::*;
     let common = matches!(operation, Read | Write | Describe | DescribeConfigs);

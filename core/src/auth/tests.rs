@@ -1,6 +1,7 @@
 //! Users and rights as people meet them.
 
 mod kafka;
+mod rules;
 
 use super::scram::{Credential, Exchange, Failed, Login, Mechanism};
 use super::*;
@@ -268,7 +269,8 @@ fn with_a_file_of_rules_only_what_it_allows_is_open() {
         rule(None, "open/not/#", true, true, Permission::Deny),
         rule(Some("bob"), "plant/#", true, true, Permission::Deny),
     ];
-    let local = Local { mqtt: Some(rules), anonymous: false, ..Local::default() };
+    let local =
+        Local { mqtt: Some(AclFile::new(rules, [].into())), anonymous: false, ..Local::default() };
     let rights = Rights::new(Arc::default(), local.into());
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant/1"));
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant"));

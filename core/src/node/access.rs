@@ -156,7 +156,13 @@ impl Node {
     /// Refuses a request about the cluster that its client may not make; says whether it did.
     pub(super) fn refuses(&mut self, caller: Caller, request: &AnyRequest) -> bool {
         let Some(operation) = operation_of(request) else { return false };
-        if self.asking(caller).may_cluster(operation) {
+        let may = match request {
+            AnyRequest::DescribeAcls(_)
+            | AnyRequest::DescribeUserScramCredentials(_)
+            | AnyRequest::DescribeClientQuotas(_) => self.asking(caller).may_list(operation),
+            _ => self.asking(caller).may_cluster(operation),
+        };
+        if may {
             return false;
         }
         let Some(refusal) = refusal(caller, request) else { return false };

@@ -96,7 +96,9 @@ impl<'a> Asking<'a> {
     pub fn may(self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         match self.standing {
             Standing::Administrator => true,
-            Standing::Client => self.rights.grants(&self.client, operation, resource, name),
+            Standing::Client => {
+                self.rights.decide_by_acls(&self.client, operation, resource, name).is_allowed()
+            }
             Standing::Unauthenticated => false,
         }
     }
@@ -151,6 +153,12 @@ impl<'a> Asking<'a> {
 
     pub fn may_cluster(self, operation: Operation) -> bool {
         self.may(operation, ResourceType::Cluster, CLUSTER)
+    }
+
+    /// See [`Rights::allows_listing`].
+    pub fn may_list(self, operation: Operation) -> bool {
+        self.is_administrator()
+            || self.may_cluster(operation) && self.rights.allows_listing(&self.client, operation)
     }
 
     pub fn may_create_topic(self, topic: &str) -> bool {

@@ -3,6 +3,7 @@
 use super::address::{Address, LISTEN_TLS};
 use super::section::Section;
 use std::path::PathBuf;
+use weir_core::auth::Permission;
 
 /// `[tls]`: what every listener with TLS shows and asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,9 @@ pub struct Auth {
     /// `None`, as before there were logins: everybody may do everything until there is an
     /// administrator, and the start warns of it.
     pub anonymous: Option<bool>,
+    /// The permission for resources without an ACL. `None` allows, as releases without this key
+    /// did.
+    pub default: Option<Permission>,
     /// Users as `mosquitto_passwd` writes them.
     pub password_file: Option<PathBuf>,
     /// MQTT rights as in Mosquitto's `acl_file`.
@@ -49,6 +53,7 @@ pub fn tls(mut section: Section) -> Tls {
 pub fn auth(mut section: Section) -> Auth {
     let auth = Auth {
         anonymous: section.boolean("anonymous"),
+        default: section.text("default", "\"allow\" or \"deny\"", Permission::named),
         password_file: section.path("password_file"),
         acl_file: section.path("acl_file"),
     };

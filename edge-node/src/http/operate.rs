@@ -94,6 +94,10 @@ pub async fn form(state: &State, access: &Access, head: &Head) -> Result<String,
     if done.code != 200 {
         return Err((done.code, String::from_utf8_lossy(&done.body).trim().into()));
     }
+    let notes = done.body.strip_prefix(users::DONE.as_bytes()).unwrap_or_default();
+    if page == "users" && !notes.is_empty() {
+        return Err((200, String::from_utf8_lossy(notes).trim().into()));
+    }
     let mut next = Query::default();
     match (&*kind, &*verb) {
         ("topics", "create") => next.push("search", &name),

@@ -13,6 +13,9 @@ use crate::cli::user;
 use weir_bridge::client::Client;
 use weir_core::auth::Permission;
 
+/// The first line of the response to a change. Any further ones say what the change has opened.
+pub const DONE: &str = "done\n";
+
 /// `/api/v1/users`, `/api/v1/acls`, and `/api/v1/acls/USER/check`.
 pub async fn get(client: &Client, access: &Access, path: &str, query: &Query) -> Option<Response> {
     let path = path.strip_prefix("/api/v1/")?;
@@ -55,13 +58,14 @@ pub async fn post(client: &Client, access: &Access, change: Change<'_>) -> Respo
     let done = async {
         let password = || checked(query.get("password").unwrap_or_default());
         let is_administrator = query.get("administrator").is_some();
+        let mut opened = Vec::new();
         match (kind, verb) {
             ("users", "add") => {
                 user::add(client, name, &password()?, is_administrator).await?;
             }
             ("users", "password") => user::change_password(client, name, &password()?).await?,
             ("users", "remove") => {
-                user::remove(client, &[name.into()], None).await?;
+                opened = user::remove(client, &[name.into()], None).await?.opened
             }
             ("acls", "add") => {
                 let named = named(name, query)?;
@@ -70,16 +74,13 @@ pub async fn post(client: &Client, access: &Access, change: Change<'_>) -> Respo
                 }
                 named.add(client).await?;
             }
-            ("acls", "remove") => drop(named(name, query)?.remove(client).await?),
-            _ => return Ok(false),
+            ("acls", "remove") => opened = named(name, query)?.remove(client).await?.opened,
+            _ => return Ok(text(404, "there is nothing of that name to do\n")),
         }
-        Ok::<bool, Refusal>(true)
+        let notes: String = opened.iter().map(|note| format!("{note}\n")).collect();
+        Ok::<Response, Refusal>(text(200, &format!("{DONE}{notes}")))
     };
-    match done.await {
-        Ok(true) => text(200, "done\n"),
-        Ok(false) => text(404, "there is nothing of that name to do\n"),
-        Err(refusal) => failed(refusal),
-    }
+    done.await.unwrap_or_else(failed)
 }
 
 /// Forms have a select for the type of a resource and a field for its name beside it.

@@ -14,10 +14,21 @@
 
 use crate::rules::filter_is_valid;
 use crate::text::NOT_UTF8;
+use std::collections::BTreeSet;
 use weir_core::auth::{MqttRule, Permission, Principal};
 
-/// The rules, and remarks on lines that have no effect; or what is wrong, a sentence a line.
-pub fn read(text: &str) -> Result<(Vec<MqttRule>, Vec<String>), Vec<String>> {
+#[derive(Debug)]
+pub struct Contents {
+    pub rules: Vec<MqttRule>,
+    /// The names of the `user` lines.
+    pub users: BTreeSet<String>,
+    /// Remarks on lines that have no effect.
+    pub remarks: Vec<String>,
+}
+
+/// Parses a file, or says what is wrong, in one sentence per line.
+pub fn read(text: &str) -> Result<Contents, Vec<String>> {
+    let mut users = BTreeSet::new();
     let (mut rules, mut remarks, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     let mut user = Principal::Anonymous;
     for (number, line) in (1..).zip(text.lines()) {
@@ -32,6 +43,7 @@ pub fn read(text: &str) -> Result<(Vec<MqttRule>, Vec<String>), Vec<String>> {
             "user" if rest.is_empty() => Err("a name is missing after \"user\"".into()),
             "user" => {
                 user = Principal::User(rest.into());
+                users.insert(rest.into());
                 continue;
             }
             "topic" => rule(rest, Some(user.clone())),
@@ -48,7 +60,7 @@ pub fn read(text: &str) -> Result<(Vec<MqttRule>, Vec<String>), Vec<String>> {
             Ok(rule) => rules.push(rule),
         }
     }
-    if errors.is_empty() { Ok((rules, remarks)) } else { Err(errors) }
+    if errors.is_empty() { Ok(Contents { rules, users, remarks }) } else { Err(errors) }
 }
 
 fn has_place(filter: &str) -> bool {

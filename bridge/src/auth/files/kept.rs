@@ -4,14 +4,16 @@
 //!
 //! ```text
 //! 32 bytes  SHA-256 of the rest
-//! rest      [`Kept`] by postcard
+//! rest      [`Kept`] by postcard, then [`Kept::acl_users`] by postcard
 //! ```
+//!
+//! Older releases do not write the last part, and ignore it.
 //!
 //! A file that cannot be read is written again, and passwords are salted again.
 
 use ring::digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -26,6 +28,9 @@ pub struct Kept {
     pub contents: BTreeMap<String, Vec<u8>>,
     /// By user.
     pub renewed: BTreeMap<String, Renewed>,
+    /// The users that the ACL file names, or has named.
+    #[serde(skip)]
+    pub acl_users: BTreeSet<String>,
 }
 
 /// A user's password in the form that every client of Kafka's takes, made when he logged in.
@@ -45,12 +50,14 @@ impl Kept {
     pub fn read(folder: &Path) -> Kept {
         let bytes = fs::read(folder.join(NAME)).unwrap_or_default();
         let body = bytes.split_first_chunk().filter(|(hash, rest)| **hash == hash_of(rest));
-        body.and_then(|(_, rest)| postcard::from_bytes(rest).ok()).unwrap_or_default()
+        let read = body.and_then(|(_, rest)| postcard::take_from_bytes(rest).ok());
+        let (kept, rest): (Kept, &[u8]) = read.unwrap_or_default();
+        Kept { acl_users: postcard::from_bytes(rest).unwrap_or_default(), ..kept }
     }
 
     /// Durably and at once: after a cut the folder has the old content or this.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
-        let body = postcard::to_allocvec(self).map_err(io::Error::other)?;
+        let body = postcard::to_allocvec(&(self, &self.acl_users)).map_err(io::Error::other)?;
         let new = folder.join("logins.new");
         // One that a cut has left behind may have been made readable.
         let _ = fs::remove_file(&new);

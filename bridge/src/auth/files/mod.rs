@@ -11,16 +11,20 @@
 
 mod acl;
 mod kept;
+mod mapping;
 mod passwords;
 #[cfg(test)]
 mod tests;
 
+pub use mapping::KafkaTopics;
+
+use super::Authority;
 use super::salt::credentials;
 use super::secret::Secret;
-use crate::text;
+use crate::{settings, text};
 use kept::{Kept, Renewed, hash_of};
 use log::{error, info, warn};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use weir_core::auth::scram::{Credential, ITERATIONS_MIN};
-use weir_core::auth::{Local, MqttRule};
+use weir_core::auth::{AclFile, Local, Mapping, Permission};
 
 /// A change is seen at the first look after it and taken at the second: who writes a file in place,
 /// as `mosquitto_passwd` does, has finished by then.
@@ -37,6 +41,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Renewed passwords are written together: 10,000 devices may log in at once.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
+/// Users who are remembered after their `user` line was removed from the ACL file.
+const FORMER_USERS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -52,11 +58,16 @@ pub struct Settings {
 pub struct Files {
     settings: Settings,
     state: Mutex<State>,
+    /// Locked while it is called, so that it never gets an older [`Local`] after a newer one.
+    listener: Mutex<Option<Listener>>,
 }
+
+type Listener = Box<dyn Fn(Arc<Local>) + Send>;
 
 struct State {
     users: BTreeMap<String, Secret>,
-    mqtt: Option<Vec<MqttRule>>,
+    mqtt: Option<AclFile>,
+    mapping: Mapping,
     /// Until [`Files::watch`] takes them.
     watched: Vec<Watched>,
     kept: Kept,
@@ -75,16 +86,21 @@ impl Files {
             settings.password_file.iter().chain(&settings.acl_file).collect();
         let count = kept.contents.len();
         kept.contents.retain(|name, _| paths.iter().any(|path| name_of(path) == *name));
+        let forgets_users = settings.acl_file.is_none() && !kept.acl_users.is_empty();
+        if forgets_users {
+            kept.acl_users.clear();
+        }
         let state = State {
             users: BTreeMap::new(),
             mqtt: None,
+            mapping: Mapping::default(),
             watched: paths.into_iter().map(|path| Watched::new(path)).collect(),
-            is_unwritten: kept.contents.len() < count,
+            is_unwritten: kept.contents.len() < count || forgets_users,
             kept,
             written_at: None,
             is_new: false,
         };
-        let files = Files { settings, state: Mutex::new(state) };
+        let files = Files { settings, state: Mutex::new(state), listener: Mutex::default() };
         for path in [&files.settings.password_file, &files.settings.acl_file].into_iter().flatten()
         {
             let Err(why) = files.take(path) else { continue };
@@ -115,12 +131,15 @@ impl Files {
             users: users.collect(),
             names: state.users.keys().cloned().collect(),
             mqtt: state.mqtt.clone(),
+            mapping: state.mapping.clone(),
+            default: Permission::Allow,
         })
     }
 
     /// Looks for changes on a thread of its own, as a folder may be on a network that hangs, and
     /// tells them until the files are dropped.
     pub fn watch(self: &Arc<Files>, tell: impl Fn(Arc<Local>) + Send + 'static) -> io::Result<()> {
+        *self.listener.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(tell));
         let mut watched = std::mem::take(&mut self.state().watched);
         if watched.is_empty() {
             return Ok(());
@@ -133,9 +152,7 @@ impl Files {
                         files.take_again(&file.path);
                     }
                 }
-                if files.state().is_new {
-                    tell(files.local());
-                }
+                files.notify();
                 files.write();
                 drop(files);
                 std::thread::sleep(LOOK_EVERY);
@@ -176,6 +193,15 @@ impl Files {
         state.kept.renewed.insert(user.into(), renewed);
         state.is_unwritten = true;
         state.is_new = true;
+    }
+
+    /// Passes on what has changed.
+    fn notify(&self) {
+        let listener = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = self.state().is_new;
+        if let Some(listener) = listener.as_ref().filter(|_| is_new) {
+            listener(self.local());
+        }
     }
 
     fn take_again(&self, path: &Path) {
@@ -221,8 +247,10 @@ impl Files {
             problems
         } else {
             let refused = |errors: Vec<String>| format!("{name}: {}", errors.join("; "));
-            let (rules, remarks) = acl::read(&text).map_err(refused)?;
-            self.state().mqtt = Some(rules);
+            let acl::Contents { rules, users, mut remarks } = acl::read(&text).map_err(refused)?;
+            let mut state = self.state();
+            remarks.extend(state.remember_acl_users(users));
+            state.mqtt = Some(AclFile::new(rules, state.kept.acl_users.clone()));
             remarks
         };
         self.state().is_new = true;
@@ -262,7 +290,36 @@ impl Drop for Files {
     }
 }
 
+impl Authority {
+    /// Tells the node how the MQTT side maps topics from now on.
+    pub fn set_mapping(&self, settings: &settings::Mqtt) {
+        let Some(files) = self.files.get() else { return };
+        {
+            let mut state = files.state();
+            (state.mapping, state.is_new) = (mapping::mapping(settings), true);
+        }
+        files.notify();
+    }
+}
+
 impl State {
+    /// Adds the users of the ACL file to those that it has named before: removing a site user's
+    /// lines must not give that user `auth.default`. Returns a remark if some are forgotten.
+    fn remember_acl_users(&mut self, mut users: BTreeSet<String>) -> Option<String> {
+        let former: Vec<&String> = self.kept.acl_users.difference(&users).collect();
+        let forgotten = former.len().saturating_sub(FORMER_USERS_MAX);
+        let former: Vec<String> = former.into_iter().skip(forgotten).cloned().collect();
+        users.extend(former);
+        self.is_unwritten |= users != self.kept.acl_users;
+        self.kept.acl_users = users;
+        (forgotten > 0).then(|| {
+            format!(
+                "{forgotten} removed users are beyond the {FORMER_USERS_MAX} that are remembered. \
+                 If they are site users, auth.default now applies to them; set it to \"deny\""
+            )
+        })
+    }
+
     fn renewed(&self, user: &str, secret: &Secret) -> Option<&[Credential]> {
         let renewed = self.kept.renewed.get(user)?;
         (renewed.of == hash_of(secret.bytes())).then_some(&renewed.credentials[..])

@@ -150,10 +150,11 @@ fn rules_are_read_as_mosquitto_reads_them() {
     let text = "topic read public/#\r\n\r\n  # comment\r\nuser ann b\r\ntopic plant/1\r\n\
                 topic deny plant/1/secret\r\ntopic\twrite  with space\r\ntopic read own/%u\r\n\
                 pattern readwrite devices/%u/+\r\nuser bob\r\npattern write ids/%c\r\n";
-    let (rules, remarks) = acl::read(text).unwrap();
+    let acl::Contents { rules, users, remarks } = acl::read(text).unwrap();
     assert_eq!(remarks.len(), 1, "{remarks:?}");
     assert!(remarks[0].starts_with("line 8 has no effect"), "{remarks:?}");
-    let local = Local { anonymous: true, mqtt: Some(rules), ..Local::default() };
+    let local =
+        Local { anonymous: true, mqtt: Some(AclFile::new(rules, users)), ..Local::default() };
     let rights = Rights::new(Arc::default(), Arc::new(local));
     for (user, publishes, receives, topic) in [
         ("", false, true, "public/a"),
@@ -193,7 +194,7 @@ fn what_could_be_used_last_holds_until_the_file_is_mended() {
     let files = folder.write("acl", "topic read x").open().unwrap();
     let (tell, told) = mpsc::channel();
     files.watch(move |local| tell.send(local).unwrap()).unwrap();
-    let rules = |local: Arc<Local>| local.mqtt.as_ref().unwrap().len();
+    let rules = |local: Arc<Local>| local.mqtt.as_ref().unwrap().rules().len();
     let next = || rules(told.recv_timeout(Duration::from_secs(30)).unwrap());
     assert_eq!(next(), 1);
     folder.write("acl", "topic reed x\ntopic read y\ntopic read z");
@@ -203,4 +204,19 @@ fn what_could_be_used_last_holds_until_the_file_is_mended() {
     assert_eq!(rules(folder.open().unwrap().local()), 1);
     folder.write("acl", "topic read x\ntopic read y");
     assert_eq!(next(), 2);
+}
+
+#[test]
+fn a_user_whose_lines_are_removed_stays_confined_to_the_file() {
+    let folder = Folder::new("former-users");
+    let has_ann = || folder.open().unwrap().local().mqtt.as_ref().unwrap().has_user("ann");
+    folder.write("acl", "user ann\ntopic read x");
+    assert!(has_ann());
+    folder.write("acl", "user bob\ntopic read x");
+    assert!(has_ann(), "after a restart");
+    // A start without the file forgets its users.
+    fs::remove_file(folder.0.join("acl")).unwrap();
+    drop(folder.open().unwrap());
+    folder.write("acl", "user bob\ntopic read x");
+    assert!(!has_ann());
 }

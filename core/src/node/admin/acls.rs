@@ -2,6 +2,10 @@
 //!
 //! ACLs of MQTT topics are found only by who asks for that type of resource: Kafka's tools do not
 //! know it. They are shown the rules of this gateway's `auth.acl_file`, too.
+//!
+//! A placeholder ([`Acl::placeholder`]) matches only a filter that names its principal. So Kafka's
+//! tools see what they see in Kafka, where a resource is closed after its last ACL is deleted, and
+//! a deletion that is repeated opens nothing.
 
 use super::super::Node;
 use super::super::changes::Then;
@@ -11,7 +15,8 @@ use super::super::identity::Asking;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::too_early;
 use crate::auth::{
-    Access, Acl, CLUSTER, MqttRule, Operation, PatternType, Permission, Principal, ResourceType,
+    Access, Acl, Acls, CLUSTER, LOCAL_SETTINGS, Local, MqttRule, Operation, PatternType,
+    Permission, Principal, ResourceType,
 };
 use crate::error::ErrorCode;
 use crate::limits::{ACL_BYTES_MAX, ACLS_MAX};
@@ -21,6 +26,7 @@ use crate::wire::acls::{
     DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest,
     DeleteAclsResponse, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -43,6 +49,7 @@ pub(super) fn create(
 ) -> (Vec<Record>, Then) {
     let access = image.access();
     let mut new: BTreeSet<Acl> = BTreeSet::new();
+    let mut replaced: BTreeSet<Acl> = BTreeSet::new();
     let mut results = Vec::new();
     for creation in request.creations {
         let planned = acl_of(creation).and_then(|acl| {
@@ -50,21 +57,24 @@ pub(super) fn create(
                 return Ok(());
             }
             check_first_administrator(access, asking, &acl)?;
-            if access.acls.len() + new.len() >= ACLS_MAX {
-                let why = format!("A site has at most {ACLS_MAX} ACLs.");
+            let placeholder = is_grant(&acl).then(|| acl.placeholder());
+            let placeholder =
+                placeholder.filter(|it| access.acls.contains(it) && !replaced.contains(it));
+            if placeholder.is_none() && access.acls.len() + new.len() - replaced.len() >= ACLS_MAX {
+                let why = format!("A site has at most {ACLS_MAX} ACLs, placeholders included.");
                 return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why));
             }
             if image.level() < ACCESS_LEVEL {
                 return Err(too_early());
             }
+            replaced.extend(placeholder);
             new.insert(acl);
             Ok(())
         });
         let (error_code, error_message) = said(planned);
         results.push(AclCreationResult { error_code, error_message });
     }
-    let mut records: Vec<Record> =
-        new.into_iter().map(|acl| Record::Acl { acl, exists: true }).collect();
+    let mut records = records(new, replaced);
     if !fits(&records) {
         records.clear();
         let error_message = Some("These are too many ACLs for one request.".into());
@@ -72,6 +82,19 @@ pub(super) fn create(
         results.fill(result);
     }
     (records, Then::reply(caller, &CreateAclsResponse { results, ..Default::default() }))
+}
+
+fn records(
+    added: impl IntoIterator<Item = Acl>,
+    removed: impl IntoIterator<Item = Acl>,
+) -> Vec<Record> {
+    let added = added.into_iter().map(|acl| Record::Acl { acl, exists: true });
+    added.chain(removed.into_iter().map(|acl| Record::Acl { acl, exists: false })).collect()
+}
+
+/// Whether an ACL gives a permission on a resource that it closes to other users.
+fn is_grant(acl: &Acl) -> bool {
+    acl.permission == Permission::Allow && acl.closes_resource() && !acl.is_placeholder()
 }
 
 /// What Kafka's tools call an ACL, if it can be one.
@@ -123,7 +146,7 @@ fn check_first_administrator(
     acl: &Acl,
 ) -> Result<(), Refusal> {
     let user = acl.principal.strip_prefix("User:").unwrap_or_default();
-    let is_first = acl.makes_administrator() && !access.acls.iter().any(Acl::makes_administrator);
+    let is_first = acl.makes_administrator() && access.acls.administrators_count() == 0;
     if !is_first || access.users.contains_key(user) || asking.knows(user) {
         return Ok(());
     }
@@ -135,6 +158,7 @@ fn check_first_administrator(
 
 pub(super) fn delete(
     image: &Image,
+    local: &Local,
     caller: Caller,
     request: &DeleteAclsRequest,
 ) -> (Vec<Record>, Then) {
@@ -143,10 +167,12 @@ pub(super) fn delete(
     let mut filter_results = Vec::new();
     for filter in &request.filters {
         let found = Filter::to_delete(filter).and_then(|filter| {
-            let found: Vec<&Acl> = access.acls.iter().filter(|acl| filter.matches(acl)).collect();
-            let all: BTreeSet<&Acl> = gone.iter().chain(&found).copied().collect();
-            check_last_administrator(access, &all)?;
-            gone = all;
+            let found = filter.find(&access.acls);
+            if found.iter().any(|acl| acl.makes_administrator()) {
+                let all = gone.iter().chain(&found).copied();
+                check_last_administrator(access, local, &all.collect())?;
+            }
+            gone.extend(&found);
             Ok(found)
         });
         let (found, refusal) = match found {
@@ -157,8 +183,14 @@ pub(super) fn delete(
         let matching_acls = found.into_iter().map(deleted).collect();
         filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
     }
-    let mut records: Vec<Record> =
-        gone.into_iter().map(|acl| Record::Acl { acl: acl.clone(), exists: false }).collect();
+    // Other gateways of the site may have another default.
+    let is_closed_anyway = local.default == Permission::Deny && image.brokers().count() <= 1;
+    let placeholders = match is_closed_anyway {
+        true => BTreeSet::new(),
+        false => placeholders(&access.acls, &gone),
+    };
+    gone.retain(|acl| !placeholders.contains(*acl));
+    let mut records = records(placeholders, gone.into_iter().cloned());
     if !fits(&records) {
         records.clear();
         let result = DeleteAclsFilterResult {
@@ -171,17 +203,41 @@ pub(super) fn delete(
     (records, Then::reply(caller, &DeleteAclsResponse { filter_results, ..Default::default() }))
 }
 
-/// While there are other users somebody has to look after them.
-fn check_last_administrator(access: &Access, gone: &BTreeSet<&Acl>) -> Result<(), Refusal> {
-    let administrators = access.acls.iter().filter(|acl| acl.makes_administrator());
-    let (removed, left): (Vec<&Acl>, Vec<&Acl>) = administrators.partition(|it| gone.contains(it));
+/// Placeholders for the resources that lose their last grant.
+fn placeholders(acls: &Acls, gone: &BTreeSet<&Acl>) -> BTreeSet<Acl> {
+    let grants = gone.iter().filter(|acl| is_grant(acl));
+    let mut placeholders: BTreeSet<Acl> = grants.map(|acl| acl.placeholder()).collect();
+    placeholders.retain(|it| {
+        let mut all = acls.of_pattern(it.resource, it.pattern, &it.name);
+        !all.any(|acl| is_grant(acl) && !gone.contains(acl))
+    });
+    placeholders
+}
+
+/// Without an administrator no ACL is enforced for Kafka and HTTP, so the last one can only be
+/// removed when nothing else is left.
+pub(super) fn check_last_administrator(
+    access: &Access,
+    local: &Local,
+    gone: &BTreeSet<&Acl>,
+) -> Result<(), Refusal> {
+    let removed: Vec<&&Acl> = gone.iter().filter(|acl| acl.makes_administrator()).collect();
+    if removed.is_empty() || removed.len() < access.acls.administrators_count() {
+        return Ok(());
+    }
     let is_other = |user: &String| {
         removed.iter().all(|acl| acl.principal.strip_prefix("User:") != Some(user.as_str()))
     };
-    if removed.is_empty() || !left.is_empty() || !access.users.keys().any(is_other) {
+    let why = if access.users.keys().chain(&local.names).any(is_other) {
+        "there are other users"
+    } else if access.acls.len() > removed.len() {
+        "there are other ACLs, which would no longer be enforced"
+    } else if local.mqtt.is_some() {
+        "without one Kafka and HTTP would open what auth.acl_file closes"
+    } else {
         return Ok(());
-    }
-    let why = "This is the last administrator, and there are other users.";
+    };
+    let why = format!("This is the last administrator, and {why}.");
     Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
 }
 
@@ -251,6 +307,19 @@ impl<'a> Filter<'a> {
         }
     }
 
+    /// The ACLs that match. A filter for one resource pattern does not scan the others.
+    fn find<'b>(&self, acls: &'b Acls) -> Vec<&'b Acl> {
+        let candidates: Box<dyn Iterator<Item = &'b Acl>> =
+            match (self.resource, PatternType::of_code(self.pattern), self.name) {
+                (Some(resource), Some(pattern), Some(name)) => {
+                    Box::new(acls.of_pattern(resource, pattern, name))
+                }
+                (Some(resource), ..) => Box::new(acls.of_type(resource)),
+                _ => Box::new(acls.iter()),
+            };
+        candidates.filter(|acl| self.matches(acl)).collect()
+    }
+
     fn matches(&self, acl: &Acl) -> bool {
         let is_of_type = match self.resource {
             Some(resource) => resource == acl.resource,
@@ -259,7 +328,7 @@ impl<'a> Filter<'a> {
         is_of_type
             && (matches!(self.pattern, ANY | MATCH) || self.pattern == acl.pattern as i8)
             && self.name.is_none_or(|name| self.names(name, acl))
-            && self.principal.is_none_or(|principal| principal == acl.principal)
+            && self.principal.map_or(!acl.is_placeholder(), |it| it == acl.principal)
             && self.host.is_none_or(|host| host == acl.host)
             && self.operation.is_none_or(|operation| operation == acl.operation)
             && self.permission.is_none_or(|permission| permission == acl.permission)
@@ -282,16 +351,20 @@ impl Node {
     ) {
         let mut response = DescribeAclsResponse::default();
         match Filter::to_describe(request) {
+            _ if request.resource_type_filter == LOCAL_SETTINGS => {
+                let user = request.principal_filter.as_deref().unwrap_or_default();
+                response.resources.push(describe_settings(self.rights.local(), user));
+            }
             // `kafka-acls --add` looks for the ACLs of a name before it makes the first one.
             Ok(filter) if filter.name.is_none() && self.has_no_rights() => {
                 response.error_code = ErrorCode::SECURITY_DISABLED;
                 response.error_message = Some("No Authorizer is configured.".into());
             }
             Ok(filter) => {
-                let acls = self.image.access().acls.iter().filter(|acl| filter.matches(acl));
-                acls.for_each(|acl| describe(&mut response.resources, acl));
-                let file = self.rights.local().mqtt.iter().flat_map(|rules| {
-                    let rules = rules.iter().map(MqttRule::to_acl);
+                let acls = filter.find(&self.image.access().acls);
+                acls.into_iter().for_each(|acl| describe(&mut response.resources, acl));
+                let file = self.rights.local().mqtt.iter().flat_map(|file| {
+                    let rules = file.rules().iter().map(MqttRule::to_acl);
                     rules.chain([no_rule()]).filter(|acl| filter.matches(acl))
                 });
                 file.for_each(|acl| describe(&mut response.resources, &acl));
@@ -307,8 +380,21 @@ impl Node {
     fn has_no_rights(&self) -> bool {
         let (access, local) = (self.image.access(), self.rights.local());
         let site_has_none = access.users.is_empty() && access.acls.is_empty();
-        site_has_none && local.anonymous && local.names.is_empty() && local.mqtt.is_none()
+        let is_open = local.anonymous && local.default == Permission::Allow;
+        site_has_none && is_open && local.names.is_empty() && local.mqtt.is_none()
     }
+}
+
+/// See [`LOCAL_SETTINGS`].
+fn describe_settings(local: &Local, user: &str) -> DescribeAclsResource {
+    let pairs = local.settings(user).into_iter();
+    let acls = pairs.map(|(principal, host)| AclDescription {
+        principal: principal.into(),
+        host,
+        ..Default::default()
+    });
+    let acls = acls.collect();
+    DescribeAclsResource { resource_type: LOCAL_SETTINGS, acls, ..Default::default() }
 }
 
 /// Shows that there is a file, which may have no rules: what it does not allow is forbidden. No

@@ -45,13 +45,13 @@ impl Node {
         caller: Caller,
         request: AdminRequest,
     ) -> (Vec<Record>, Then) {
-        let image = &self.image;
+        let (image, local) = (&self.image, self.rights.local());
         let asking = self.connections.asking(caller, &self.rights);
         match (request, &self.site.controller, self.site.quorum()) {
             (AdminRequest::AlterQuotas(asked), ..) => quotas::alter_quotas(image, caller, asked),
             (AdminRequest::CreateAcls(asked), ..) => acls::create(image, asking, caller, asked),
-            (AdminRequest::DeleteAcls(asked), ..) => acls::delete(image, caller, &asked),
-            (AdminRequest::AlterUsers(asked), ..) => users::alter(image, caller, &asked),
+            (AdminRequest::DeleteAcls(asked), ..) => acls::delete(image, local, caller, &asked),
+            (AdminRequest::AlterUsers(asked), ..) => users::alter(image, local, caller, &asked),
             (AdminRequest::ElectLeaders(asked), Some(controller), _) => {
                 partitions::elect(controller, image, caller, asked)
             }

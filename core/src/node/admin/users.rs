@@ -7,9 +7,10 @@ use super::super::changes::Then;
 use super::super::changes::said;
 use super::super::connections::Caller;
 use super::super::site::{ACCESS_LEVEL, fits};
+use super::acls::check_last_administrator;
 use super::too_early;
 use crate::auth::scram::{Credential, ITERATIONS_MIN, Mechanism, SALT_BYTES_MAX};
-use crate::auth::{Access, Acl};
+use crate::auth::{Access, Acl, Local, ResourceType};
 use crate::error::ErrorCode;
 use crate::limits::{USER_NAME_BYTES_MAX, USERS_MAX};
 use crate::metadata::{Image, Record, Refusal};
@@ -33,6 +34,7 @@ fn unacceptable<T>(why: &str) -> Result<T, Refusal> {
 
 pub(super) fn alter(
     image: &Image,
+    local: &Local,
     caller: Caller,
     request: &AlterUserScramCredentialsRequest,
 ) -> (Vec<Record>, Then) {
@@ -58,7 +60,7 @@ pub(super) fn alter(
     let mut results = Vec::new();
     for (user, requested) in requested {
         let planned = requested.and_then(|requested| match image.level() {
-            ACCESS_LEVEL.. => plan(&mut after, user, requested),
+            ACCESS_LEVEL.. => plan(&mut after, local, user, requested),
             _ => Err(too_early()),
         });
         let (error_code, error_message) = said(planned.map(|planned| records.extend(planned)));
@@ -77,7 +79,12 @@ pub(super) fn alter(
 }
 
 /// Makes the changes of one user in `after`; returns them with what they entail.
-fn plan(after: &mut Access, user: &str, mut changes: Vec<Record>) -> Result<Vec<Record>, Refusal> {
+fn plan(
+    after: &mut Access,
+    local: &Local,
+    user: &str,
+    mut changes: Vec<Record>,
+) -> Result<Vec<Record>, Refusal> {
     let before = after.users.get(user).cloned();
     for change in &changes {
         match change {
@@ -89,26 +96,33 @@ fn plan(after: &mut Access, user: &str, mut changes: Vec<Record>) -> Result<Vec<
         }
     }
     let refusal = if after.users.len() > USERS_MAX {
-        format!("A site has at most {USERS_MAX} users.")
+        let why = format!("A site has at most {USERS_MAX} users.");
+        Refusal::new(ErrorCode::POLICY_VIOLATION, why)
     } else if after.users.contains_key(user) || !is_only_administrator(after, user) {
         return Ok(changes);
-    } else if after.users.is_empty() {
-        // Nobody is left who could log in: the site is as open as before the first user.
-        let his = after.acls.iter().filter(|acl| acl.makes_administrator());
-        changes.extend(his.map(|acl| Record::Acl { acl: acl.clone(), exists: false }));
-        return Ok(changes);
     } else {
-        "This is the last administrator, and there are other users.".into()
+        let own: BTreeSet<&Acl> = administrators(after).collect();
+        let Err(refusal) = check_last_administrator(after, local, &own) else {
+            // No user is left who could log in: the site is as open as before the first one.
+            changes
+                .extend(own.into_iter().map(|acl| Record::Acl { acl: acl.clone(), exists: false }));
+            return Ok(changes);
+        };
+        refusal
     };
     match before {
         Some(before) => drop(after.users.insert(user.into(), before)),
         None => drop(after.users.remove(user)),
     }
-    Err(Refusal::new(ErrorCode::POLICY_VIOLATION, refusal))
+    Err(refusal)
+}
+
+fn administrators(access: &Access) -> impl Iterator<Item = &Acl> {
+    access.acls.of_type(ResourceType::Cluster).filter(|acl| acl.makes_administrator())
 }
 
 fn is_only_administrator(access: &Access, user: &str) -> bool {
-    let mut administrators = access.acls.iter().filter(|acl| acl.makes_administrator()).peekable();
+    let mut administrators = administrators(access).peekable();
     let is_his = |acl: &Acl| acl.principal.strip_prefix("User:") == Some(user);
     administrators.peek().is_some() && administrators.all(is_his)
 }

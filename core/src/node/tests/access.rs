@@ -3,13 +3,14 @@
 use super::*;
 use crate::auth::scram::Mechanism;
 use crate::auth::tests::{acl, salted};
-use crate::auth::{Acl, Local};
+use crate::auth::{Acl, Client, Local, PLACEHOLDER, Permission};
 use crate::wire::acls::{
     AclCreation, CreateAclsRequest, DeleteAclsFilter, DeleteAclsRequest, DescribeAclsRequest,
 };
 use crate::wire::quotas::{
-    AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest, ScramCredentialDeletion,
-    ScramCredentialUpsertion, UserName,
+    AlterUserScramCredentialsRequest, DescribeClientQuotasRequest,
+    DescribeUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+    UserName,
 };
 
 pub(super) const ADMINISTRATOR: &str = "allow root all cluster kafka-cluster";
@@ -56,6 +57,27 @@ impl World {
         let deletions = vec![ScramCredentialDeletion { name: user.into(), mechanism }];
         let request = AlterUserScramCredentialsRequest { deletions, ..Default::default() };
         self.ask(0, request).results[0].error_code
+    }
+
+    /// Deletes the ACLs of Kafka's resources, or only those of one principal.
+    fn delete_acls(&mut self, principal: Option<&str>) -> ErrorCode {
+        let filter = DeleteAclsFilter {
+            resource_type_filter: 1,
+            pattern_type_filter: 1,
+            principal_filter: principal.map(String::from),
+            operation: 1,
+            permission_type: 1,
+            ..Default::default()
+        };
+        self.ask(3, DeleteAclsRequest { filters: vec![filter] }).filter_results[0].error_code
+    }
+
+    /// Whether the node's authorizer grants what an ACL would.
+    fn grants(&self, text: &str) -> bool {
+        let acl = acl(text);
+        let principal = Principal::User(acl.principal["User:".len()..].into());
+        let client = Client { principal: &principal, host: "10.0.0.9" };
+        self.node.rights.allows(&client, acl.operation, acl.resource, &acl.name)
     }
 
     /// What there is, as type, pattern and name: `filter` has those three, and `-` for no name.
@@ -239,5 +261,91 @@ fn only_administrators_change_users_and_acls() {
         world.send(conn, 0, &request);
         let results = world.answer::<AlterUserScramCredentialsRequest>(conn, 0).results;
         assert_eq!(results[0].error_code, expected, "{user}");
+    }
+}
+
+fn with_users(default: Permission) -> World {
+    let local = Local { anonymous: false, default, ..Local::default() };
+    let mut world = World::with(|settings| settings.local_access = local.into());
+    assert_eq!(world.add_users(&["root", "ann", "bob"]), [ErrorCode::NONE; 3]);
+    assert_eq!(world.allow(&[ADMINISTRATOR]), [ErrorCode::NONE]);
+    world
+}
+
+#[test]
+fn a_resource_stays_closed_when_its_last_permission_is_deleted() {
+    for (granted, question) in [
+        ("allow ann read topic payroll", "allow bob read topic payroll"),
+        ("allow ann read topic pay*", "allow bob write topic payroll"),
+        ("allow ann read topic *", "allow bob read topic payroll"),
+        ("allow ann read group g", "allow bob delete group g"),
+        ("allow ann write transactional_id t", "allow bob write transactional_id t"),
+        ("allow ann alter cluster kafka-cluster", "allow bob describe cluster kafka-cluster"),
+    ] {
+        let mut world = with_users(Permission::Allow);
+        assert!(world.grants(question));
+        world.allow(&[granted]);
+        // A client may repeat a request.
+        for _ in 0..2 {
+            assert_eq!(world.delete_acls(Some("User:ann")), ErrorCode::NONE);
+            assert!(!world.grants(question), "{granted}");
+        }
+        assert_eq!(world.described("1 1 -"), ["4 3 kafka-cluster"], "what Kafka's tools see");
+        world.allow(&[granted]);
+        assert_eq!(world.node.rights.access().acls.len(), 2, "a grant replaces the placeholder");
+        world.delete_acls(Some("User:ann"));
+        assert_eq!(world.delete_acls(Some(PLACEHOLDER)), ErrorCode::NONE);
+        assert!(world.grants(question), "{granted}");
+    }
+}
+
+#[test]
+fn a_lone_gateway_that_denies_by_default_needs_no_placeholder() {
+    let mut world = with_users(Permission::Deny);
+    world.allow(&["allow ann read topic payroll"]);
+    world.delete_acls(Some("User:ann"));
+    assert!(!world.grants("allow bob read topic payroll"));
+    assert_eq!(world.node.rights.access().acls.len(), 1);
+}
+
+#[test]
+fn the_last_administrator_stays_while_an_acl_closes_something() {
+    let mut world = World::new();
+    world.add_users(&["root"]);
+    world.allow(&[ADMINISTRATOR, "allow certified read topic payroll"]);
+    for principal in ["User:certified", PLACEHOLDER] {
+        assert_eq!(world.remove_user("root"), ErrorCode::POLICY_VIOLATION);
+        assert_eq!(world.delete_acls(Some("User:root")), ErrorCode::POLICY_VIOLATION);
+        assert_eq!(world.delete_acls(None), ErrorCode::POLICY_VIOLATION);
+        assert_eq!(world.delete_acls(Some(principal)), ErrorCode::NONE);
+    }
+    assert_eq!(world.remove_user("root"), ErrorCode::NONE);
+}
+
+#[test]
+fn listing_users_acls_and_quotas_needs_an_acl() {
+    let mut world = with_users(Permission::Allow);
+    let conn = ConnId(7);
+    world.open(conn, "10.0.0.9", false);
+    world.log_in(conn, Mechanism::Sha256, "ann", "right");
+    for expected in [ErrorCode::CLUSTER_AUTHORIZATION_FAILED, ErrorCode::NONE] {
+        let (resource_type_filter, operation, permission_type) = (1, 1, 1);
+        let request = DescribeAclsRequest {
+            resource_type_filter,
+            operation,
+            permission_type,
+            ..Default::default()
+        };
+        world.send(conn, 3, &request);
+        assert_eq!(world.answer::<DescribeAclsRequest>(conn, 3).error_code, expected);
+        world.send(conn, 0, &DescribeUserScramCredentialsRequest::default());
+        let users = world.answer::<DescribeUserScramCredentialsRequest>(conn, 0);
+        assert_eq!(users.error_code, expected);
+        world.send(conn, 1, &DescribeClientQuotasRequest::default());
+        assert_eq!(world.answer::<DescribeClientQuotasRequest>(conn, 1).error_code, expected);
+        world.allow(&[
+            "allow ann describe cluster kafka-cluster",
+            "allow ann describe_configs cluster kafka-cluster",
+        ]);
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn closed(settings: &mut Settings) {
         anonymous: false,
         users: BTreeMap::from([("ann".into(), credentials.into())]),
         names: BTreeSet::from(["ann".into()]),
-        mqtt: None,
+        ..Local::default()
     });
 }
 

@@ -1,8 +1,9 @@
-//! `weir acl check`: asks the authorizer itself, with the ACLs of the site and the rules of the
-//! gateway's `auth.acl_file`.
+//! `weir acl check`: asks the authorizer that the gateway uses, built from the gateway's ACLs and
+//! configuration, and puts its decision into words.
 
+use super::authorizer::authorizer;
 use super::named::{NO_OPERATION, NO_RESOURCE, Resource};
-use super::{Acls, acls, administrator, sentence};
+use super::sentence;
 use crate::cli::args::KafkaTarget;
 use crate::cli::connect::run;
 use crate::cli::output::{print_folded, print_json};
@@ -10,13 +11,12 @@ use crate::cli::said::Refusal;
 use crate::cli::{Failure, Outcome};
 use serde::Serialize;
 use std::fmt;
-use std::sync::Arc;
+use weir_bridge::auth::files::KafkaTopics;
 use weir_bridge::client::Client;
 use weir_core::auth::{
-    self, ACL_FILE, Access, Acl, Local, MqttAction, MqttRule, Operation, PatternType, Permission,
-    Principal, ResourceType, Rights,
+    self, Decision, MqttAction, Operation, PLACEHOLDER, PatternType, Principal, ResourceType,
+    Rights,
 };
-use weir_core::types::is_reserved;
 
 pub struct Asked {
     pub principal: String,
@@ -46,7 +46,7 @@ pub fn command(asked: &Asked, target: &KafkaTarget) -> Outcome {
 }
 
 impl Asked {
-    /// Whether the user has the right, by the ACLs of the site and the gateway's own rules.
+    /// Whether the user has the permission on the gateway that answers.
     pub async fn answer(&self, client: &Client) -> Result<Answer, Refusal> {
         let [(resource, PatternType::Literal, name)] = &self.resources[..] else {
             let why = match self.resources.is_empty() {
@@ -55,137 +55,143 @@ impl Asked {
             };
             return Err(Failure::Usage(why).into());
         };
-        let Acls { site, file } = acls(client).await?;
-        let acls = [site, file].concat();
+        let rights = authorizer(client, self.user()).await?;
+        let mut topics = Vec::new();
+        if *resource == ResourceType::MqttTopic && !rights.local().mapping.downlinks.is_empty() {
+            topics.extend(client.cluster(None).await?.topics.into_iter().map(|topic| topic.name));
+        }
         let answers = self.operations.iter();
-        let answers = answers.map(|operation| self.judge(&acls, *operation, *resource, name));
-        // `readwrite` is two questions, and yes is yes to both.
-        let answer = answers.reduce(|one, other| if one.allowed { other } else { one });
-        answer.ok_or_else(|| Failure::Usage(NO_OPERATION.into()).into())
+        let answers = answers.map(|it| self.decide(&rights, &topics, *it, (*resource, name)));
+        all(answers).ok_or_else(|| Failure::Usage(NO_OPERATION.into()).into())
     }
 
-    fn judge(&self, acls: &[Acl], operation: Operation, kind: ResourceType, name: &str) -> Answer {
-        let ask = |acls: &[Acl]| self.allows(acls, operation, kind, name);
-        let allowed = ask(acls);
-        let decides = |acl: &&Acl| {
-            let wanted = if allowed { Permission::Allow } else { Permission::Deny };
-            // With what answers otherwise beside it, an ACL that is about this turns the answer.
-            let other = Acl {
-                resource: kind,
-                pattern: PatternType::Literal,
-                name: "*".into(),
-                principal: if allowed { NOBODY.into() } else { "User:*".into() },
-                host: "*".into(),
-                operation: Operation::All,
-                permission: Permission::Allow,
-            };
-            acl.permission == wanted
-                && ask(std::slice::from_ref(&other)) != allowed
-                && ask(&[(*acl).clone(), other]) == allowed
-        };
-        let why = match acls.iter().find(decides) {
-            Some(acl) => sentence(acl),
-            None if allowed => "no ACL is about it, so everybody who has logged in may".into(),
-            None if is_reserved(name) && kind == ResourceType::Topic => {
-                "internal topics are for administrators".into()
-            }
-            None if kind == ResourceType::MqttTopic && acls.iter().any(is_of_file) => {
-                "neither auth.acl_file nor an ACL allows it".into()
-            }
-            None if kind == ResourceType::Cluster => "that is for administrators".into(),
-            None => "no ACL allows it, and there are some for others or for other uses".into(),
-        };
-        Answer { allowed, why }
+    fn user(&self) -> &str {
+        self.principal.strip_prefix("User:").unwrap_or(&self.principal)
     }
 
-    fn allows(&self, acls: &[Acl], operation: Operation, kind: ResourceType, name: &str) -> bool {
-        let site = acls.iter().filter(|acl| !is_of_file(acl)).cloned();
-        let file: Vec<MqttRule> =
-            acls.iter().filter(|acl| is_of_file(acl)).map(MqttRule::of_acl).collect();
-        let mut access = Access { acls: site.collect(), ..Access::default() };
-        // Without any administrator everybody would be one.
-        access.acls.insert(administrator(NOBODY));
-        let mqtt = Some(file).filter(|file| !file.is_empty());
-        let anonymous = self.principal == "User:ANONYMOUS";
-        let local = Local { anonymous, mqtt, ..Local::default() };
-        let rights = Rights::new(Arc::new(access), Arc::new(local));
-        let principal = match self.principal.trim_start_matches("User:") {
+    /// `topics` are the Kafka topics that exist, for downlinks that name theirs by a pattern.
+    fn decide(
+        &self,
+        rights: &Rights,
+        topics: &[String],
+        operation: Operation,
+        (resource, name): (ResourceType, &str),
+    ) -> Answer {
+        let principal = match self.user() {
             "ANONYMOUS" => Principal::Anonymous,
             name => Principal::User(name.into()),
         };
         let client = auth::Client { principal: &principal, host: &self.host };
-        let may_mqtt = |action| rights.allows_mqtt(&client, &self.client_id, action, name);
-        match (kind, operation) {
-            (ResourceType::MqttTopic, Operation::Write) => may_mqtt(MqttAction::Publish),
-            (ResourceType::MqttTopic, _) => may_mqtt(MqttAction::Receive),
-            _ => rights.allows(&client, operation, kind, name),
+        let mqtt = |action| self.decide_mqtt(rights, topics, &client, action, name);
+        match (resource, operation) {
+            (ResourceType::MqttTopic, Operation::Write) => mqtt(MqttAction::Publish),
+            (ResourceType::MqttTopic, Operation::All) => {
+                let both = [MqttAction::Publish, MqttAction::Receive].map(mqtt);
+                all(both.into_iter()).expect("there are two answers")
+            }
+            (ResourceType::MqttTopic, _) => mqtt(MqttAction::Receive),
+            _ => {
+                let decision = rights.decide(&client, operation, resource, name);
+                let mut answer = Answer::of(decision);
+                if resource == ResourceType::Cluster && decision == Decision::DefaultAllow {
+                    answer.why.push_str("; listing users, ACLs and quotas needs an ACL");
+                }
+                answer
+            }
         }
+    }
+
+    fn decide_mqtt(
+        &self,
+        rights: &Rights,
+        topics: &[String],
+        client: &auth::Client,
+        action: MqttAction,
+        topic: &str,
+    ) -> Answer {
+        let answer = Answer::of(rights.decide_mqtt(client, &self.client_id, action, topic));
+        let mapping = &rights.local().mapping;
+        let Some(kafka) = KafkaTopics::new(mapping).filter(|_| answer.allowed) else {
+            return answer;
+        };
+        let denied = |name: &str, how: &str| {
+            let denial = sentence(rights.topic_denial(client, action, name)?);
+            Some(Answer { allowed: false, why: format!("{denial}; {how} {name}") })
+        };
+        let named = mapping.downlinks.iter().map(|(name, _)| name).filter(|it| !it.contains('*'));
+        let mut downlinks = named.chain(topics).filter(|name| kafka.is_downlink(name, topic));
+        let by_downlink = match action {
+            MqttAction::Publish => None,
+            MqttAction::Receive => {
+                downlinks.find_map(|name| denied(name, "a downlink sends this topic from"))
+            }
+        };
+        let stored_in = kafka.of_publish(topic, &self.client_id);
+        by_downlink
+            .or_else(|| denied(&stored_in, "what devices publish to this topic is stored in"))
+            .unwrap_or(answer)
     }
 }
 
-fn is_of_file(acl: &Acl) -> bool {
-    acl.host == ACL_FILE
+/// `readwrite` is two questions, and the answer is yes only if both are.
+fn all(answers: impl Iterator<Item = Answer>) -> Option<Answer> {
+    answers.reduce(|one, other| if one.allowed { other } else { one })
 }
 
-/// No user has this name.
-const NOBODY: &str = "User:\0";
+impl Answer {
+    fn of(decision: Decision) -> Answer {
+        let why = match decision {
+            Decision::Acl(acl) => sentence(acl),
+            Decision::Line(rule) => sentence(&rule.to_acl()),
+            Decision::Gateway => "gateways may do everything".into(),
+            Decision::NoAdministrator => {
+                "there is no administrator yet, so ACLs are not enforced".into()
+            }
+            Decision::DefaultAllow => "it has no ACL, and auth.default is \"allow\"".into(),
+            Decision::DefaultDeny => "it has no ACL, and auth.default is \"deny\"".into(),
+            Decision::NotInFile => "neither auth.acl_file nor an ACL allows it".into(),
+            Decision::NotAllowed => {
+                format!("no ACL allows it, and those of other users or {PLACEHOLDER} close it")
+            }
+            Decision::NeedsAcl => "that is for administrators, unless an ACL allows it".into(),
+            Decision::Internal => "internal topics and groups are for administrators".into(),
+            Decision::NotLoggedIn => "clients must log in, as auth.anonymous is false".into(),
+        };
+        Answer { allowed: decision.is_allowed(), why }
+    }
+}
 
 #[cfg(test)]
 mod tests {
+    use super::super::administrator;
     use super::*;
+    use Operation::{All, Alter, Read, Write};
+    use ResourceType::{Cluster, MqttTopic, Topic};
+    use std::sync::Arc;
+    use weir_core::auth::Permission::{Allow, Deny};
+    use weir_core::auth::{Access, Acl, Local, Mapping, MqttRule, Permission};
 
-    fn check(user: &str, operation: Operation, kind: ResourceType, name: &str) -> String {
-        let acl = |user: &str, operation, resource, name: &str, permission| Acl {
-            resource,
-            pattern: PatternType::Literal,
-            name: name.into(),
-            principal: format!("User:{user}"),
-            host: "*".into(),
-            operation,
-            permission,
-        };
-        use ResourceType::{MqttTopic, Topic};
-        let acls = [
-            administrator("User:root"),
-            acl("ann", Operation::Read, Topic, "sensors", Permission::Allow),
-            acl("*", Operation::Read, Topic, "sensors", Permission::Allow),
-            acl("bob", Operation::All, Topic, "sensors", Permission::Deny),
-            acl("*", Operation::Write, MqttTopic, "devices/%u/#", Permission::Allow),
-        ];
-        let asked = Asked {
-            principal: format!("User:{user}"),
-            operations: Vec::new(),
-            resources: Vec::new(),
-            host: String::new(),
-            client_id: String::new(),
-        };
-        let Answer { allowed, why } = asked.judge(&acls, operation, kind, name);
-        format!("{}: {why}", if allowed { "yes" } else { "no" })
+    type Question<'a> = (&'a str, Operation, ResourceType, &'a str, &'a str);
+
+    fn acl(
+        permission: Permission,
+        user: &str,
+        operation: Operation,
+        on: ResourceType,
+        name: &str,
+    ) -> Acl {
+        let principal = format!("User:{user}");
+        Acl { resource: on, name: name.into(), operation, permission, ..administrator(&principal) }
     }
 
-    #[test]
-    fn the_rules_of_a_file_are_asked_too() {
-        let rule = |user: &str, operation, name: &str, permission| Acl {
-            resource: ResourceType::MqttTopic,
-            pattern: PatternType::Literal,
-            name: name.into(),
-            principal: format!("User:{user}"),
-            host: ACL_FILE.into(),
-            operation,
-            permission,
-        };
-        let acls = [
-            rule("ann", Operation::Read, "plant/#", Permission::Allow),
-            rule("*", Operation::All, "plant/secret", Permission::Deny),
-            rule("*", Operation::Write, "devices/%u/#", Permission::Allow),
-        ];
-        for (user, operation, name, answer) in [
-            ("ann", Operation::Read, "plant/1", "yes: allow read on MQTT topics plant/# for ann"),
-            ("ann", Operation::Read, "plant/secret", "yes: allow read on MQTT topics plant/#"),
-            ("bob", Operation::Read, "plant/secret", "no: deny all on MQTT topics plant/secret"),
-            ("bob", Operation::Write, "devices/bob/x", "yes: allow write on MQTT topics devices"),
-            ("bob", Operation::Read, "else", "no: neither auth.acl_file nor an ACL allows it"),
-        ] {
+    /// The configuration passes through the form in which a gateway reports it.
+    fn check(acls: &[Acl], local: &Local, file: Option<&[Acl]>, questions: &[Question]) {
+        let acls = acls.iter().cloned().chain([administrator("User:root")]).collect();
+        let access = Arc::new(Access { acls, ..Access::default() });
+        for (user, operation, resource, name, answer) in questions {
+            let settings = local.settings(user).into_iter().map(|(key, it)| (key.into(), it));
+            let rules = file.map(|rules| rules.iter().map(MqttRule::of_acl).collect());
+            let local = Local::from_settings(&settings.collect::<Vec<_>>(), rules);
             let asked = Asked {
                 principal: format!("User:{user}"),
                 operations: Vec::new(),
@@ -193,30 +199,77 @@ mod tests {
                 host: String::new(),
                 client_id: String::new(),
             };
-            let found = asked.judge(&acls, operation, ResourceType::MqttTopic, name);
-            let found = format!("{}: {}", if found.allowed { "yes" } else { "no" }, found.why);
-            assert!(found.starts_with(answer), "{user} {name}: {found}");
+            let rights = Rights::new(access.clone(), Arc::new(local));
+            let found = asked.decide(&rights, &["to-ships".into()], *operation, (*resource, name));
+            assert!(found.to_string().starts_with(answer), "{user} {operation:?} {name}: {found}");
         }
     }
 
     #[test]
+    fn the_rules_of_a_file_are_asked_too() {
+        let file = [
+            acl(Allow, "ann", Read, MqttTopic, "plant/#"),
+            acl(Deny, "*", All, MqttTopic, "plant/secret"),
+            acl(Allow, "*", Write, MqttTopic, "devices/%u/#"),
+        ];
+        let questions = [
+            ("ann", Read, MqttTopic, "plant/1", "yes: allow read on MQTT topics plant/# for ann"),
+            ("ann", Read, MqttTopic, "plant/secret", "yes: allow read on MQTT topics plant/#"),
+            ("bob", Read, MqttTopic, "plant/secret", "no: deny all on MQTT topics plant/secret"),
+            ("bob", Write, MqttTopic, "devices/bob/x", "yes: allow write on MQTT topics devices"),
+            ("bob", Read, MqttTopic, "else", "no: neither auth.acl_file nor an ACL allows it"),
+            ("bob", Read, Topic, "sensors", "no: neither auth.acl_file nor an ACL allows it"),
+        ];
+        check(&[], &Local::default(), Some(&file), &questions);
+    }
+
+    #[test]
     fn an_answer_names_the_acl_that_decides() {
-        use Operation::{Alter, Read, Write};
-        use ResourceType::{Cluster, MqttTopic, Topic};
-        for (user, operation, kind, name, answer) in [
+        let acls = [
+            acl(Allow, "ann", Read, Topic, "sensors"),
+            acl(Allow, "*", Read, Topic, "sensors"),
+            acl(Deny, "bob", All, Topic, "sensors"),
+            acl(Allow, "*", Write, MqttTopic, "devices/%u/#"),
+        ];
+        let questions = [
             ("ann", Read, Topic, "sensors", "yes: allow read on Kafka topic sensors for ann"),
             ("carl", Read, Topic, "sensors", "yes: allow read on Kafka topic sensors for *"),
             ("bob", Read, Topic, "sensors", "no: deny all on Kafka topic sensors for bob"),
             ("ann", Write, Topic, "sensors", "no: no ACL allows it"),
-            ("ann", Write, Topic, "other", "yes: no ACL is about it"),
+            ("ann", Write, Topic, "other", "yes: it has no ACL"),
             ("ann", Read, Topic, "__mqtt_sessions", "no: internal topics"),
             ("root", Read, Topic, "__mqtt_sessions", "yes: allow all on cluster"),
             ("ann", Alter, Cluster, "kafka-cluster", "no: that is for administrators"),
             ("ann", Write, MqttTopic, "devices/ann/x", "yes: allow write on MQTT topics"),
             ("ann", Write, MqttTopic, "devices/bob/x", "no: no ACL allows it"),
-        ] {
-            let found = check(user, operation, kind, name);
-            assert!(found.starts_with(answer), "{user} {operation:?} {name}: {found}");
-        }
+        ];
+        check(&acls, &Local::default(), None, &questions);
+    }
+
+    #[test]
+    fn the_configuration_of_the_gateway_counts() {
+        let mapping = Mapping {
+            rules: vec![("home/{room}/#".into(), "home-{room}".into())],
+            default_topic: "sensors".into(),
+            downlinks: vec![("to-*".into(), "cmd/{key}".into())],
+        };
+        let local = Local { anonymous: false, default: Deny, mapping, ..Local::default() };
+        let acls = [
+            acl(Allow, "*", All, MqttTopic, "home/#"),
+            acl(Allow, "*", All, MqttTopic, "cmd/#"),
+            acl(Deny, "ann", Write, Topic, "home-vault"),
+            acl(Deny, "bob", Read, Topic, "to-ships"),
+        ];
+        let questions = [
+            ("ann", Read, Topic, "other", "no: it has no ACL, and auth.default is \"deny\""),
+            ("ann", Write, MqttTopic, "other", "no: it has no ACL"),
+            ("ann", Write, MqttTopic, "home/hall/x", "yes"),
+            ("ann", Write, MqttTopic, "home/vault/x", "no: deny write on Kafka topic home-vault"),
+            ("ann", Read, MqttTopic, "home/vault/x", "yes"),
+            ("bob", Read, MqttTopic, "cmd/1", "no: deny read on Kafka topic to-ships"),
+            ("bob", Read, MqttTopic, "home/hall/x", "yes"),
+            ("ANONYMOUS", Read, MqttTopic, "home/hall/x", "no: clients must log in"),
+        ];
+        check(&acls, &local, None, &questions);
     }
 }

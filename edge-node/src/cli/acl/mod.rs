@@ -1,9 +1,11 @@
 //! `weir acl`: the rights on Kafka's resources and on MQTT topics, in one table.
 
+mod authorizer;
 mod check;
 mod named;
 mod wire;
 
+pub use authorizer::{Removed, is_last_administrator};
 pub use check::Asked;
 pub use named::{Named, word};
 pub use wire::{Acls, acls, administrator, create, delete};
@@ -14,7 +16,7 @@ use super::args::access::Acl as Command;
 use super::connect::run;
 use super::output::{Table, print, print_folded, print_json, tell_folded};
 use serde::Serialize;
-use weir_core::auth::{Acl, Operation, PatternType, Permission, ResourceType};
+use weir_core::auth::{Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType};
 
 pub fn command(command: Command) -> Outcome {
     match command {
@@ -34,7 +36,9 @@ pub fn command(command: Command) -> Outcome {
             let removed = run(async {
                 named.remove(&client).await.map_err(|refusal| target.failure(refusal))
             })?;
-            said("removed", &removed, &target)
+            said("removed", &removed.acls, &target)?;
+            tell_folded(&removed.notes());
+            Ok(())
         }
         Command::Check { who, operation, resources, host, client_id, target } => {
             let Named { user, operations, resources, .. } =
@@ -48,7 +52,8 @@ pub fn command(command: Command) -> Outcome {
 
 /// The principal that ACLs name; people write the name alone.
 pub fn principal(user: &str) -> String {
-    if user.starts_with("User:") { user.into() } else { format!("User:{user}") }
+    let is_principal = user.starts_with("User:") || user == PLACEHOLDER;
+    if is_principal { user.into() } else { format!("User:{user}") }
 }
 
 fn said(verb: &str, acls: &[Acl], target: &KafkaTarget) -> Outcome {
@@ -109,8 +114,23 @@ pub fn kind(acl: &Acl) -> String {
     }
 }
 
+/// The options that name an ACL's resource on the command line.
+fn option(acl: &Acl) -> String {
+    let option = match acl.resource {
+        ResourceType::Topic => "--topic",
+        ResourceType::Group => "--group",
+        ResourceType::TransactionalId => "--transactional-id",
+        ResourceType::MqttTopic => "--mqtt",
+        ResourceType::Cluster | ResourceType::DelegationToken | ResourceType::User => {
+            return "--cluster".into();
+        }
+    };
+    let prefix = if acl.pattern == PatternType::Prefixed { " --prefix" } else { "" };
+    format!("{option} '{}'{prefix}", acl.name.replace('\'', r"'\''"))
+}
+
 /// An ACL in one line: "allow read on Kafka topic sensors for ann".
-fn sentence(acl: &Acl) -> String {
+pub fn sentence(acl: &Acl) -> String {
     let host = if acl.host == "*" { String::new() } else { format!(" from {}", acl.host) };
     format!("{} on {} {} for {}{host}", right(acl), kind(acl), acl.name, user(acl))
 }
@@ -128,7 +148,7 @@ fn list(only: Option<&str>, target: &KafkaTarget) -> Outcome {
         return print_json(&acls.iter().map(Row::new).collect::<Vec<_>>());
     }
     if acls.is_empty() {
-        return print_folded("no ACLs: everybody who is let in may read and write\n");
+        return print_folded("no ACLs: auth.default decides who may read and write\n");
     }
     let mut table = Table::new(&["USER", "RIGHT", "ON", "NAME", "FROM"]);
     for acl in &acls {
@@ -136,6 +156,12 @@ fn list(only: Option<&str>, target: &KafkaTarget) -> Outcome {
         table.row([user(acl).into(), right(acl), kind(acl), name, acl.host.clone()]);
     }
     table.print()?;
+    if acls.iter().any(Acl::is_placeholder) {
+        tell_folded(&format!(
+            "\n{PLACEHOLDER} keeps a resource closed after its last permission was removed. It \
+             denies nothing that another ACL allows.\n"
+        ));
+    }
     if let Some(acl) = acls.iter().find(|acl| shows_devices(acl)) {
         tell_folded(&format!(
             "\nREAD on a Kafka topic shows what all devices publish there, whatever the ACLs of \

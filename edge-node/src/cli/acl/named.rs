@@ -1,6 +1,6 @@
 //! Which ACLs are meant, as `weir acl` and the console name them: a user, operations, resources.
 
-use super::{create, delete, principal};
+use super::{Removed, create, delete, is_last_administrator, principal};
 use crate::cli::Failure;
 use crate::cli::args::access::Resources;
 use crate::cli::said::Refusal;
@@ -59,15 +59,16 @@ impl Named {
 
     /// Removes those ACLs of the user that are for these operations and resources; where none are
     /// named, for any.
-    pub async fn remove(&self, client: &Client) -> Result<Vec<Acl>, Refusal> {
+    pub async fn remove(&self, client: &Client) -> Result<Removed, Refusal> {
         let mut acls = super::acls(client).await?.site;
+        let is_last = is_last_administrator(&acls, |acl| self.includes(acl));
         acls.retain(|acl| self.includes(acl));
         if acls.is_empty() {
             let hint = "`weir acl list` shows all ACLs";
             return Err(format!("{} has no such ACL: {hint}", self.user).into());
         }
         delete(client, &acls).await?;
-        Ok(acls)
+        Ok(Removed::new(client, acls, is_last).await)
     }
 
     fn includes(&self, acl: &Acl) -> bool {

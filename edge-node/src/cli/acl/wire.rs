@@ -1,7 +1,10 @@
 //! ACLs as the gateway is asked for them.
 
 use weir_bridge::client::{Broker, Client, Error};
-use weir_core::auth::{ACL_FILE, Acl, CLUSTER, Operation, PatternType, Permission, ResourceType};
+use weir_core::auth::{
+    ACL_FILE, Acl, CLUSTER, LOCAL_SETTINGS, Operation, PLACEHOLDER, PatternType, Permission,
+    ResourceType,
+};
 use weir_core::error::ErrorCode;
 use weir_core::wire::acls::{
     AclCreation, CreateAclsRequest, DeleteAclsFilter, DeleteAclsRequest, DescribeAclsRequest,
@@ -17,11 +20,13 @@ pub struct Acls {
 }
 
 /// All ACLs, in an order for people. MQTT topics are a type of resource that Kafka has not, so
-/// "any" does not bring them.
+/// "any" does not bring them, and placeholders must be requested by their principal.
 pub async fn acls(client: &Client) -> Result<Acls, Error> {
     let mut acls = Vec::new();
-    for resource_type in [ANY, ResourceType::MqttTopic as i8] {
+    let types = [ANY, ResourceType::MqttTopic as i8].into_iter();
+    for (resource_type, principal) in types.flat_map(|it| [(it, None), (it, Some(PLACEHOLDER))]) {
         let request = DescribeAclsRequest {
+            principal_filter: principal.map(String::from),
             resource_type_filter: resource_type,
             pattern_type_filter: ANY,
             operation: ANY,
@@ -56,6 +61,22 @@ pub async fn acls(client: &Client) -> Result<Acls, Error> {
     acls.dedup();
     let (file, site) = acls.into_iter().partition(|acl| acl.host == ACL_FILE);
     Ok(Acls { site, file })
+}
+
+/// The gateway's own settings for a user; none from an older release. See [`LOCAL_SETTINGS`].
+pub async fn settings(client: &Client, user: &str) -> Result<Vec<(String, String)>, Error> {
+    let request = DescribeAclsRequest {
+        resource_type_filter: LOCAL_SETTINGS,
+        principal_filter: Some(user.into()),
+        ..Default::default()
+    };
+    let answer = client.retry(Broker::Any, async || client.request(Broker::Any, &request).await);
+    let answer = answer.await?;
+    if ![ErrorCode::INVALID_REQUEST, ErrorCode::SECURITY_DISABLED].contains(&answer.error_code) {
+        Error::check(answer.error_code, || "asking for the gateway's [auth] settings".into())?;
+    }
+    let pairs = answer.resources.into_iter().flat_map(|resource| resource.acls);
+    Ok(pairs.map(|pair| (pair.principal, pair.host)).collect())
 }
 
 pub async fn create(client: &Client, acls: &[Acl]) -> Result<(), Error> {

@@ -26,7 +26,7 @@ Examples:
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Remove users, and the ACLs that name them
+    /// Remove users, and the ACLs that allow them something
     Remove {
         /// The users
         #[arg(required = true)]
@@ -53,7 +53,8 @@ pub enum Acl {
   weir acl add ann read --topic plant- --prefix --host 10.0.0.9
   weir acl add bob write --topic sensors --deny
 
-Until an ACL names a resource, everybody who has logged in may read and write it.")]
+An ACL closes its resource to all other users. For a resource without an ACL, auth.default \
+decides.")]
     Add {
         /// The user; * for all
         #[arg(value_name = "USER")]
@@ -84,7 +85,11 @@ Until an ACL names a resource, everybody who has logged in may read and write it
     #[command(after_help = "Examples:
   weir acl remove device-7 write --mqtt 'devices/%u/#'
   weir acl remove ann --topic sensors
-  weir acl remove ann")]
+  weir acl remove ann
+  weir acl remove Weir:closed --topic sensors
+
+A resource stays closed when its last permission is removed: an ACL for Weir:closed takes its \
+place. Remove that one to let auth.default decide again.")]
     Remove {
         /// The user, as `weir acl list` shows it
         #[arg(value_name = "USER")]

@@ -2,7 +2,7 @@
 
 mod wire;
 
-pub use wire::{User, add, change_password, remove, users};
+pub use wire::{User, add, change_password, is_site_user, remove, users};
 
 use super::args::access::User as Command;
 use super::args::{KafkaTarget, Login};
@@ -67,18 +67,21 @@ fn removed(names: &[String], target: &KafkaTarget) -> Outcome {
         Ok::<Own, Failure>(Own { name, anonymous: anonymous.client()? })
     });
     let own = own.transpose()?;
-    let acls = run(async {
+    let removed = run(async {
         remove(&client, names, own).await.map_err(|refusal| target.failure(refusal))
     })?;
     if target.json {
-        return print_json(&BTreeMap::from([("removed", names)]));
+        print_json(&BTreeMap::from([("removed", names)]))?;
+    } else {
+        names.iter().try_for_each(|name| print(&format!("removed {name}\n")))?;
+        match removed.acls.len() {
+            0 => {}
+            1 => print("and the ACL that named them\n")?,
+            count => print(&format!("and the {count} ACLs that named them\n"))?,
+        }
     }
-    names.iter().try_for_each(|name| print(&format!("removed {name}\n")))?;
-    match acls {
-        0 => Ok(()),
-        1 => print("and the ACL that named them\n"),
-        count => print(&format!("and the {count} ACLs that named them\n")),
-    }
+    tell_folded(&removed.notes());
+    Ok(())
 }
 
 fn list(target: &KafkaTarget) -> Outcome {

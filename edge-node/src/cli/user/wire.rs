@@ -1,14 +1,14 @@
 //! Users as the gateway is asked for them, for `weir user` and the console.
 
 use crate::cli::Failure;
-use crate::cli::acl::{self, acls, principal};
+use crate::cli::acl::{self, Removed, acls, is_last_administrator, principal};
 use crate::cli::said::Refusal;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use weir_bridge::auth::{random_salt, salted};
 use weir_bridge::client::{Broker, Client, Error};
-use weir_core::auth::Acl;
 use weir_core::auth::scram::{ITERATIONS_MIN, Mechanism};
+use weir_core::auth::{Acl, Permission};
 use weir_core::error::ErrorCode;
 use weir_core::wire::quotas::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest, ScramCredentialDeletion,
@@ -36,6 +36,11 @@ async fn known(client: &Client) -> Result<BTreeMap<String, Known>, Error> {
         (one.user, Known { mechanisms, file: one.error_message })
     });
     Ok(known.collect())
+}
+
+/// Whether the site has a user of this name; a password file does not count.
+pub async fn is_site_user(client: &Client, name: &str) -> Result<bool, Error> {
+    Ok(known(client).await?.get(name).is_some_and(|known| known.file.is_none()))
 }
 
 /// A user as programs read it.
@@ -146,8 +151,13 @@ pub struct Own {
     pub anonymous: Client,
 }
 
-/// Removes users and the ACLs that name them; says how many ACLs that were.
-pub async fn remove(client: &Client, names: &[String], own: Option<Own>) -> Result<usize, Refusal> {
+/// Removes users and the ACLs that allow them something. Denials stay: a certificate or a password
+/// file may have the same name, and a denial may be all that closes a resource to other users.
+pub async fn remove(
+    client: &Client,
+    names: &[String],
+    own: Option<Own>,
+) -> Result<Removed, Refusal> {
     let known = known(client).await?;
     let mut theirs = acls(client).await?.site;
     let is_of = |acl: &Acl, name: &String| acl.principal == principal(name);
@@ -168,13 +178,20 @@ pub async fn remove(client: &Client, names: &[String], own: Option<Own>) -> Resu
         };
         deletions.extend(mechanisms.iter().map(deletion));
     }
-    // A later user of the same name must not get these rights.
-    theirs.retain(|acl| names.iter().any(|name| is_of(acl, name)));
+    // A later user of the same name must not get these permissions.
+    let is_theirs = |acl: &Acl| names.iter().any(|name| is_of(acl, name));
+    let is_last = is_last_administrator(&theirs, is_theirs);
+    theirs.retain(is_theirs);
+    let (theirs, denials): (Vec<Acl>, Vec<Acl>) =
+        theirs.into_iter().partition(|acl| acl.permission == Permission::Allow);
     let request = AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() };
     alter(client, &request).await?;
-    if !theirs.is_empty() {
+    // The last administrator's ACLs are removed with the user.
+    if !theirs.is_empty() && !is_last {
         let client = own.as_ref().map_or(client, |own| &own.anonymous);
         acl::delete(client, &theirs).await?;
     }
-    Ok(theirs.len())
+    let mut removed = Removed::new(client, theirs, is_last).await;
+    removed.closed.extend(denials.iter().map(|acl| format!("Kept: {}.", acl::sentence(acl))));
+    Ok(removed)
 }

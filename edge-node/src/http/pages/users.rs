@@ -7,7 +7,9 @@ use crate::cli::acl::{Acls, acls, kind, right, user, word};
 use crate::cli::said::said;
 use crate::cli::user::{User, users};
 use maud::{Markup, html};
-use weir_core::auth::{Acl, Operation, PatternType, Permission, ResourceType};
+use weir_core::auth::{
+    ACL_FILE, Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType,
+};
 
 /// Resources by the names that forms have for them.
 const RESOURCES: [(&str, &str); 5] = [
@@ -97,14 +99,15 @@ fn of_acls(site: &[Acl], file: &[Acl]) -> Markup {
                 td { (kind(acl)) }
                 td { (acl.name) }
                 td { (acl.host) }
-                td { @if site.contains(acl) { (remove(acl)) } }
+                td { @if acl.host != ACL_FILE { (remove(acl)) } }
             }
         }
     };
     html! {
         p {
-            "Whoever has logged in may read and write a resource that no ACL names. An ACL closes \
-             its resource to all others."
+            "An ACL closes its resource to all other users. For a resource without an ACL, "
+            code { "auth.default" } " decides. When the last permission on a resource is removed, \
+             an ACL for " code { (PLACEHOLDER) } " keeps it closed until you remove that, too."
         }
         @if !(site.is_empty() && file.is_empty()) {
             (table("ACLs", &["User", "Right", "On", "Name", "From", "Change"], rows))

@@ -1,0 +1,48 @@
+//! The Kafka topics in which messages of an MQTT topic are stored, for `weir acl check`.
+
+use crate::mqtt::Properties;
+use crate::rules::{Downlinks, Mapped, Message, Rules};
+use crate::settings::{Downlink, Mqtt, Rule};
+use weir_core::auth::Mapping;
+
+/// A gateway's rules and downlinks, compiled from the [`Mapping`] that it reports.
+pub struct KafkaTopics {
+    rules: Rules,
+    downlinks: Downlinks,
+}
+
+impl KafkaTopics {
+    /// Returns `None` for a gateway that reports no mapping, or one that this release cannot read.
+    pub fn new(mapping: &Mapping) -> Option<KafkaTopics> {
+        let rule = |(filter, topic)| Rule { filter, topic, ..Rule::default() };
+        let downlink = |(topic, to)| Downlink { topic, to, ..Downlink::default() };
+        let rule = mapping.rules.iter().cloned().map(rule).collect();
+        let default_topic = mapping.default_topic.clone();
+        let rules = Rules::new(&Mqtt { rule, default_topic, ..Mqtt::default() }).ok()?;
+        let downlinks: Vec<Downlink> = mapping.downlinks.iter().cloned().map(downlink).collect();
+        Some(KafkaTopics { rules, downlinks: Downlinks::new(&downlinks).ok()? })
+    }
+
+    /// The Kafka topic of a publish without user properties.
+    pub fn of_publish(&self, topic: &str, client_id: &str) -> String {
+        let message = Message { topic, client_id, properties: Properties::default() };
+        let mut mapped = Mapped::default();
+        self.rules.map(&message, &mut mapped);
+        self.rules.topic(mapped.rule).map_or(mapped.topic, String::from)
+    }
+
+    /// Whether a downlink can send records of a Kafka topic to an MQTT topic.
+    pub fn is_downlink(&self, kafka_topic: &str, topic: &str) -> bool {
+        self.downlinks.may_match(kafka_topic, topic)
+    }
+}
+
+pub(super) fn mapping(settings: &Mqtt) -> Mapping {
+    let rules = settings.rule.iter().map(|rule| (rule.filter.clone(), rule.topic.clone()));
+    let downlinks = settings.downlink.iter().map(|it| (it.topic.clone(), it.to.clone()));
+    Mapping {
+        rules: rules.collect(),
+        default_topic: settings.default_topic.clone(),
+        downlinks: downlinks.collect(),
+    }
+}

@@ -1,0 +1,122 @@
+//! The part of authorization that one gateway's configuration decides.
+
+use super::mqtt::MqttRules;
+use super::scram::Credential;
+use super::{MqttRule, Permission};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// A resource type that only Weir has. DescribeAcls for it returns [`Local::settings`] for the
+/// user in the principal filter, with each key as a principal and its value as a host.
+pub const LOCAL_SETTINGS: i8 = 101;
+
+/// This gateway's `[auth]` settings and the contents of its files.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Local {
+    /// Whether clients that do not log in are let in.
+    pub anonymous: bool,
+    /// `auth.default`: the permission for resources without an ACL, Kafka's
+    /// `allow.everyone.if.no.acl.found`.
+    pub default: Permission,
+    /// Users of `auth.password_file` whose passwords are stored in a form that SCRAM can use.
+    pub users: BTreeMap<String, Vec<Credential>>,
+    /// All names of that file.
+    pub names: BTreeSet<String>,
+    /// `auth.acl_file`. With such a file, MQTT topics without a rule are closed.
+    pub mqtt: Option<AclFile>,
+    pub mapping: Mapping,
+}
+
+/// The contents of `auth.acl_file`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AclFile {
+    rules: Arc<[MqttRule]>,
+    index: MqttRules,
+    users: Arc<BTreeSet<String>>,
+}
+
+/// How `[mqtt]` maps MQTT topics to Kafka topics and back. The node does not interpret it, and only
+/// reports it to `weir acl check`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mapping {
+    /// The `filter` and `topic` of each rule.
+    pub rules: Vec<(String, String)>,
+    pub default_topic: String,
+    /// The `topic` and `to` of each downlink.
+    pub downlinks: Vec<(String, String)>,
+}
+
+impl Default for Local {
+    fn default() -> Local {
+        Local {
+            anonymous: true,
+            default: Permission::Allow,
+            users: BTreeMap::new(),
+            names: BTreeSet::new(),
+            mqtt: None,
+            mapping: Mapping::default(),
+        }
+    }
+}
+
+impl Local {
+    /// The keys and values that [`Local::from_settings`] needs to decide about one user.
+    pub fn settings(&self, user: &str) -> Vec<(&'static str, String)> {
+        let mut settings = Vec::from([
+            ("auth.anonymous", self.anonymous.to_string()),
+            ("auth.default", self.default.name().into()),
+            ("mqtt.default_topic", self.mapping.default_topic.clone()),
+        ]);
+        if self.mqtt.as_ref().is_some_and(|file| file.has_user(user)) {
+            settings.push(("auth.acl_file.user", user.into()));
+        }
+        for (filter, topic) in self.mapping.rules.iter().cloned() {
+            settings.extend([("mqtt.rule.filter", filter), ("mqtt.rule.topic", topic)]);
+        }
+        for (topic, to) in self.mapping.downlinks.iter().cloned() {
+            settings.extend([("mqtt.downlink.topic", topic), ("mqtt.downlink.to", to)]);
+        }
+        settings
+    }
+
+    /// Rebuilds a gateway's configuration, without passwords, from [`Local::settings`] and the
+    /// rules of its ACL file. Unknown keys are skipped.
+    pub fn from_settings(settings: &[(String, String)], rules: Option<Vec<MqttRule>>) -> Local {
+        let all = |key: &'static str| {
+            settings.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.clone())
+        };
+        let is_deny = all("auth.default").any(|value| value == Permission::Deny.name());
+        Local {
+            anonymous: all("auth.anonymous").all(|value| value == "true"),
+            default: if is_deny { Permission::Deny } else { Permission::Allow },
+            mqtt: rules.map(|rules| AclFile::new(rules, all("auth.acl_file.user").collect())),
+            mapping: Mapping {
+                rules: all("mqtt.rule.filter").zip(all("mqtt.rule.topic")).collect(),
+                default_topic: all("mqtt.default_topic").collect(),
+                downlinks: all("mqtt.downlink.topic").zip(all("mqtt.downlink.to")).collect(),
+            },
+            ..Local::default()
+        }
+    }
+}
+
+impl AclFile {
+    /// `users` are the names that `user` lines have, or had in an earlier version of the file.
+    pub fn new(rules: Vec<MqttRule>, users: BTreeSet<String>) -> AclFile {
+        AclFile { index: MqttRules::of_file(&rules), rules: rules.into(), users: Arc::new(users) }
+    }
+
+    pub fn rules(&self) -> &[MqttRule] {
+        &self.rules
+    }
+
+    pub fn has_user(&self, name: &str) -> bool {
+        self.users.contains(name)
+    }
+
+    pub(super) fn index(&self) -> &MqttRules {
+        &self.index
+    }
+}
