@@ -6,13 +6,14 @@ use crate::store;
 use std::sync::Arc;
 use weir_bridge::auth::Authority;
 use weir_bridge::auth::files::{Files, Settings};
-use weir_core::auth::Rights;
+use weir_core::auth::{Permission, Rights};
 
 /// An error is a sentence for the operator.
 pub fn open(config: &Config) -> Result<Arc<Files>, String> {
     let auth = &config.auth;
     Files::open(Settings {
         anonymous: auth.anonymous.unwrap_or(true),
+        default: auth.default.unwrap_or(Permission::Allow),
         password_file: auth.password_file.clone(),
         acl_file: auth.acl_file.clone(),
         folder: config.node.data.clone(),

@@ -42,7 +42,7 @@ pub async fn get(state: &State, access: &Access, path: &str, query: &Query) -> O
     }
     let answer = match path {
         "/api/v1/last" => last(state, access).await,
-        "/api/v1/devices" => Ok(json!(state.parts.bridge.mqtt_clients().await)),
+        "/api/v1/devices" => Ok(json!(access.devices(state.parts.bridge.mqtt_clients().await))),
         "/api/v1/site" => Status::ask(&state.client).await.map(|status| json!(status)),
         _ => {
             let name = path.strip_prefix("/api/v1/topics/")?;

@@ -159,6 +159,11 @@ impl Connection<'_> {
                 if let Some(page) = pages::page(state, access, path, &head.query).await {
                     return page;
                 }
+                // These are authorized by topic.
+                let has_records = path == "/api/v1/last" || path.starts_with("/api/v1/topics/");
+                if !has_records && path != "/readyz" && !access.may_see_status() {
+                    return text(403, &format!("{}\n", login::NO_STATUS));
+                }
                 match browse::get(state, access, path, &head.query).await {
                     Some(response) => response,
                     None => get(state, path).await,

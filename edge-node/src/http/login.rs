@@ -20,6 +20,7 @@ use smol::Timer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::auth::Authority;
+use weir_bridge::mqtt::ClientStatus;
 use weir_core::auth::{Client, Operation, Principal, ResourceType, Rights};
 
 /// How long a browser stays logged in.
@@ -71,6 +72,9 @@ pub const NOT_PRIVATE: &str = "passwords are accepted only over TLS, or from the
                                use https:// and the port of http.listen_tls. A proxy that has \
                                TLS must send X-Forwarded-Proto: https";
 
+pub const NO_STATUS: &str = "you may not see this gateway's status: an administrator can allow it \
+                             by `weir acl add USER describe --cluster`";
+
 impl Access {
     /// The answer to those who want to change something and may not.
     pub fn refusal(&self) -> Option<Response> {
@@ -81,6 +85,26 @@ impl Access {
     /// Whether the records of a topic may be shown.
     pub fn may_read(&self, topic: &str) -> bool {
         self.rights.allows(&self.client(), Operation::Read, ResourceType::Topic, topic)
+    }
+
+    /// Whether a topic's name and size may be shown.
+    pub fn may_describe(&self, topic: &str) -> bool {
+        self.may_see_status()
+            || self.rights.allows(&self.client(), Operation::Describe, ResourceType::Topic, topic)
+    }
+
+    /// Whether the site's gateways, topics, groups, devices and metrics may be shown.
+    pub fn may_see_status(&self) -> bool {
+        self.rights.allows_status(&self.client())
+    }
+
+    /// Removes the user names from a list of devices, unless this client may list users.
+    pub fn devices(&self, mut devices: Vec<ClientStatus>) -> Vec<ClientStatus> {
+        if !self.rights.allows_listing(&self.client(), Operation::Describe) {
+            let others = devices.iter_mut().filter(|it| it.user.as_deref() != self.user());
+            others.for_each(|device| device.user = None);
+        }
+        devices
     }
 
     pub fn is_administrator(&self) -> bool {

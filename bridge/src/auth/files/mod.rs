@@ -48,6 +48,8 @@ const FORMER_USERS_MAX: usize = 10_000;
 pub struct Settings {
     /// Whether who does not log in may do something.
     pub anonymous: bool,
+    /// The permission for resources without an ACL.
+    pub default: Permission,
     pub password_file: Option<PathBuf>,
     pub acl_file: Option<PathBuf>,
     /// The data folder.
@@ -132,7 +134,7 @@ impl Files {
             names: state.users.keys().cloned().collect(),
             mqtt: state.mqtt.clone(),
             mapping: state.mapping.clone(),
-            default: Permission::Allow,
+            default: self.settings.default,
         })
     }
 

@@ -44,7 +44,13 @@ impl Folder {
         let path = |name| Some(self.0.join(name)).filter(|path| path.exists());
         let (password_file, acl_file) = (path("passwords"), path("acl"));
         let folder = self.0.clone();
-        Files::open(Settings { anonymous: false, password_file, acl_file, folder })
+        Files::open(Settings {
+            anonymous: false,
+            default: Permission::Allow,
+            password_file,
+            acl_file,
+            folder,
+        })
     }
 }
 

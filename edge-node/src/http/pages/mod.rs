@@ -16,7 +16,7 @@ mod topics;
 mod users;
 
 use super::State;
-use super::login::Access;
+use super::login::{Access, NO_STATUS};
 use super::request::{Head, Query};
 use super::response::{Response, html};
 use super::status::Look;
@@ -90,10 +90,18 @@ enum Part {
     Still(Markup),
 }
 
+/// Whether a page shows the site's status to a client that may not see it. The pages with records
+/// are authorized by topic.
+fn is_forbidden(path: &str, access: &Access) -> bool {
+    let is_page = path == "/" || PAGES.iter().any(|(page, _)| path.strip_prefix('/') == Some(page));
+    is_page && !matches!(path, "/readings" | "/topics") && !access.may_see_status()
+}
+
 /// `None`: there is no such page.
 async fn made(path: &str, mut ask: Ask<'_>) -> Option<Parts> {
     let ask = &mut ask;
     Some(match path {
+        _ if is_forbidden(path, ask.access) => Err(NO_STATUS.into()),
         "/" => now::page(ask).await,
         "/readings" => readings::page(ask).await,
         "/devices" => readings::devices(ask).await,
@@ -196,7 +204,11 @@ async fn whole(
 ) -> Option<Response> {
     let mut memory = Memory::default();
     let made = made(path, Ask { state, access, query, memory: &mut memory }).await?;
-    let code = if made.is_err() && code == 200 { 404 } else { code };
+    let code = match code {
+        200 if is_forbidden(path, access) => 403,
+        200 if made.is_err() => 404,
+        code => code,
+    };
     let parts = made.unwrap_or_else(failed);
     let look = Look::at(state).await;
     let page = match path {

@@ -95,7 +95,7 @@ pub async fn devices(ask: &mut Ask<'_>) -> Parts {
     let filter = ask.query.get("filter").unwrap_or("");
     let wanted = filter.to_lowercase();
     let all = Look::at(ask.state).await.status.mqtt.as_ref().map_or(0, |mqtt| mqtt.connections);
-    let mut found = ask.state.parts.bridge.mqtt_clients().await;
+    let mut found = ask.access.devices(ask.state.parts.bridge.mqtt_clients().await);
     found.retain(|one| {
         let user = one.user.as_deref().unwrap_or("");
         format!("{} {user} {}", one.client_id, one.address).to_lowercase().contains(&wanted)

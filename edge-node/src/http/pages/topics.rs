@@ -16,6 +16,7 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
     let search = ask.query.get("search").unwrap_or("");
     let wanted = search.to_lowercase();
     let topics = look.status.node.topics.iter().filter(|topic| !topic.internal);
+    let topics = topics.filter(|topic| ask.access.may_describe(&topic.name));
     let found: Vec<&TopicStatus> =
         topics.filter(|topic| topic.name.to_lowercase().contains(&wanted)).collect();
     let from: usize = ask.query.get("from").and_then(|text| text.parse().ok()).unwrap_or(0);
