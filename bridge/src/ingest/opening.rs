@@ -85,9 +85,12 @@ enum State {
 }
 
 impl Ingest {
-    /// The topic's number; a new one is not open yet.
+    /// Returns the topic's number; a new one is not open yet. If the topic must be created, it gets
+    /// the most partitions that any caller has asked for: callers that only read it ask for one.
     pub fn topic(&mut self, name: &str, partitions: u32, compacted: bool) -> TopicNumber {
         if let Some(number) = self.by_name.get(name) {
+            let wanted = &mut self.topics[number.0].wanted;
+            wanted.partitions = wanted.partitions.max(partitions);
             return *number;
         }
         let topic = TopicNumber(self.topics.len());

@@ -333,6 +333,17 @@ fn a_topic_that_was_deleted_is_opened_again_and_gets_what_waited() {
 }
 
 #[test]
+fn a_deleted_topic_is_created_with_the_partitions_of_its_rule_whoever_opened_it_first() {
+    let mut world = World::known();
+    let topic = world.ingest.topic("t", 4, false);
+    assert_eq!(world.ingest.topic("t", 1, false), topic);
+    world.push(1);
+    world.send();
+    world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(world.ingest.next_wanted().unwrap().partitions, 4);
+}
+
+#[test]
 fn partitions_that_a_new_topic_lacks_give_their_records_to_those_it_has() {
     let mut ingest = Ingest::new(HERE, 7, 0);
     let now = Instant::now();
