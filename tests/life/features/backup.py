@@ -60,6 +60,9 @@ def restore(life):
         write_everywhere(life)
         for slot in list(life.producers):
             produce(life, slot)
+        if life.chance(0.4):
+            # The directory holds slots of the lost history, which this backup must replace.
+            back_up(life)
 
 
 def directory_of(gateway):

@@ -32,7 +32,9 @@ def choose_log_size(life):
     life.site.config["flash"] = {"bytes": f"{life.log_mib}MiB"}
     if slot:
         life.site.config["flash"]["slot_bytes"] = slot
-    life.site.config.setdefault("mqtt.rule", []).append({"filter": "camera/#", "topic": BULK})
+    # With a fixed name, the gateway would create the topic itself when it starts.
+    rule = {"filter": "camera/{name}/#", "topic": "{name}"}
+    life.site.config.setdefault("mqtt.rule", []).append(rule)
 
 
 @hook(Event.SET_UP, needs="small-log bulk")
@@ -63,7 +65,7 @@ def fill_by_retained_messages(life):
     with MqttClient(life.some_gateway(), "camera", life.site.admin) as camera:
         # Each message is stored twice: as a record, and as the retained message.
         for _ in range(draw_megabytes(life, "retained messages")):
-            sent = [camera.publish(f"camera/{n}", payload, retain=True) for n in range(5)]
+            sent = [camera.publish(f"camera/{BULK}/{n}", payload, retain=True) for n in range(5)]
             if not all(camera.result(packet_id) for packet_id in sent):
                 raise Broken("a retained message was rejected", "Bounded")
     recover(life)
