@@ -2,6 +2,7 @@
 //! ListTransactions, which all coordinators answer.
 
 use super::super::Node;
+use super::super::changes::{After, Ask};
 use super::super::connections::Caller;
 use super::super::producer_ids::For;
 use super::{Asker, CoordinatorState, Coordinators, partition_for};
@@ -129,8 +130,8 @@ impl Node {
                 Some(refused) => return self.answer_coordinated(caller, refused),
                 None => Some(Enrolment::of_partitions(asked)),
             },
-            AnyRequest::AddOffsetsToTxn(asked) => match self.offsets_of(caller, &asked.group_id) {
-                Ok(index) => Some(Enrolment::of_offsets(asked.clone(), CONSUMER_OFFSETS, index)),
+            AnyRequest::AddOffsetsToTxn(add) => match self.offsets_of(now, caller, &add.group_id) {
+                Ok(index) => Some(Enrolment::of_offsets(add.clone(), CONSUMER_OFFSETS, index)),
                 Err(code) => return self.refuse_transaction(caller, &request, code),
             },
             _ => None,
@@ -174,9 +175,14 @@ impl Node {
     }
 
     /// The partition of `__consumer_offsets` for a group's offsets.
-    fn offsets_of(&self, caller: Caller, group: &str) -> Result<i32, ErrorCode> {
+    fn offsets_of(&mut self, now: Time, caller: Caller, group: &str) -> Result<i32, ErrorCode> {
         if !self.asking(caller).may_group(Operation::Read, group) {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
+        }
+        if self.image.topic(CONSUMER_OFFSETS).is_none() {
+            // Producers look for the group's coordinator only after this request has succeeded, so
+            // nothing else may ever create the topic. They retry until it exists.
+            self.ask(now, Ask::CreateOffsets, After::Nothing);
         }
         partition_for(&self.image, CONSUMER_OFFSETS, group).map(|(_, index)| index)
     }

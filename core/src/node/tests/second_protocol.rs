@@ -4,6 +4,7 @@ use super::coordinated::{begin, stable, world};
 use super::groups::committed;
 use super::*;
 use crate::wire::api_versions::ApiVersionsRequest;
+use crate::wire::group::FindCoordinatorRequest;
 use crate::wire::txn::*;
 
 const NONE: ErrorCode = ErrorCode::NONE;
@@ -170,4 +171,18 @@ fn append(world: &mut World, batch: Bytes) {
     let append = crate::log::Append { partition: number, leader_epoch, base_offset, header, batch };
     world.node.log.append(world.now, append).unwrap();
     world.settle();
+}
+
+#[test]
+fn a_producer_adds_offsets_before_any_consumer_has_looked_for_a_group() {
+    let mut world = World::new();
+    let coordinator_keys = vec!["pump".into()];
+    world.ask(4, FindCoordinatorRequest { key_type: 1, coordinator_keys, ..Default::default() });
+    let (producer_id, producer_epoch) = begin(&mut world).stamp();
+    let (transactional_id, group_id) = ("pump".into(), "g".into());
+    let add = AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id };
+    let first = world.ask(3, add.clone()).error_code;
+    assert!(first == NONE || first.is_retriable(), "{first:?}");
+    world.pass_ms(100);
+    assert_eq!(world.ask(3, add).error_code, NONE);
 }
