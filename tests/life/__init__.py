@@ -10,6 +10,9 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     model.py      records, partitions and topics as they should be
     survey.py     reads what the gateways really hold
     gateways.py   gateway processes, their configuration, CLI and HTTP
+    link.py       the link to the centre, which can be cut
+    waiting.py    violations, and waiting for conditions
+    sabotage.py   deliberate violations that the checkers must find
     clients/      Kafka and MQTT clients
     features/     the actions and checkers, one file per subject
 

@@ -13,7 +13,7 @@ import time
 import traceback
 from pathlib import Path
 
-from . import features, registry, waiting
+from . import features, registry, sabotage, waiting
 from .life import Life
 
 TRACE_LINES_SHOWN = 25
@@ -51,6 +51,7 @@ def parse_options():
     add("--subscribers", action="store_true", help="add MQTT subscribers and check Complete")
     add("--with", dest="also", type=names, default=[], metavar="A,B", help="features to enable")
     add("--without", type=names, default=[], metavar="A,B", help="features or functions to omit")
+    add("--sabotage", choices=sabotage.BY_PROMISE, metavar="PROMISE", help="violate it on purpose")
     add("--patience", type=int, default=waiting.patience, help="seconds until a wait fails")
     add("--directory", type=Path, help="where lives run and failed ones stay (default: temporary)")
     add("--centre", type=address, metavar="HOST:PORT", help="a Kafka to mirror to, not a Weir")
@@ -67,6 +68,7 @@ def repeat_command(options, seed):
     words += [f"--{flag}" for flag in ("site", "subscribers") if getattr(options, flag)]
     for flag, names in ("--with", options.also), ("--without", options.without):
         words += [flag, ",".join(names)] if names else []
+    words += ["--sabotage", options.sabotage] if options.sabotage else []
     note = "  # the centre was Apache Kafka: see --centre" if options.centre else ""
     return shlex.join(words) + note
 

@@ -5,7 +5,7 @@ import signal
 import time
 from collections import Counter
 
-from . import survey
+from . import sabotage, survey, waiting
 from .clients.wire import Cluster
 from .gateways import Addresses, Site
 from .model import History, Ledger
@@ -14,6 +14,8 @@ from .waiting import Broken, eventually
 
 # The checkers run after every fault, and after this many actions.
 CHECK_EVERY = 8
+# Seconds for which a deliberate violation must persist.
+SABOTAGE_PATIENCE = 5
 
 
 class Life:
@@ -57,6 +59,9 @@ class Life:
                 self.check()
         self.note("wind down")
         self.emit(Event.WIND_DOWN)
+        if self.options.sabotage:
+            sabotage.BY_PROMISE[self.options.sabotage][0](self)
+            waiting.patience = SABOTAGE_PATIENCE
         self.check()
         self.check(Moment.END)
         self.site.stop(self.site.gateways, signal.SIGTERM)
@@ -117,6 +122,8 @@ class Life:
         return self.random.choice(self.site.running)
 
     def _draw_features(self):
+        if self.options.sabotage:
+            return sabotage.BY_PROMISE[self.options.sabotage][1]
         # Each feature has its own generator, so that a new feature does not change the others.
         drawn = {
             name

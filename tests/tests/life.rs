@@ -5,8 +5,8 @@
 use std::process::Command;
 use weir_tests::{Kafka, cache, folder, free_port, long, release_binary, root, say};
 
-/// Runs `tests/life/run`, which has time limits of its own and prints how to repeat a failure.
-fn check(arguments: &str) {
+/// Runs `tests/life/run`, which has time limits of its own, and expects a text in its report.
+fn check(arguments: &str, exit_code: i32, expected: &str) {
     let directory = folder("life");
     let output = Command::new(root().join("tests/life/run"))
         .env("WEIR_TESTS_CACHE", cache())
@@ -19,22 +19,28 @@ fn check(arguments: &str) {
         .unwrap();
     let report = [output.stdout, output.stderr].concat();
     let report = String::from_utf8_lossy(&report);
-    assert!(output.status.success(), "{report}");
-    let summary = report.lines().filter(|line| !line.starts_with("seed "));
-    say(&summary.collect::<Vec<_>>().join("\n"));
+    assert!(output.status.code() == Some(exit_code) && report.contains(expected), "{report}");
+    if exit_code == 0 {
+        let summary = report.lines().filter(|line| !line.starts_with("seed "));
+        say(&summary.collect::<Vec<_>>().join("\n"));
+    }
     std::fs::remove_dir_all(directory).unwrap();
+}
+
+fn check_passes(arguments: &str) {
+    check(arguments, 0, "seeds passed");
 }
 
 #[test]
 fn one_gateway_keeps_its_promises() {
     let last = if long() { 200 } else { 16 };
-    check(&format!("--seeds 1..{last} --jobs 4"));
+    check_passes(&format!("--seeds 1..{last} --jobs 4"));
 }
 
 #[test]
 fn a_site_of_three_keeps_its_promises() {
     let last = if long() { 50 } else { 3 };
-    check(&format!("--site --seeds 1..{last} --jobs 3"));
+    check_passes(&format!("--site --seeds 1..{last} --jobs 3"));
 }
 
 #[test]
@@ -43,5 +49,22 @@ fn the_mirror_keeps_its_promise_to_apache_kafka() {
     let kafka = Kafka::advertising("life-centre", link);
     let centre = format!("--centre {} --link 127.0.0.1:{link}", kafka.bootstrap());
     let last = if long() { 1020 } else { 1002 };
-    check(&format!("--seeds 1001..{last} --with mirror,backup,transactions {centre}"));
+    check_passes(&format!("--seeds 1001..{last} --with mirror,backup,transactions {centre}"));
+}
+
+#[test]
+fn every_checker_finds_a_deliberate_violation() {
+    for promise in [
+        "AckedIsDurable",
+        "OrderKept",
+        "CommittedStays",
+        "CompactionKeepsLatest",
+        "UpstreamExactlyOnce",
+        "Complete",
+        "Bounded",
+        "AlwaysStarts",
+        "DeniedEverywhere",
+    ] {
+        check(&format!("--steps 0 --sabotage {promise}"), 1, &format!("FAILED: {promise}: "));
+    }
 }

@@ -5,11 +5,13 @@ import json
 
 import confluent_kafka
 
-from ..clients.producers import librdkafka_config
+from ..clients.producers import WireProducer, librdkafka_config
 from ..clients.wire import OFFSET_OUT_OF_RANGE, Rejected, first_partition
 from ..model import JOURNAL
 from ..registry import Event, Moment, action, checker, feature, hook
 from ..waiting import Broken, NotYet, eventually
+from .producers import write
+from .topics import trim
 
 feature("groups", 0.6)
 feature("consumers", 0.7)
@@ -29,11 +31,11 @@ def prepare_groups(life):
 
 
 @action(3, needs="groups")
-def read_as_group(life):
+def read_as_group(life, group=None):
     """A group reads the journal from its committed offsets to the end."""
     life.check()
     client = life.random.choice(["classic", "consumer", "weir consume"])
-    group = life.random.choice(["dashboards", "alarms"])
+    group = group or life.random.choice(["dashboards", "alarms"])
     life.note(f"group {group} reads with {client}")
     life.groups.add(group)
     expected = {
@@ -57,11 +59,25 @@ def read_as_group(life):
                 f"{group} committed {least} for {key}, but has {offsets}", "CommittedStays"
             )
     life.history.offsets.update(offsets)
+    if life.chance(0.3):
+        overtake_group(life, group)
+
+
+def overtake_group(life, group):
+    """Deletes records that the group has not read, so that its offset is out of range."""
+    journal = life.history.topics[JOURNAL]
+    for partition in journal.partitions:
+        write(life, WireProducer(life), (journal, partition), count=4)
+        trim(life, journal, partition, max(partition.log) - 1)
+    read_as_group(life, group)
 
 
 def read_with_cli(life, group):
     """Returns the records by (partition, offset), and the offsets that were committed."""
-    arguments = "consume", JOURNAL, "--group", group, "--from-beginning", "--exit", "--json"
+    arguments = ["consume", JOURNAL, "--group", group, "--exit", "--json"]
+    # A committed offset must lead to the surviving records even if its own record is deleted.
+    if any((group, JOURNAL, number) not in life.history.offsets for number in (0, 1)):
+        arguments.append("--from-beginning")
     lines = life.some_gateway().cli(*arguments, login=life.site.admin).stdout.splitlines()
     received = {
         (line["partition"], line["offset"]): life.ledger.identify(line["value"].encode())

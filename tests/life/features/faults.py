@@ -6,8 +6,8 @@ import signal
 import time
 
 from ..clients.producers import WireProducer
-from ..registry import Moment, action
-from ..waiting import Background
+from ..registry import Moment, action, checker
+from ..waiting import Background, Broken
 from .producers import new_producer, write
 from .topics import trim, trimmable
 
@@ -81,6 +81,15 @@ def pause(life):
     life.note("pause")
     time.sleep(1.6)
     life.check()
+
+
+@checker("AckedIsDurable", Moment.STOPPED, needs="site")
+def no_card_is_accused_of_losing_data(life):
+    """An empty card is a new store, not one that has lost what it had flushed."""
+    for gateway in life.site.gateways:
+        for line in gateway.log.read_text(errors="replace").splitlines():
+            if "storage loses" in line:
+                raise Broken(f"{gateway} has logged: {line}")
 
 
 @contextlib.contextmanager

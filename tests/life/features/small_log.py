@@ -19,7 +19,7 @@ MIB = 1 << 20
 # The size of the log in MiB, and that of its slots unless it is the default.
 LOGS = [(16, None), (24, "512KiB"), (32, None), (32, "1MiB"), (64, None), (64, None)]
 # This topic is outside the model. Its records may expire early, which makes room.
-BULK = "bulk"
+BULK = "bulk-yard"
 PAYLOAD_BYTES = 100_000
 # The budget of the smallest supported board.
 MEMORY_BYTES_MAX = 128 * MIB
@@ -33,7 +33,7 @@ def choose_log_size(life):
     if slot:
         life.site.config["flash"]["slot_bytes"] = slot
     # With a fixed name, the gateway would create the topic itself when it starts.
-    rule = {"filter": "camera/{name}/#", "topic": "{name}"}
+    rule = {"filter": "camera/{name}/#", "topic": "bulk-{name}"}
     life.site.config.setdefault("mqtt.rule", []).append(rule)
 
 
@@ -65,7 +65,7 @@ def fill_by_retained_messages(life):
     with MqttClient(life.some_gateway(), "camera", life.site.admin) as camera:
         # Each message is stored twice: as a record, and as the retained message.
         for _ in range(draw_megabytes(life, "retained messages")):
-            sent = [camera.publish(f"camera/{BULK}/{n}", payload, retain=True) for n in range(5)]
+            sent = [camera.publish(f"camera/yard/{n}", payload, retain=True) for n in range(5)]
             if not all(camera.result(packet_id) for packet_id in sent):
                 raise Broken("a retained message was rejected", "Bounded")
     recover(life)

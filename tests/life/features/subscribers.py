@@ -24,7 +24,7 @@ class Session:
     def __init__(self, life, topic_filter):
         self._life = life
         self._filter = topic_filter
-        self._name = f"subscriber-{life.ledger.next_number()}"
+        self.name = f"subscriber-{life.ledger.next_number()}"
         self._version = life.random.choice([3, 5])
         self._messages = []
         self.client = None
@@ -33,12 +33,12 @@ class Session:
         self._subscribed_at = life.ledger.next_number()
 
     def __repr__(self):
-        return f"{self._name} of {self._filter}"
+        return f"{self.name} of {self._filter}"
 
     def connect(self):
         life = self._life
         gateway = life.some_gateway()
-        self.client = MqttClient(gateway, self._name, life.site.admin, self._version, True)
+        self.client = MqttClient(gateway, self.name, life.site.admin, self._version, True)
 
     def disconnect(self):
         self.client.close()

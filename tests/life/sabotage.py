@@ -1,0 +1,87 @@
+"""Deliberate violations, one per promise, which prove that the checkers can fail.
+
+Each one changes a gateway or the centre behind the model's back. `--sabotage PROMISE` commits it
+after the last action, and the life must then fail with that promise.
+"""
+
+from .clients.mqtt import MqttClient
+from .clients.producers import WireProducer, build_batch, produce_fields, produced_partition
+from .features import access, mirror, producers, small_log, subscribers, topics, transactions
+from .model import JOURNAL
+
+
+def lose_a_record(life):
+    topic, partition, _ = write_one(life)
+    start = partition.start
+    topics.trim(life, topic, partition, -1)
+    partition.start = start
+
+
+def duplicate_a_record(life):
+    topic, partition, record = write_one(life)
+    WireProducer(life).send(topic, partition.number, [record])
+
+
+def commit_an_aborted_transaction(life):
+    producer = WireProducer(life, "saboteur")
+    transactions.begin(life, producer)
+    write_one(life, producer)
+    producer.end(commit=True)
+    transactions.settle(life, producer.transaction, commit=False)
+
+
+def lose_the_latest_record_of_a_key(life):
+    lose_a_record(life)
+    life.history.topics[JOURNAL].compacted = True
+
+
+def mirror_a_record_twice(life):
+    _, partition, record = write_one(life)
+    mirror.wait_for_mirror(life)
+    batch = build_batch([(record.key, record.value, [])])
+    target = life.prefix + JOURNAL, partition.number
+    life.centre.call(target, "Produce", 9, produced_partition, **produce_fields(*target, batch))
+
+
+def discard_a_session(life):
+    session = subscribers.Session(life, "down/#")
+    life.sessions = [session]
+    session.disconnect()
+    MqttClient(life.some_gateway(), session.name, life.site.admin).close()
+    write_one(life)
+
+
+def exceed_the_disk_budget(life):
+    with (life.some_gateway().data / "flash.log").open("ab") as log:
+        log.truncate((life.log_mib + 1) * small_log.MIB)
+
+
+def kill_a_gateway(life):
+    gateway = life.some_gateway()
+    gateway.process.kill()
+    gateway.process.wait()
+
+
+def open_a_closed_topic(life):
+    access.administer(life, "acl", "add", "eve", "read", "--topic", "vault-a")
+
+
+def write_one(life, producer=None):
+    topic = life.history.topics[JOURNAL]
+    partition = topic.partitions[0]
+    producers.write(life, producer or WireProducer(life), (topic, partition), count=1)
+    return topic, partition, partition.log[max(partition.log)]
+
+
+# The violation of each promise, and the only features that are enabled with it.
+BY_PROMISE = {
+    "AckedIsDurable": (lose_a_record, set()),
+    "OrderKept": (duplicate_a_record, set()),
+    "CommittedStays": (commit_an_aborted_transaction, set()),
+    "CompactionKeepsLatest": (lose_the_latest_record_of_a_key, set()),
+    "UpstreamExactlyOnce": (mirror_a_record_twice, {"mirror"}),
+    "Complete": (discard_a_session, {"subscribers", "downlink"}),
+    "Bounded": (exceed_the_disk_budget, set()),
+    "AlwaysStarts": (kill_a_gateway, set()),
+    "DeniedEverywhere": (open_a_closed_topic, {"users"}),
+}
