@@ -39,6 +39,8 @@ pub struct OwnedRecord {
     pub key: Option<Bytes>,
     pub value: Option<Bytes>,
     pub headers: Vec<(String, Option<Bytes>)>,
+    /// Whether its `mqtt.*` headers come from a Kafka client: [`Header::is_external`].
+    pub is_external: bool,
 }
 
 impl Batches {
@@ -132,6 +134,7 @@ pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<O
             key: record.key.map(share),
             value: record.value.map(share),
             headers: record.headers.iter().map(|(k, v)| (k.into(), v.map(share))).collect(),
+            is_external: header.is_external(),
         });
     }
     Ok(records)

@@ -1,6 +1,7 @@
 //! Rewrites batches before they are sent again.
 
 use super::LEFT_OUT;
+use crate::mqtt::headers::{TOPIC, is_metadata};
 use bytes::Bytes;
 use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp};
 
@@ -28,13 +29,13 @@ pub(super) fn without_value(bytes: &Bytes) -> Option<(Bytes, (String, usize))> {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
     let record = records.next()?.expect("a batch that was built here has its records");
-    let own = |(name, _): &(&str, Option<&[u8]>)| name.starts_with("mqtt.");
+    let own = |(name, _): &(&str, Option<&[u8]>)| is_metadata(name);
     let mut headers: Vec<_> = record.headers.iter().filter(own).collect();
     if headers.iter().any(|(name, _)| *name == LEFT_OUT) {
         return None;
     }
     let topic =
-        headers.iter().find(|(name, _)| *name == "mqtt.topic").and_then(|(_, topic)| *topic);
+        headers.iter().find(|(name, _)| *name == TOPIC).and_then(|(_, topic)| *topic);
     let topic = String::from_utf8_lossy(topic.unwrap_or_default()).into_owned();
     let left_out = record.value.unwrap_or_default().len();
     let said = left_out.to_string();

@@ -13,7 +13,7 @@
 mod clock;
 mod connection;
 mod delivery;
-mod headers;
+pub(crate) mod headers;
 mod hub;
 mod net;
 mod packet;

@@ -20,13 +20,6 @@ pub(crate) struct Written<'h, 'a> {
     pub headers: &'h [(&'a str, Option<&'a [u8]>)],
 }
 
-impl Written<'_, '_> {
-    /// Whether a gateway has stored it for an MQTT client.
-    pub fn is_published(&self) -> bool {
-        self.headers.iter().any(|(name, _)| *name == "mqtt.topic")
-    }
-}
-
 /// The downlinks of a configuration, compiled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Downlinks(Vec<Downlink>);

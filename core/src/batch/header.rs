@@ -8,7 +8,7 @@
 //! 16      1  magic                   2
 //! 17      4  CRC-32C                 over everything after this field
 //! 21      2  attributes              0-2 codec, 3 log append time, 4 transactional, 5 control,
-//!                                6 delete horizon
+//!                                    6 delete horizon, 14 external (Weir's own)
 //! 23      4  last offset delta
 //! 27      8  base timestamp          or the delete horizon
 //! 35      8  max timestamp
@@ -21,6 +21,9 @@
 //!
 //! Source: Kafka's documentation, "Record Batch", and KIP-98. Magic 0 and 1 keep their magic at the
 //! same place, so an old message set is told from a damaged batch.
+//!
+//! Kafka leaves bits 7 to 15 of the attributes unused, and clients ignore them (Java's
+//! `DefaultRecordBatch` reads the low byte only). See [`Header::is_external`] for bit 14.
 
 use super::marker::Marker;
 use crate::bytes::{Malformed, SliceReader};
@@ -44,6 +47,7 @@ const LOG_APPEND_TIME: i16 = 0x08;
 pub(super) const TRANSACTIONAL: i16 = 0x10;
 pub(super) const CONTROL: i16 = 0x20;
 pub(super) const DELETE_HORIZON: i16 = 0x40;
+const EXTERNAL: i16 = 0x4000;
 
 /// The fields of a batch's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,6 +230,15 @@ impl Header {
         self.attributes & CONTROL != 0
     }
 
+    /// Whether a Kafka client wrote the batch, so that its `mqtt.*` headers prove nothing.
+    ///
+    /// The leader sets the mark on every batch that may hold such headers, unless the batch comes
+    /// from a gateway's MQTT listener. Marking the clients' batches rather than the gateway's own
+    /// keeps the publishes that earlier releases stored valid.
+    pub fn is_external(&self) -> bool {
+        self.attributes & EXTERNAL != 0
+    }
+
     /// Whether the leader's clock gave the timestamps: then every record has `max_timestamp`.
     pub fn is_log_append_time(&self) -> bool {
         self.attributes & LOG_APPEND_TIME != 0
@@ -270,6 +283,12 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
 pub fn stamp_append_time(batch: &mut [u8], timestamp: i64) {
     batch[CHECKED_FROM + 1] |= LOG_APPEND_TIME as u8;
     stamp_max_timestamp(batch, timestamp);
+}
+
+/// Sets the mark of [`Header::is_external`], and the checksum again.
+pub fn stamp_external(batch: &mut [u8]) {
+    batch[CHECKED_FROM] |= EXTERNAL.to_be_bytes()[0];
+    write_checksum(batch);
 }
 
 /// Corrects the largest timestamp and the checksum: old clients (Sarama before 1.27) leave it

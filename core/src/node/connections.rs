@@ -70,8 +70,17 @@ impl Connections {
         self.by_id.entry(conn).or_default().identity = identity;
     }
 
-    /// Whether a gateway of the site asks for its MQTT devices.
+    /// Whether a gateway of the site asks for its MQTT devices. Any client can send that client id,
+    /// so the principal must be a gateway too.
     pub fn is_for_devices(&self, conn: ConnId) -> bool {
+        self.by_id.get(&conn).is_some_and(|connection| {
+            connection.identity.principal == Principal::Gateway
+                && connection.client_id == MQTT_CLIENT_ID
+        })
+    }
+
+    /// Whether a client says that it is a gateway's MQTT listener, whoever it is.
+    pub fn claims_to_be_for_devices(&self, conn: ConnId) -> bool {
         self.by_id.get(&conn).is_some_and(|connection| connection.client_id == MQTT_CLIENT_ID)
     }
 

@@ -8,6 +8,7 @@
 
 mod checks;
 mod enrolling;
+mod external;
 mod waiting;
 
 pub(super) use enrolling::{Enrolled, First, SentBack};
@@ -75,6 +76,8 @@ struct Leader<'a> {
     acks: Acks,
     /// Whether the request names a transactional id.
     is_transactional: bool,
+    /// Whether the request holds publishes that a gateway accepted over MQTT.
+    is_for_devices: bool,
     judged: Judged,
     /// Whether partitions take a transaction only if its coordinator knows of them.
     asks_coordinators: bool,
@@ -98,8 +101,9 @@ impl Node {
         let waits_for = if acks == -1 { Acks::All } else { Acks::Leader };
         let (version, mut clock) = (caller.version, self.clock);
         let asks_coordinators = self.asks_coordinators();
+        let is_for_devices = self.holds_publishes(caller);
         // Devices can do nothing about the clock of the gateway that stamps their readings.
-        clock.trusted &= !self.connections.is_for_devices(caller.conn);
+        clock.trusted &= !is_for_devices;
         let (image, log, replicas) = (&self.image, &mut self.log, &self.replicas);
         let timeout_ms = u64::try_from(request.timeout_ms).unwrap_or(0);
         let mut leader = Leader {
@@ -112,6 +116,7 @@ impl Node {
             replicas,
             acks: waits_for,
             is_transactional: request.transactional_id.is_some(),
+            is_for_devices,
             judged,
             asks_coordinators,
             sent_back: &mut self.produces.sent_back,
@@ -211,7 +216,8 @@ impl Leader<'_> {
         let leader_epoch = leader.epoch();
         let high_watermark = leader.high_watermark();
         let first = the_batch(data.records, self.version)?;
-        let (header, batch) = self.check(topic, data.index, first)?;
+        let checked = self.check(topic, data.index, first)?;
+        let (header, batch) = if self.is_for_devices { checked } else { external::mark(checked)? };
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (base_offset, durable_end, log_start) =
             (view.log_end, view.durable_end, view.log_start);

@@ -1,7 +1,7 @@
 //! Records that Kafka clients have written, as messages for subscribers.
 //!
-//! A record that was published over MQTT says so in a header, and is a message already. Any other
-//! one becomes a message if a `[[mqtt.downlink]]` names its topic.
+//! A record that a gateway stored for an MQTT publish is a message already. Any other record,
+//! whatever its headers claim, becomes a message only if a `[[mqtt.downlink]]` names its topic.
 
 use super::message::Message;
 use super::retained::Want;
@@ -13,7 +13,7 @@ use crate::rules::{Downlinks, Written};
 use crate::slab::Key;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use weir_core::batch::Record;
+use weir_core::batch::{Header, Record};
 
 /// Lines a minute about records without a topic.
 const LINES_MAX: u32 = 10;
@@ -110,12 +110,12 @@ impl Downlink {
     pub fn message<'a>(
         &mut self,
         source: Source,
-        record: &Record<'a>,
+        (batch, record): (&Header, &Record<'a>),
         mqtt_topic: &'a mut String,
         properties: &'a mut Vec<u8>,
     ) -> Option<Message<'a>> {
-        let is_published = || record.headers.iter().any(|(name, _)| name == "mqtt.topic");
-        if self.rules.is_empty() || is_published() {
+        let has_topic = || record.headers.iter().any(|(name, _)| name == headers::TOPIC);
+        if !batch.is_external() && (self.rules.is_empty() || has_topic()) {
             return Message::stored(
                 record.value,
                 record.headers.iter(),

@@ -1,6 +1,7 @@
 //! A message on its way to subscribers, whether it was published a moment ago or is read from the
 //! log, and the packets that it becomes.
 
+use super::properties::{StoredProperties, is_topic_name, put_binary};
 use crate::ingest::LEFT_OUT;
 use crate::mqtt::headers;
 use crate::mqtt::packet::{
@@ -72,11 +73,32 @@ impl<'a> Message<'a> {
         properties: &'a mut Vec<u8>,
     ) -> Option<Message<'a>> {
         let payload = value.unwrap_or_default();
-        Message { payload, time, ..Message::default() }.with_headers(headers, age, properties)
+        let mut message = Message { payload, time, ..Message::default() };
+        let (mut stored, mut qos) = (StoredProperties::new(age, properties), None);
+        let text = |value: &'a [u8]| std::str::from_utf8(value).ok();
+        for (name, value) in headers {
+            let value = value.unwrap_or_default();
+            // Earlier releases stored user properties under these names too, behind their own.
+            match name {
+                headers::TOPIC if message.topic.is_empty() => message.topic = text(value)?,
+                headers::CLIENT_ID if message.publisher.is_empty() => {
+                    message.publisher = text(value)?;
+                }
+                headers::QOS if qos.is_none() => qos = value.first().map(|digit| digit & 3),
+                headers::RETAIN => message.retain = true,
+                headers::USER | headers::DUP | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
+                LEFT_OUT => return None,
+                _ => stored.add(name, value),
+            }
+        }
+        message.qos = qos.unwrap_or(0).min(2);
+        (message.expiry, message.properties) = stored.finish();
+        (is_topic_name(message.topic) && !is_sys(message.topic)).then_some(message)
     }
 
     /// A record that a Kafka client has written, with the topic, QoS and retain flag that it gets.
     /// Its headers become properties; `mqtt.expiry` and the like count as those of a publish.
+    /// Headers that describe a publish and its sender mean nothing here, and are not passed on.
     pub fn written(
         record: &Written<'_, 'a>,
         (time, age): (i64, u32),
@@ -85,39 +107,17 @@ impl<'a> Message<'a> {
         properties: &'a mut Vec<u8>,
     ) -> Option<Message<'a>> {
         let payload = record.value.unwrap_or_default();
-        let message = Message { topic, qos, retain, payload, time, ..Message::default() };
-        message.with_headers(record.headers.iter().copied(), age, properties)
-    }
-
-    fn with_headers(
-        mut self,
-        headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
-        age: u32,
-        properties: &'a mut Vec<u8>,
-    ) -> Option<Message<'a>> {
-        properties.clear();
-        let is_published = self.topic.is_empty();
-        let text = |value: &'a [u8]| std::str::from_utf8(value).ok();
-        for (name, value) in headers {
-            let value = value.unwrap_or_default();
-            match name {
-                // Of a name that comes again, the first one is the gateway's own.
-                "mqtt.topic" if self.topic.is_empty() => self.topic = text(value)?,
-                "mqtt.client_id" if self.publisher.is_empty() => self.publisher = text(value)?,
-                "mqtt.qos" | "mqtt.retain" if !is_published => {}
-                "mqtt.qos" => self.qos = value.first().map_or(0, |digit| digit & 3),
-                "mqtt.retain" => self.retain = true,
-                "mqtt.expiry" => {
-                    let seconds: u32 = text(value)?.parse().ok()?;
-                    self.expiry = Some(seconds.saturating_sub(age));
-                }
-                "mqtt.dup" | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
-                LEFT_OUT => return None,
-                _ => stored_property(name, value, properties),
+        let mut stored = StoredProperties::new(age, properties);
+        for (name, value) in record.headers {
+            match *name {
+                headers::TOPIC | headers::CLIENT_ID | headers::USER | headers::QOS => {}
+                headers::RETAIN | headers::DUP | headers::EXCHANGE | headers::DOWNLINK_FROM => {}
+                name => stored.add(name, value.unwrap_or_default()),
             }
         }
-        self.properties = properties;
-        (!self.topic.is_empty() && !is_sys(self.topic)).then_some(self)
+        let ((expiry, properties), publisher) = (stored.finish(), "");
+        let message = Message { topic, publisher, qos, retain, payload, time, expiry, properties };
+        (!is_sys(topic)).then_some(message)
     }
 
     /// Whether it comes too late for those who were not sent it before (MQTT-3.3.2-5, -4.3.3-7).
@@ -234,35 +234,6 @@ fn copy_properties(properties: Properties, out: &mut Vec<u8>) {
             (_, Value::Binary(bytes)) => put_binary(id, bytes, out),
             (_, Value::Pair(name, value)) => put_pair(name, value, out),
         }
-    }
-}
-
-/// A header of a record that was a property, or that a Kafka client has given it.
-fn stored_property(name: &str, value: &[u8], out: &mut Vec<u8>) {
-    let text = std::str::from_utf8(value).ok().filter(|text| !text.contains('\0'));
-    let id = match name {
-        "mqtt.payload_format" => return out.extend_from_slice(&[property::PAYLOAD_FORMAT, 1]),
-        "mqtt.correlation_data" => return put_binary(property::CORRELATION_DATA, value, out),
-        "mqtt.content_type" => property::CONTENT_TYPE,
-        "mqtt.response_topic" => property::RESPONSE_TOPIC,
-        _ => {
-            if let Some(text) = text {
-                put_pair(name, text, out);
-            }
-            return;
-        }
-    };
-    if let Some(text) = text {
-        out.push(id);
-        put_text(text, out);
-    }
-}
-
-fn put_binary(id: u8, bytes: &[u8], out: &mut Vec<u8>) {
-    if let Ok(len) = u16::try_from(bytes.len()) {
-        out.push(id);
-        out.extend_from_slice(&len.to_be_bytes());
-        out.extend_from_slice(bytes);
     }
 }
 

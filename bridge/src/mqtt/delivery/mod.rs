@@ -29,6 +29,7 @@ mod gaps;
 pub(crate) mod groups;
 mod guard;
 mod message;
+mod properties;
 mod readers;
 mod reading;
 mod record;
@@ -314,7 +315,7 @@ impl Delivery {
         // What another broker tells of itself is for the log alone.
         if self.subscribers.len() > 0 && !is_sys(message.topic) {
             let mut properties = std::mem::take(&mut self.properties);
-            let Incoming { client_id, topic, publish } = *message;
+            let Incoming { client_id, topic, publish, .. } = *message;
             let message = Message::published(topic, client_id, publish, &mut properties);
             self.deliver(&message, At::Now, outputs);
             self.properties = properties;

@@ -286,10 +286,15 @@ impl Delivery {
             }
             if section.is_retained && section.kind == Kind::New {
                 let topic = record.key.and_then(|key| std::str::from_utf8(key).ok());
-                let is_there = record.value.is_some_and(|value| !value.is_empty());
+                // A Kafka client's record retains nothing. It still replaces its key's message, as
+                // compaction is going to.
+                let is_own = !header.is_external();
+                let is_there = is_own && record.value.is_some_and(|value| !value.is_empty());
                 let topic = topic.filter(|_| self.has(Guard::Newest) || offset % 2 == 0);
                 topic.into_iter().for_each(|t| self.retained.learn(t, offset, is_there));
-                self.downlink.copied(&record);
+                if is_own {
+                    self.downlink.copied(&record);
+                }
                 continue;
             }
             let written = record_timestamp(header, record.timestamp_delta);
@@ -297,7 +302,8 @@ impl Delivery {
             let mut properties = std::mem::take(&mut self.properties);
             let mut mqtt_topic = std::mem::take(&mut self.downlink.mqtt_topic);
             let downlink = &mut self.downlink;
-            let message = downlink.message(source, &record, &mut mqtt_topic, &mut properties);
+            let message =
+                downlink.message(source, (header, &record), &mut mqtt_topic, &mut properties);
             self.groups.read((section.place, offset), message.as_ref());
             if let Some(message) = message {
                 self.message(section, &message, offset, outputs);

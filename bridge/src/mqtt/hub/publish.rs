@@ -8,14 +8,15 @@ use crate::mqtt::connection::Blocked;
 use crate::mqtt::delivery::Guard;
 use crate::mqtt::headers;
 use crate::mqtt::packet::{
-    Incoming, Properties, Publish, Refusal, Value, Version, is_reserved, property, reason, response,
+    Incoming, Publish, Refusal, Value, Version, is_reserved, property, reason, response,
 };
 use crate::mqtt::session::{Exchange, Position, exchange};
 use crate::slab::Key;
+use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use weir_core::auth::MqttAction;
+use weir_core::auth::{MqttAction, Principal};
 
 /// A client that publishes so soon after an answer has waited for that, and is not held up. Others
 /// publish when they have something.
@@ -66,7 +67,11 @@ impl Hub {
             return Err(Refusal::protocol("a QoS 2 message for a subscription with QoS 1"));
         }
         let client_id = connection.client_id.clone();
-        let message = Incoming { client_id: &client_id, topic, publish };
+        let user = match &connection.peer.principal {
+            Principal::User(name) => Some(name.clone()),
+            Principal::Anonymous | Principal::Gateway => None,
+        };
+        let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
         let target = match self.target(&message, clock.now) {
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
@@ -299,21 +304,24 @@ type Header<'a> = (&'a str, Option<&'a [u8]>);
 /// set.
 fn with_headers(message: &Incoming, identity: Option<(&str, &str)>, push: impl FnOnce(&[Header])) {
     let publish = message.publish;
-    let mut headers: [Header; 7] = [("", None); 7];
+    let mut fixed: [Header; 8] = [("", None); 8];
     let left_out = publish.left_out.map(|bytes| bytes.to_string());
     let mut count = 0;
     let mut add = |name, value| {
-        headers[count] = (name, Some(value));
+        fixed[count] = (name, Some(value));
         count += 1;
     };
-    add("mqtt.topic", message.topic.as_bytes());
-    add("mqtt.client_id", message.client_id.as_bytes());
-    add("mqtt.qos", [&b"0"[..], b"1", b"2"][usize::from(publish.qos)]);
+    add(headers::TOPIC, message.topic.as_bytes());
+    add(headers::CLIENT_ID, message.client_id.as_bytes());
+    add(headers::QOS, [&b"0"[..], b"1", b"2"][usize::from(publish.qos)]);
+    if let Some(user) = message.user {
+        add(headers::USER, user.as_bytes());
+    }
     if publish.retain {
-        add("mqtt.retain", b"1");
+        add(headers::RETAIN, b"1");
     }
     if publish.dup {
-        add("mqtt.dup", b"1");
+        add(headers::DUP, b"1");
     }
     if let Some((name, identity)) = identity {
         add(name, identity.as_bytes());
@@ -322,35 +330,30 @@ fn with_headers(message: &Incoming, identity: Option<(&str, &str)>, push: impl F
         add(LEFT_OUT, left_out.as_bytes());
     }
     if publish.properties.is_empty() {
-        return push(&headers[..count]);
+        return push(&fixed[..count]);
     }
-    let mut all = headers[..count].to_vec();
+    let mut all = fixed[..count].to_vec();
     let expiry = publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL);
     let expiry = expiry.map(|seconds| seconds.to_string());
     if let Some(expiry) = &expiry {
-        all.push(("mqtt.expiry", Some(expiry.as_bytes())));
+        all.push((headers::EXPIRY, Some(expiry.as_bytes())));
     }
-    with_properties(publish.properties, &mut all);
+    let properties: Vec<_> = publish.properties.iter().filter_map(property_header).collect();
+    all.extend(properties.iter().map(|(name, value)| (&**name, Some(*value))));
     push(&all);
 }
 
-fn with_properties<'a>(properties: Properties<'a>, headers: &mut Vec<Header<'a>>) {
-    for (id, value) in properties.iter() {
-        match (id, value) {
-            (property::PAYLOAD_FORMAT, Value::Number(1)) => {
-                headers.push(("mqtt.payload_format", Some(b"1")));
-            }
-            (property::CONTENT_TYPE, Value::Text(text)) => {
-                headers.push(("mqtt.content_type", Some(text.as_bytes())));
-            }
-            (property::RESPONSE_TOPIC, Value::Text(text)) => {
-                headers.push(("mqtt.response_topic", Some(text.as_bytes())));
-            }
-            (property::CORRELATION_DATA, Value::Binary(data)) => {
-                headers.push(("mqtt.correlation_data", Some(data)));
-            }
-            (_, Value::Pair(name, value)) => headers.push((name, Some(value.as_bytes()))),
-            _ => {}
+/// Returns the header that stores a property, if subscribers are to get it.
+fn property_header((id, value): (u8, Value<'_>)) -> Option<(Cow<'_, str>, &[u8])> {
+    let (name, value): (&str, &[u8]) = match (id, value) {
+        (property::PAYLOAD_FORMAT, Value::Number(1)) => (headers::PAYLOAD_FORMAT, b"1"),
+        (property::CONTENT_TYPE, Value::Text(text)) => (headers::CONTENT_TYPE, text.as_bytes()),
+        (property::RESPONSE_TOPIC, Value::Text(text)) => (headers::RESPONSE_TOPIC, text.as_bytes()),
+        (property::CORRELATION_DATA, Value::Binary(data)) => (headers::CORRELATION_DATA, data),
+        (_, Value::Pair(name, value)) => {
+            return Some((headers::of_property(name), value.as_bytes()));
         }
-    }
+        _ => return None,
+    };
+    Some((name.into(), value))
 }

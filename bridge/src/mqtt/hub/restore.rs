@@ -91,6 +91,9 @@ impl Restored {
     }
 
     pub(crate) fn publish(&mut self, record: &OwnedRecord) {
+        if record.is_external {
+            return;
+        }
         let header = |name: &str| {
             let found = record.headers.iter().find(|(key, _)| key == name);
             found.and_then(|(_, value)| value.as_deref())
@@ -99,7 +102,7 @@ impl Restored {
         else {
             return;
         };
-        let client_id = header("mqtt.client_id").and_then(|id| std::str::from_utf8(id).ok());
+        let client_id = header(headers::CLIENT_ID).and_then(|id| std::str::from_utf8(id).ok());
         let Some(client_id) = client_id else { return };
         let Some((Stored::Awake(session), _)) = self.sessions.get(client_id) else { return };
         if session.id == id && session.is_open(identifier, sequence) {

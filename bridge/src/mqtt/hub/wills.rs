@@ -4,6 +4,7 @@ use super::Hub;
 use super::publish::records;
 use crate::ingest::Ticket;
 use crate::mqtt::clock::Clock;
+use crate::mqtt::connection::access::Owner;
 use crate::mqtt::packet::{Framed, Incoming, Publish, Version, frame, is_reserved};
 use crate::mqtt::session::{Session, SessionWill, WILL, WillState};
 use crate::slab::Key;
@@ -19,6 +20,8 @@ const AGAIN: Duration = Duration::from_millis(100);
 pub(crate) struct DueWill {
     pub session: Key,
     pub client_id: Rc<str>,
+    /// The session's user when the will fell due. Another may take the session over meanwhile.
+    pub owner: Option<Owner>,
     pub version: Version,
     pub packet: Box<[u8]>,
 }
@@ -74,9 +77,15 @@ impl Hub {
             // One that is retained is in two topics.
             *state = WillState::Sent(if will.packet[0] & 1 == 0 { 1 } else { 2 });
             let (version, packet) = (will.version, will.packet.clone());
-            let client_id = session.client_id.clone();
+            let (client_id, owner) = (session.client_id.clone(), session.owner.clone());
             self.wills_sent.insert(client_id.clone());
-            self.wills.push_back(DueWill { session: session_key, client_id, version, packet });
+            self.wills.push_back(DueWill {
+                session: session_key,
+                client_id,
+                owner,
+                version,
+                packet,
+            });
         }
     }
 
@@ -109,16 +118,15 @@ impl Hub {
             (0..records(&publish)).for_each(|_| self.will_durable(will.session));
             return true;
         }
-        let session = self.sessions.get(will.session);
-        let owner = session.and_then(|session| session.owner.as_ref());
+        let owner = will.owner.as_ref();
         if !self.delivery.access.allows_will(owner, &will.client_id, publish.topic) {
             log::info!("mqtt: client \"{}\" may not publish its will", will.client_id);
             self.counters.publishes_denied.fetch_add(1, Relaxed);
             (0..records(&publish)).for_each(|_| self.will_durable(will.session));
             return true;
         }
-        let message =
-            Incoming { client_id: &will.client_id, topic: publish.topic, publish: &publish };
+        let (client_id, user) = (&*will.client_id, owner.map(|owner| &*owner.user));
+        let message = Incoming { client_id, user, topic: publish.topic, publish: &publish };
         let Ok(target) = self.target(&message, clock.now) else { return false };
         let mut identity = None;
         let session = self.sessions.get(will.session);

@@ -83,7 +83,8 @@ impl Hub {
         let written = Written { key, value, headers: &headers };
         // Whoever copied before, and is gone, may not have committed that.
         let is_copied = self.delivery.downlink.is_retained(partition, record.offset + 1);
-        if written.is_published() || is_copied {
+        let is_publish = headers.iter().any(|(name, _)| *name == headers::TOPIC);
+        if is_publish && !record.is_external || is_copied {
             return;
         }
         let (mut topic, mut properties) = (String::new(), Vec::new());
@@ -107,7 +108,8 @@ impl Hub {
             payload: message.payload,
             left_out: (!is_whole).then_some(message.payload.len()),
         };
-        let incoming = Incoming { client_id: "", topic: message.topic, publish: &publish };
+        let incoming =
+            Incoming { client_id: "", user: None, topic: message.topic, publish: &publish };
         let place = self.ingest.place(self.retained_topic, message.topic.as_bytes());
         let batch = copies.entry(self.ingest.name(place).1).or_default();
         let copied = copied(partition, record.offset);

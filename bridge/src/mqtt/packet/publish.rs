@@ -28,6 +28,8 @@ const ALLOWED: Allowed = Allowed::new(&[1, 2, 3, 8, 9, 35, 38]);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incoming<'a> {
     pub client_id: &'a str,
+    /// The user that the client logged in as.
+    pub user: Option<&'a str>,
     pub topic: &'a str,
     pub publish: &'a Publish<'a>,
 }

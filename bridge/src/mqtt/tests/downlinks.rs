@@ -45,6 +45,7 @@ fn a_record_reaches_subscribers_once_whoever_wrote_it() {
     world.write("commands", "pump", "on", &[("reason", "cold")]);
     // As a gateway stores what is published; a rule may send it to the same Kafka topic.
     world.write("commands", "x", "off", &[("mqtt.topic", "site/valve/set"), ("mqtt.qos", "1")]);
+    world.logs.get_mut(&("commands".into(), 0)).unwrap().last_mut().unwrap().is_external = false;
     let wanted = [told(2, "site/pump/set", 1, "on"), told(2, "site/valve/set", 2, "off")];
     assert_eq!(messages(&world.run(&mut listener)), wanted);
     let (_, body) = &packets(&world.run(&mut v5))[0];

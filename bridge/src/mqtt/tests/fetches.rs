@@ -146,6 +146,9 @@ fn batch(record: &OwnedRecord, offset: usize, is_own: bool) -> Vec<u8> {
     let own =
         ProducerStamp { producer_id: 7, producer_epoch: 0, base_sequence: 0, transactional: false };
     let mut bytes = builder.build(is_own.then_some(own));
+    if record.is_external {
+        weir_core::batch::stamp_external(&mut bytes);
+    }
     stamp(&mut bytes, Offset(offset as i64), 0);
     bytes
 }

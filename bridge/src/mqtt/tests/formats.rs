@@ -27,6 +27,7 @@ fn record(key: &str, value: Vec<u8>, headers: &[(&str, &str)]) -> OwnedRecord {
     let owned = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     OwnedRecord {
         offset: 0,
+        is_external: false,
         timestamp: 0,
         key: Some(owned(key)),
         value: Some(value.into()),

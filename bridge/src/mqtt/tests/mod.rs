@@ -10,6 +10,7 @@ mod downlinks;
 mod exactly_once;
 mod fetches;
 mod formats;
+mod headers;
 mod large;
 mod lives;
 mod logins;

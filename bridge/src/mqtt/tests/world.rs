@@ -182,6 +182,7 @@ impl World {
             key: bytes(key),
             value: bytes(value),
             headers: headers.iter().map(|(name, value)| ((*name).into(), bytes(value))).collect(),
+            is_external: true,
         });
     }
 
@@ -390,6 +391,7 @@ pub(super) fn append(log: &mut Vec<OwnedRecord>, bytes: &[u8]) {
             key: record.key.map(owned),
             value: record.value.map(owned),
             headers: record.headers.iter().map(|(k, v)| (k.into(), v.map(owned))).collect(),
+            is_external: false,
         });
     }
 }
