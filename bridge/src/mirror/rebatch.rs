@@ -5,7 +5,10 @@
 //! cost a gateway more than the link gains. They carry no provenance headers; the pairs of offsets
 //! that are committed with them say where they come from, so a loop through them cannot be seen.
 //! That is why nothing passes through on a route that keeps topic names, where a loop would turn on
-//! the spot.
+//! the spot. Nor does a batch whose records name this site: the target would hold a client's word
+//! about their origin as the last one.
+
+mod loops;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use bytes::Bytes;
 use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header, Record};
 use weir_core::types::Offset;
 
+use self::loops::Verdict;
 use super::gap::Gap;
 use crate::client::{open_section, record_timestamp};
 use crate::compress;
@@ -147,6 +151,8 @@ pub(super) struct Rebatcher {
     /// Source offsets of the records in the builder.
     first: i64,
     last: i64,
+    /// Consecutive records that have come back here, and still need their gap marker.
+    returned: Option<Gap>,
     pub pieces: Vec<Piece>,
     pub loops: u64,
     /// The next source offset.
@@ -161,6 +167,7 @@ impl Rebatcher {
             builder: Builder::new(),
             first: position,
             last: position,
+            returned: None,
             pieces: Vec::new(),
             loops: 0,
             position,
@@ -183,7 +190,8 @@ impl Rebatcher {
             && base >= self.rules.refused.unpack_until;
         let refused = &self.rules.codecs_refused;
         let plain = header.codec().is_none_or(|c| c == Codec::None || refused.contains(&c));
-        if whole && large && !plain && !header.is_log_append_time() {
+        let may_pass = whole && large && !plain && !header.is_log_append_time();
+        if may_pass && !self.names_this_site(header, batch) {
             self.pass_through(header, batch);
         } else if let Err(reason) = self.unpack(header, batch) {
             if whole && !plain && base >= self.rules.refused.unpack_until {
@@ -211,6 +219,11 @@ impl Rebatcher {
     /// Writes a marker where records are missing, and goes on behind them.
     pub fn gap(&mut self, gap: &Gap) {
         self.close();
+        self.push_marker(gap);
+        self.position = gap.to;
+    }
+
+    fn push_marker(&mut self, gap: &Gap) {
         let mut builder = Builder::new();
         gap.write(&mut builder, &self.origin);
         let (header, section) = builder.into_section();
@@ -223,7 +236,6 @@ impl Rebatcher {
             passed: false,
             is_marker: true,
         });
-        self.position = gap.to;
     }
 
     /// Bytes that are collected and not yet packed.
@@ -233,6 +245,9 @@ impl Rebatcher {
 
     /// Packs what is left.
     pub fn close(&mut self) {
+        if let Some(gap) = self.returned.take() {
+            self.push_marker(&gap);
+        }
         if self.builder.is_empty() {
             return;
         }
@@ -296,9 +311,11 @@ impl Rebatcher {
     }
 
     fn record(&mut self, header: &Header, offset: i64, record: &Record<'_>) {
-        if self.comes_back(record) {
-            self.loops += 1;
-            return;
+        match loops::judge(record, &self.origin) {
+            Verdict::Send if self.returned.is_some() => self.close(),
+            Verdict::Send => {}
+            Verdict::Skip => return self.loops += 1,
+            Verdict::Mark => return self.mark_returned(offset),
         }
         let refused = &self.rules.refused;
         if let Some((_, reason)) = refused.records.iter().find(|(refused, _)| *refused == offset) {
@@ -345,12 +362,24 @@ impl Rebatcher {
         self.builder.push_with(timestamp, record.key, record.value, record.headers, &headers);
     }
 
-    /// Whether the record has been on the target or here before.
-    fn comes_back(&self, record: &Record<'_>) -> bool {
-        let (own, target) = (self.origin.cluster.as_bytes(), self.origin.target_cluster.as_bytes());
-        record.headers.iter().any(|(key, value)| {
-            key == HEADER_CLUSTER && value.is_some_and(|value| value == own || value == target)
-        })
+    /// Leaves out a record that claims to have come back, and names it in a gap marker.
+    fn mark_returned(&mut self, offset: i64) {
+        self.loops += 1;
+        match &mut self.returned {
+            Some(gap) if gap.to == offset => gap.to += 1,
+            _ => {
+                self.close();
+                let reason = loops::RETURNED.into();
+                self.returned = Some(Gap { from: offset, to: offset + 1, reason });
+            }
+        }
+    }
+
+    /// Whether a record of a compressed batch has a header that names this site.
+    fn names_this_site(&self, header: &Header, batch: &Bytes) -> bool {
+        let Ok(section) = open_section(header, batch, UNPACKED_BYTES_MAX) else { return false };
+        let mut records = batch::records(&section, header.records_count).flatten();
+        records.any(|record| loops::visits(&record, &self.origin.cluster) > 0)
     }
 }
 

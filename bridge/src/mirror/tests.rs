@@ -144,14 +144,67 @@ fn a_large_compressed_batch_passes_through_and_keeps_its_place() {
     assert_eq!(unpacked(|_| (), true), 5_000);
 }
 
+/// The headers that a route of `cluster` appends to a record of that topic's partition 3.
+fn route<'a>(cluster: &'a str, topic: &'a str) -> Vec<(&'static str, &'a str)> {
+    let place = [("weir.topic", topic), ("weir.partition", "3"), (HEADER_OFFSET, "7")];
+    [&[(HEADER_CLUSTER, cluster)], &place[..]].concat()
+}
+
+/// Mirrors one batch of records with these keys and headers. Returns the keys that arrive, or for a
+/// gap marker its offsets, and the number of loops.
+fn mirrored(records: &[(&str, Vec<(&str, &str)>)], value: &str) -> (Vec<String>, u64) {
+    let mut builder = Builder::new();
+    for (key, headers) in records {
+        let headers: Vec<_> = headers.iter().map(|(k, v)| (*k, Some(v.as_bytes()))).collect();
+        builder.push(1_000, Some(key.as_bytes()), Some(value.as_bytes()), &headers);
+    }
+    let (header, section) = builder.into_section();
+    let packed = compress::compress(Codec::Zstd, &section).unwrap();
+    let mut sealed = seal(header, Codec::Zstd, &packed, None);
+    stamp(&mut sealed, Offset(100), 7);
+    let mut rebatcher = rebatcher(|rules| rules.batch_bytes = 100_000);
+    take(&mut rebatcher, next_batch(&mut Bytes::from(sealed)).unwrap().unwrap());
+    let arrived = arrived(&mut rebatcher);
+    let name = |(piece, records): (&super::rebatch::Piece, &Vec<OwnedRecord>)| {
+        let key = |one: &OwnedRecord| String::from_utf8_lossy(one.key.as_ref().unwrap()).into();
+        match piece.is_marker {
+            true => vec![format!("{}-{}", piece.first, piece.last)],
+            false => records.iter().map(key).collect(),
+        }
+    };
+    assert_eq!(rebatcher.position, 100 + records.len() as i64);
+    (rebatcher.pieces.iter().zip(&arrived).flat_map(name).collect(), rebatcher.loops)
+}
+
 #[test]
-fn records_that_have_been_here_or_there_do_not_go_round() {
-    let mut rebatcher = rebatcher(|_| ());
-    take(&mut rebatcher, source(100, &["back"], Codec::None, &["elsewhere", "gateway"]));
-    take(&mut rebatcher, source(101, &["on"], Codec::None, &["elsewhere"]));
-    take(&mut rebatcher, source(102, &["there"], Codec::None, &["centre"]));
-    assert_eq!(values(&arrived(&mut rebatcher)[0]), ["on"]);
-    assert_eq!((rebatcher.loops, records(&rebatcher), rebatcher.position), (2, 1, 103));
+fn records_that_routes_bring_back_do_not_go_round() {
+    let records = [
+        ("ring", [route("gateway", "t"), route("elsewhere", "t")].concat()),
+        ("onwards", route("elsewhere", "t")),
+        ("from the target", route("centre", "t")),
+        ("from its backup", route("centre.0badcafe", "t")),
+        ("from our backup", [route("gateway.0badcafe", "t"), route("elsewhere", "t")].concat()),
+    ];
+    assert_eq!(mirrored(&records, "x"), (vec!["onwards".to_string()], 4));
+}
+
+#[test]
+fn headers_of_a_client_hide_no_record() {
+    let marker = [vec![("weir.gap", "trimmed")], route("gateway", "t")].concat();
+    let records = [
+        ("own id", vec![(HEADER_CLUSTER, "gateway")]),
+        ("target's id", vec![(HEADER_CLUSTER, "centre")]),
+        ("copied back", route("gateway", "t")),
+        ("copied back", route("gateway", "t")),
+        ("reply", [route("gateway", "t"), route("centre", "commands")].concat()),
+        ("round and round", route("gateway", "renamed").repeat(3)),
+        ("weir.gap", marker),
+    ];
+    let wanted = ["own id", "target's id", "102-103", "reply", "105-105"].map(String::from);
+    // The second batch is large enough to pass through.
+    for value in ["x".into(), noise(3_000)] {
+        assert_eq!(mirrored(&records, &value), (wanted.to_vec(), 4));
+    }
 }
 
 #[test]

@@ -1,0 +1,94 @@
+//! Ends mirror loops without letting a header hide a record.
+//!
+//! A route appends `weir.cluster`, `weir.topic`, `weir.partition` and `weir.offset` to each record.
+//! Any Kafka client can write these headers, and applications copy them from their input, so naming
+//! this site or the target is not enough to be left out. For a record that names one of them:
+//!
+//! | its last headers | it is | then |
+//! |---|---|---|
+//! | are another site's, for this topic and partition | delivered by that site's route | skipped |
+//! | are this site's, for this topic and partition | copied back by some tool | a gap marker |
+//! | are anything else | an application's own record | sent |
+//!
+//! The last row ends too: each round adds this site's name, and [`VISITS_MAX`] of them make a gap
+//! marker. A marker that comes back is skipped.
+//!
+//! A client that imitates the first row exactly cannot be told from a route, which is a Kafka client
+//! like any other. Only the topic's ACLs prevent that. Its records are counted as loops.
+
+use super::Origin;
+use super::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};
+use crate::mirror::gap::GAP;
+use weir_core::batch::Record;
+
+/// The reason in the gap marker.
+pub(super) const RETURNED: &str = "its weir.cluster header says that it was mirrored before";
+
+/// Allows a reading, the command derived from it and the reply to that to share their headers.
+const VISITS_MAX: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Send,
+    Skip,
+    /// A gap marker takes its place.
+    Mark,
+}
+
+pub(super) fn judge(record: &Record<'_>, origin: &Origin) -> Verdict {
+    let visits_here = visits(record, &origin.cluster);
+    if visits_here == 0 && visits(record, &origin.target_cluster) == 0 {
+        return Verdict::Send;
+    }
+    let verdict = match delivered_by(record, origin) {
+        Some(cluster) if !is_same_site(cluster, &origin.cluster) => Verdict::Skip,
+        Some(_) => Verdict::Mark,
+        None if visits_here >= VISITS_MAX => Verdict::Mark,
+        None => Verdict::Send,
+    };
+    if verdict == Verdict::Mark && is_marker(record) { Verdict::Skip } else { verdict }
+}
+
+/// Counts the headers that name a cluster.
+pub(super) fn visits(record: &Record<'_>, cluster: &str) -> usize {
+    let named = record.headers.iter().filter(|(name, _)| *name == HEADER_CLUSTER);
+    named.filter(|(_, value)| text(*value).is_some_and(|one| is_same_site(one, cluster))).count()
+}
+
+/// Returns the cluster whose route would have ended the record's headers like this, when writing to
+/// this topic and partition. A route keeps the partition and may put a prefix before the topic.
+fn delivered_by<'a>(record: &Record<'a>, origin: &Origin) -> Option<&'a str> {
+    let mut headers: Vec<_> = record.headers.iter().collect();
+    headers.pop_if(|(name, _)| *name == HEADER_TIMESTAMP);
+    let [
+        ..,
+        (HEADER_CLUSTER, cluster),
+        (HEADER_TOPIC, topic),
+        (HEADER_PARTITION, partition),
+        (HEADER_OFFSET, _),
+    ] = headers[..]
+    else {
+        return None;
+    };
+    let is_here =
+        origin.topic.ends_with(text(topic)?) && text(partition)?.parse() == Ok(origin.partition);
+    text(cluster).filter(|_| is_here)
+}
+
+fn is_marker(record: &Record<'_>) -> bool {
+    record.key == Some(GAP.as_bytes()) && record.headers.iter().any(|(name, _)| name == GAP)
+}
+
+/// Compares cluster ids without the suffix (`.` and eight hex digits) that a route takes after a
+/// restore or on a copied card.
+fn is_same_site(one: &str, other: &str) -> bool {
+    fn id(origin: &str) -> &str {
+        let is_suffix = |text: &str| text.len() == 8 && text.bytes().all(|b| b.is_ascii_hexdigit());
+        origin.rsplit_once('.').filter(|(_, suffix)| is_suffix(suffix)).map_or(origin, |(id, _)| id)
+    }
+    id(one) == id(other)
+}
+
+fn text(value: Option<&[u8]>) -> Option<&str> {
+    std::str::from_utf8(value?).ok()
+}
