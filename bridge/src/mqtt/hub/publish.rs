@@ -152,7 +152,10 @@ impl Hub {
         let window = usize::from(self.settings.receive_maximum);
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
         let open = match connection.session.and_then(|session| self.sessions.get(session)) {
-            Some(session) if publish.qos == 2 => session.open.len(),
+            // After a restore the client may have released the stored ones long ago.
+            Some(session) if publish.qos == 2 && session.open.len() >= window => {
+                session.open.values().filter(|exchange| !exchange.is_restored).count()
+            }
             _ => 0,
         };
         let known = publish.qos == 2 && publish.dup;
@@ -170,11 +173,18 @@ impl Hub {
     /// Whether a QoS 2 publish was taken before; it gets its PUBREC again then.
     fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
-        let session = connection.session.and_then(|session| self.sessions.get_mut(session));
-        let identifier = publish.packet_identifier;
-        let Some(exchange) = session.and_then(|session| session.open.get_mut(&identifier)) else {
+        let (session_key, identifier) = (connection.session, publish.packet_identifier);
+        let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else {
             return false;
         };
+        let Some(exchange) = session.open.get_mut(&identifier) else { return false };
+        // A client sets DUP when it sends a publish again (MQTT-3.3.1-1). Without the flag, it has
+        // released this identifier since the session was stored: the store came from a backup.
+        if exchange.is_restored && !publish.dup {
+            session.open.remove(&identifier);
+            self.write_session(session_key);
+            return false;
+        }
         self.counters.duplicates.fetch_add(1, Relaxed);
         let number = connection.owe(response::PUBREC, identifier, 1);
         if exchange.durable {
@@ -204,7 +214,8 @@ impl Hub {
         let records = records(message.publish);
         let number = connection.owe(response::PUBREC, packet_identifier, records);
         let waiting = Some((key, number));
-        let exchange = Exchange { sequence: session.next, durable: false, waiting };
+        let exchange =
+            Exchange { sequence: session.next, durable: false, is_restored: false, waiting };
         session.open.insert(packet_identifier, exchange);
         session.next += 1;
         let ticket = Ticket::Exactly { session: session_key, packet_identifier };

@@ -171,6 +171,8 @@ pub(crate) enum WillState {
 pub(crate) struct Exchange {
     pub sequence: u64,
     pub durable: bool,
+    /// It was read from storage, which is older than the client's state after a restore.
+    pub is_restored: bool,
     /// The connection that gets the PUBREC, and the number among its answers.
     pub waiting: Option<(Key, u32)>,
 }
@@ -332,7 +334,9 @@ impl Session {
         let open: BTreeMap<u16, Exchange> = known
             .chain(found.iter().copied())
             .filter(|(identifier, _)| *identifier != WILL)
-            .map(|(id, sequence)| (id, Exchange { sequence, durable: true, waiting: None }))
+            .map(|(id, sequence)| {
+                (id, Exchange { sequence, durable: true, is_restored: true, waiting: None })
+            })
             .collect();
         let will = record.will.as_ref().filter(|_| !is_sent).map(|stored| {
             let version = if stored.v5 { Version::V5 } else { Version::V4 };
@@ -373,7 +377,8 @@ impl Session {
     pub fn publishes_will(&mut self) -> String {
         let sequence = self.next;
         self.next += 1;
-        self.open.insert(WILL, Exchange { sequence, durable: false, waiting: None });
+        let pending = Exchange { sequence, durable: false, is_restored: false, waiting: None };
+        self.open.insert(WILL, pending);
         exchange(self.id, sequence, WILL)
     }
 

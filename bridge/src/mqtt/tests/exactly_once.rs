@@ -272,3 +272,24 @@ fn stored_sessions_and_identities_come_back_as_they_were() {
         assert_eq!(parse_exchange(bad.as_bytes()), None, "{bad}");
     }
 }
+
+#[test]
+fn identifiers_in_a_restored_session_do_not_swallow_new_publishes() {
+    let settings =
+        crate::settings::Mqtt { default_partitions: 1, receive_maximum: 2, ..Default::default() };
+    let run = |logs: Logs, publishes: &[(u8, u16, &str)]| {
+        let mut world = World::with(logs, settings.clone());
+        let mut device = world.connection();
+        world.send(&mut device, &connect(true, "dev", false));
+        for (flags, identifier, payload) in publishes {
+            let out = world.send(&mut device, &publish(true, *flags, "t", *identifier, payload));
+            assert_eq!(packets(&out), [(PUBREC, identifier.to_be_bytes().to_vec())], "{payload}");
+        }
+        world
+    };
+    // The backup is taken while the window is full. The device releases both afterwards.
+    let backup = run(Logs::new(), &[(4, 1, "a"), (4, 2, "b")]).logs;
+    let restored = run(backup, &[(4, 3, "c"), (4, 1, "d"), (0x0c, 1, "d")]);
+    assert_eq!(restored.payloads(), ["a", "b", "c", "d"]);
+    assert_eq!(run(restored.logs, &[(0x0c, 1, "d")]).payloads(), ["a", "b", "c", "d"]);
+}
