@@ -34,8 +34,7 @@ pub(super) fn without_value(bytes: &Bytes) -> Option<(Bytes, (String, usize))> {
     if headers.iter().any(|(name, _)| *name == LEFT_OUT) {
         return None;
     }
-    let topic =
-        headers.iter().find(|(name, _)| *name == TOPIC).and_then(|(_, topic)| *topic);
+    let topic = headers.iter().find(|(name, _)| *name == TOPIC).and_then(|(_, topic)| *topic);
     let topic = String::from_utf8_lossy(topic.unwrap_or_default()).into_owned();
     let left_out = record.value.unwrap_or_default().len();
     let said = left_out.to_string();

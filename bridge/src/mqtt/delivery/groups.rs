@@ -3,6 +3,8 @@
 //! | a message is | event | then |
 //! |---|---|---|
 //! | waiting | a member has room: they take turns | out; done, with QoS 0 |
+//! | waiting | no connected member may read it | withheld, see [`super::withheld`] |
+//! | withheld | a member joins, or the permissions change | read once more |
 //! | out | PUBACK | done |
 //! | out | the member's connection ends | read once more, for another one |
 //! | waiting, out | all members here are full and silent for a minute | another gateway's |
@@ -23,6 +25,7 @@ use super::filters::Options;
 use super::message::{Copy, Message};
 use super::stripes::Progress;
 use super::subscriber::Room;
+use super::withheld::Withheld;
 use crate::ingest::{PartitionHandle, TopicNumber};
 use crate::mqtt::connection::Outputs;
 use crate::slab::Key;
@@ -84,6 +87,7 @@ pub(super) struct Group {
     pub held_bytes: usize,
     /// Since when messages wait and no member has room.
     held_up: Option<Instant>,
+    pub withheld: Withheld,
 }
 
 /// A message that a member has not acknowledged.
@@ -99,7 +103,7 @@ pub(super) struct Out {
 pub(super) struct Held {
     pub place: PartitionHandle,
     pub offset: i64,
-    topic: Box<str>,
+    pub topic: Box<str>,
     qos: u8,
     retain: bool,
     payload: Box<[u8]>,
@@ -159,7 +163,8 @@ impl Group {
 
     /// Whether more may be read for it.
     pub fn has_room(&self) -> bool {
-        !self.members.is_empty() && !self.is_paused && self.held_bytes < HELD_BYTES_MAX
+        let is_full = self.held_bytes >= HELD_BYTES_MAX || self.withheld.is_full();
+        !self.members.is_empty() && !self.is_paused && !is_full
     }
 
     /// Whether it is worth reading on for it, where it is behind.
@@ -196,6 +201,7 @@ impl Groups {
         }
         let Some(group) = self.by_name.get_mut(name) else { return };
         (group.is_begun, group.held_up) = (true, None);
+        group.retry_withheld();
         match group.members.iter_mut().find(|(known, _)| *known == member) {
             Some((_, known)) => *known = options,
             None => group.members.push_back((member, options)),
@@ -257,7 +263,7 @@ impl Groups {
         let Some(group) = self.by_name.get(name) else { return 0 };
         let is_held_up =
             group.held_up.is_some_and(|since| now.saturating_duration_since(since) >= HELD_UP_MAX);
-        if is_held_up { 0 } else { group.members.len().max(1) }
+        if is_held_up || group.yields_withheld(now) { 0 } else { group.members.len().max(1) }
     }
 
     /// Whether a group has had members, and has none any more.
@@ -303,6 +309,7 @@ impl Delivery {
     pub fn hand_out(&mut self, now: Instant, outputs: &mut Outputs) {
         let mut by_name = std::mem::take(&mut self.groups.by_name);
         for (name, group) in by_name.iter_mut().filter(|(_, group)| !group.is_paused) {
+            group.retry_if_changed(&mut self.access);
             while let Some(held) = group.waiting.pop_front() {
                 let (place, offset) = (held.place, held.offset);
                 match self.give_to_one(name, group, &held, outputs) {
@@ -315,9 +322,9 @@ impl Delivery {
                         let group = name.clone();
                         self.groups.out.insert(key, Out { group, place, offset });
                     }
+                    (Turn::Withheld, _) => group.withhold(name, &held, self.access.rights(), now),
                     (turn, _) => {
                         self.too_large += u64::from(turn == Turn::TooLarge);
-                        self.withheld += u64::from(turn == Turn::Withheld);
                         group.done(place, offset);
                     }
                 }

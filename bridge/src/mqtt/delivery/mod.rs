@@ -11,6 +11,8 @@
 //! message     packets                downlink  records that Kafka clients have written
 //! groups      shared subscriptions   shared    what is read for them
 //! stripes     which gateway hands out what of them
+//! withheld    their messages that no connected member may read
+//! properties  headers of records as MQTT 5 properties
 //! gaps        what retention took first
 //! figures     what is told of subscribers
 //! ```
@@ -41,6 +43,7 @@ mod subscriber;
 mod unfinished;
 mod unread;
 mod window;
+mod withheld;
 
 pub(crate) use downlink::{Source as DownlinkSource, Waiting, copied};
 pub(crate) use guard::Guard;

@@ -135,6 +135,7 @@ impl Delivery {
             self.readers.leave(*topic, ingest);
         }
         (group.is_paused, group.topics) = (false, topics.to_vec());
+        group.retry_withheld();
         let mut before = std::mem::take(&mut group.partitions);
         for place in topics.iter().flat_map(|topic| ingest.places(*topic)) {
             let (topic, index) = ingest.name(place);

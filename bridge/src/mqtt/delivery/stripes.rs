@@ -35,6 +35,11 @@ impl Stripes {
         self.0 >> stripe & 1 == 1
     }
 
+    /// The lowest stripe; 0 if there is none.
+    pub fn first(self) -> u32 {
+        self.iter().next().unwrap_or(0) as u32
+    }
+
     fn iter(self) -> impl Iterator<Item = usize> {
         (0..STRIPES).filter(move |stripe| self.has(*stripe))
     }
@@ -160,6 +165,8 @@ pub(super) struct Progress {
     pub left: BTreeSet<i64>,
     /// What of that is to be read once more: whoever had it is gone.
     pub again: BTreeSet<i64>,
+    /// The offsets in `left` that no connected member may read.
+    pub withheld: Vec<i64>,
     /// From where on it takes part in what is being read of the partition.
     pub reads_from: Option<i64>,
     /// What was done when it began to read: some stripes were further than others.
@@ -173,8 +180,8 @@ impl Progress {
         let next = stripes.iter().map(|stripe| done.below[stripe]).min().unwrap_or(i64::MAX);
         let left: BTreeSet<i64> = done.left_in(partition, stripes).collect();
         let (again, begun, committed) = (left.clone(), done.below, done);
-        let reads_from = None;
-        Progress { partition, stripes, next, left, again, reads_from, begun, committed }
+        let (withheld, reads_from) = (Vec::new(), None);
+        Progress { partition, stripes, next, left, again, withheld, reads_from, begun, committed }
     }
 
     /// The stripes are divided again. Those that the gateway keeps go on as they are, unless

@@ -31,6 +31,7 @@ mod unfinished;
 mod users;
 mod wills;
 mod wire;
+mod withheld;
 mod world;
 
 use crate::settings;
