@@ -21,6 +21,7 @@ mod session;
 mod status;
 mod websocket;
 
+pub use hub::sys::is_read_only;
 pub use net::clients::ClientStatus;
 pub(crate) use packet::Properties;
 pub use status::{Behind, Histogram, Missed, SourceStatus, Status};
@@ -123,6 +124,7 @@ impl Mqtt {
     ) -> Result<Mqtt, StartError> {
         settings.check().map_err(StartError)?;
         let rules = Rules::new(settings).map_err(StartError)?;
+        authority.set_mapping(settings);
         let sources: Vec<Source> = settings
             .source
             .iter()
@@ -368,7 +370,7 @@ async fn begin(setup: &Setup) -> Option<(Hub, Client, bool)> {
     let ingest = Ingest::new(node, producer.producer_id, producer.producer_epoch);
     let (rules, counters) = (setup.rules.clone(), setup.counters.clone());
     let mut hub = Hub::new(&setup.settings, rules, counters, ingest, net::clock());
-    hub.delivery.access = Access::new(setup.authority.clone());
+    hub.delivery.access = Access::new(setup.authority.clone()).with_rules(setup.rules.clone());
     let sessions = session::topic(node);
     let upgraded =
         client.topic(&sessions).await.is_ok() && client.topic(hub::source::TOPIC).await.is_err();

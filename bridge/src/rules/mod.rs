@@ -112,6 +112,13 @@ impl Rules {
             && topic.makes(name, |text| text.chars().map(allowed).collect())
     }
 
+    /// Finds only the Kafka topic of a message.
+    pub fn topic_of(&self, message: &Message) -> String {
+        let mut mapped = Mapped::default();
+        self.map(message, &mut mapped);
+        self.topic(mapped.rule).map_or(mapped.topic, String::from)
+    }
+
     /// Finds topic and key of a message.
     pub fn map(&self, message: &Message, mapped: &mut Mapped) {
         for (number, rule) in self.rules.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! The Kafka topics in which messages of an MQTT topic are stored, for `weir acl check`.
 
 use crate::mqtt::Properties;
-use crate::rules::{Downlinks, Mapped, Message, Rules};
+use crate::rules::{Downlinks, Message, Rules};
 use crate::settings::{Downlink, Mqtt, Rule};
 use weir_core::auth::Mapping;
 
@@ -25,10 +25,7 @@ impl KafkaTopics {
 
     /// The Kafka topic of a publish without user properties.
     pub fn of_publish(&self, topic: &str, client_id: &str) -> String {
-        let message = Message { topic, client_id, properties: Properties::default() };
-        let mut mapped = Mapped::default();
-        self.rules.map(&message, &mut mapped);
-        self.rules.topic(mapped.rule).map_or(mapped.topic, String::from)
+        self.rules.topic_of(&Message { topic, client_id, properties: Properties::default() })
     }
 
     /// Whether a downlink can send records of a Kafka topic to an MQTT topic.

@@ -2,15 +2,22 @@
 //!
 //! Where topics have no rules, that is one look at a number. Elsewhere an answer is remembered, by
 //! topic and connection, until the rights change.
+//!
+//! A message is also a record of a Kafka topic, so an ACL that denies that topic holds here, too:
+//! see [`Rights::topic_denial`].
 
 use super::login::Peer;
 use super::{Connection, Outputs};
 use crate::auth::Authority;
+use crate::mqtt::delivery::Message;
+use crate::mqtt::packet::{Incoming, Properties, is_sys};
+use crate::rules::{self, Rules};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
-use weir_core::auth::{Client, MqttAction, Principal, Rights};
+use weir_core::auth::{ANY_HOST, Client, MqttAction, Principal, Rights};
 
 /// Answers that are remembered: about 100 bytes each, with their topics.
 const REMEMBERED_MAX: usize = 50_000;
@@ -32,6 +39,8 @@ pub(crate) struct Access {
     is_open: bool,
     remembered: HashMap<Box<str>, HashMap<(Key, MqttAction), bool>>,
     remembered_count: usize,
+    /// Finds the Kafka topic of a message that is not read from that topic.
+    rules: Option<Rules>,
     /// A fault for the simulation.
     #[cfg(test)]
     pub remembers_for_ever: bool,
@@ -75,9 +84,14 @@ impl Access {
             told: version,
             remembered: HashMap::new(),
             remembered_count: 0,
+            rules: None,
             #[cfg(test)]
             remembers_for_ever: false,
         }
+    }
+
+    pub fn with_rules(self, rules: Rules) -> Access {
+        Access { rules: Some(rules), ..self }
     }
 
     pub fn authority(&self) -> &Arc<Authority> {
@@ -117,7 +131,7 @@ impl Access {
     }
 
     /// Whether a connected client may do this with a topic.
-    pub fn allows(
+    fn allows(
         &mut self,
         (key, connection): (Key, &Connection),
         action: MqttAction,
@@ -142,22 +156,77 @@ impl Access {
         may
     }
 
-    /// Whether a client may get a message. One that is gone gets none.
-    pub fn allows_copy(&mut self, outputs: &Outputs, connection: Key, topic: &str) -> bool {
-        let found = outputs.connections.get(connection);
-        found.is_some_and(|one| self.allows((connection, one), MqttAction::Receive, topic))
+    /// Whether a connected client may publish a message to its MQTT topic and to its rule's Kafka
+    /// topic.
+    pub fn allows_publish(
+        &mut self,
+        (key, connection): (Key, &Connection),
+        topic: &str,
+        properties: Properties,
+    ) -> bool {
+        let message = rules::Message { topic, client_id: &connection.client_id, properties };
+        self.allows((key, connection), MqttAction::Publish, topic)
+            && self
+                .rule_topic(&message)
+                .is_none_or(|name| self.allows_stored(connection, MqttAction::Publish, &name))
     }
 
-    /// Whether somebody who is not connected any more may publish his will.
-    pub fn allows_will(&mut self, owner: Option<&Owner>, client_id: &str, topic: &str) -> bool {
+    /// Whether no ACL denies a client the Kafka topic in which a message is stored.
+    pub fn allows_stored(&self, connection: &Connection, action: MqttAction, topic: &str) -> bool {
+        !self.rights.has_topic_denials() || {
+            let client =
+                Client { principal: &connection.peer.principal, host: &connection.peer.host() };
+            self.rights.topic_denial(&client, action, topic).is_none()
+        }
+    }
+
+    /// Whether a client may get a message. One that is gone gets none.
+    pub fn allows_copy(&mut self, outputs: &Outputs, key: Key, message: &Message) -> bool {
+        let Some(connection) = outputs.connections.get(key) else { return false };
+        if !self.allows((key, connection), MqttAction::Receive, message.topic) {
+            return false;
+        }
+        let allows = |name: &str| self.allows_stored(connection, MqttAction::Receive, name);
+        let (topic, client_id) = (message.topic, message.publisher);
+        let properties = Properties::new(message.properties);
+        match message.stored_in {
+            Some(name) => allows(name),
+            None if is_sys(topic) => true,
+            None => {
+                let name = self.rule_topic(&rules::Message { topic, client_id, properties });
+                name.is_none_or(|name| allows(&name))
+            }
+        }
+    }
+
+    /// Whether a client that is no longer connected may publish its will: to its rule's Kafka
+    /// topic, or to the one that it is `diverted` to. The address is unknown after a restart.
+    pub fn allows_will(
+        &mut self,
+        (owner, address): (Option<&Owner>, Option<IpAddr>),
+        will: &Incoming,
+        diverted: Option<&str>,
+    ) -> bool {
         self.refresh();
         if owner.is_some_and(|owner| !owner.exists(&self.rights)) {
             return false;
         }
         let user = |owner: &Owner| Principal::User((*owner.user).into());
         let principal = owner.map_or(Principal::Anonymous, user);
-        let client = Client { principal: &principal, host: "" };
+        let host = address.map_or(ANY_HOST.into(), |address| address.to_string());
+        let client = Client { principal: &principal, host: &host };
+        let (topic, client_id, properties) = (will.topic, will.client_id, will.publish.properties);
+        let by_rule = self.rule_topic(&rules::Message { topic, client_id, properties });
+        let mut stored_in = by_rule.as_deref().into_iter().chain(diverted);
         self.rights.allows_mqtt(&client, client_id, MqttAction::Publish, topic)
+            && stored_in
+                .all(|it| self.rights.topic_denial(&client, MqttAction::Publish, it).is_none())
+    }
+
+    /// The Kafka topic that the rules give a message; `None` while no ACL denies any topic.
+    fn rule_topic(&self, message: &rules::Message) -> Option<String> {
+        let rules = self.rules.as_ref().filter(|_| self.rights.has_topic_denials())?;
+        Some(rules.topic_of(message))
     }
 
     /// Whether a client may subscribe to a filter: it can match something that the client may have.

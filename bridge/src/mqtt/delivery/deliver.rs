@@ -188,7 +188,7 @@ impl Delivery {
     /// if that lasts.
     pub(super) fn send(&mut self, key: Key, message: &Message, copy: &Copy, outputs: &mut Outputs) {
         let Some(link) = self.subscribers.get(key).and_then(|one| one.link) else { return };
-        let may = self.access.allows_copy(outputs, link.connection, message.topic);
+        let may = self.access.allows_copy(outputs, link.connection, message);
         if !may && self.has(Guard::Receive) {
             return self.withhold(key, copy, outputs);
         }

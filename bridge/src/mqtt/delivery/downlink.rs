@@ -60,6 +60,14 @@ pub(crate) fn copied((topic, partition): (&str, i32), offset: i64) -> String {
     format!("{topic}/{partition}/{offset}")
 }
 
+/// The partition and offset that a downlink's retained message was copied from.
+pub(super) fn copied_from<'a>(record: &Record<'a>) -> Option<((&'a str, i32), i64)> {
+    let (_, value) = record.headers.iter().find(|(name, _)| *name == headers::DOWNLINK_FROM)?;
+    let (from, offset) = std::str::from_utf8(value?).ok()?.rsplit_once('/')?;
+    let (topic, partition) = from.rsplit_once('/')?;
+    Some(((topic, partition.parse().ok()?), offset.parse().ok()?))
+}
+
 /// Where a record was read, and when.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source<'a> {
@@ -82,13 +90,8 @@ impl Source<'_> {
 impl Downlink {
     /// A retained message was read.
     pub fn copied(&mut self, record: &Record) {
-        let mut headers = record.headers.iter();
-        let copied = headers.find(|(name, _)| *name == headers::DOWNLINK_FROM);
-        let text = copied.and_then(|(_, value)| std::str::from_utf8(value?).ok());
-        let Some((from, offset)) = text.and_then(|text| text.rsplit_once('/')) else { return };
-        let Some((topic, partition)) = from.rsplit_once('/') else { return };
-        if let (Ok(partition), Ok(offset)) = (partition.parse(), offset.parse::<i64>()) {
-            self.is_retained_to((topic, partition), offset.saturating_add(1));
+        if let Some((partition, offset)) = copied_from(record) {
+            self.is_retained_to(partition, offset.saturating_add(1));
         }
     }
 

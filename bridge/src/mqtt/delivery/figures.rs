@@ -143,5 +143,6 @@ fn figure<'a>(topic: &'a str, value: &'a str) -> Message<'a> {
         time: i64::MAX,
         expiry: None,
         properties: &[],
+        stored_in: None,
     }
 }

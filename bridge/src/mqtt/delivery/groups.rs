@@ -109,6 +109,7 @@ pub(super) struct Held {
     payload: Box<[u8]>,
     expiry: Option<u32>,
     properties: Box<[u8]>,
+    stored_in: Option<Box<str>>,
 }
 
 impl Held {
@@ -122,6 +123,7 @@ impl Held {
             payload: message.payload.into(),
             expiry: message.expiry,
             properties: message.properties.into(),
+            stored_in: message.stored_in.map(Box::from),
         }
     }
 
@@ -135,6 +137,7 @@ impl Held {
             time: 0,
             expiry: self.expiry,
             properties: &self.properties,
+            stored_in: self.stored_in.as_deref(),
         }
     }
 
@@ -352,7 +355,7 @@ impl Delivery {
             group.members.rotate_left(1);
             let Some(subscriber) = self.subscribers.get_mut(member) else { continue };
             let Some(link) = subscriber.link else { continue };
-            if !self.access.allows_copy(outputs, link.connection, message.topic) {
+            if !self.access.allows_copy(outputs, link.connection, &message) {
                 is_withheld = true;
                 continue;
             }

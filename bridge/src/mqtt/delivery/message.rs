@@ -24,6 +24,8 @@ pub(crate) struct Message<'a> {
     pub expiry: Option<u32>,
     /// MQTT 5's other properties, as they stand in a packet.
     pub properties: &'a [u8],
+    /// The Kafka topic that has it as a record, for ACLs. `None`: the topic of its rule.
+    pub stored_in: Option<&'a str>,
 }
 
 /// One of the packets that a message becomes.
@@ -60,6 +62,7 @@ impl<'a> Message<'a> {
             time: i64::MAX,
             expiry: publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL),
             properties,
+            stored_in: None,
         }
     }
 
@@ -116,7 +119,17 @@ impl<'a> Message<'a> {
             }
         }
         let ((expiry, properties), publisher) = (stored.finish(), "");
-        let message = Message { topic, publisher, qos, retain, payload, time, expiry, properties };
+        let message = Message {
+            topic,
+            publisher,
+            qos,
+            retain,
+            payload,
+            time,
+            expiry,
+            properties,
+            stored_in: None,
+        };
         (!is_sys(topic)).then_some(message)
     }
 

@@ -64,7 +64,7 @@ use downlink::Downlink;
 use filters::{Filters, Options, Subscription, memory_bytes};
 use gaps::Gaps;
 use groups::{Groups, is_shared};
-use message::Message;
+pub(crate) use message::Message;
 use readers::Readers;
 use replay::Moment;
 use retained::Retained;

@@ -1,7 +1,7 @@
 //! What is asked of the log for subscribers, and what comes back.
 
 use super::deliver::At;
-use super::downlink::Source;
+use super::downlink::{Source, copied_from};
 use super::message::Message;
 use super::readers::{Kind, Part};
 use super::subscriber::Room;
@@ -304,6 +304,11 @@ impl Delivery {
             let downlink = &mut self.downlink;
             let message =
                 downlink.message(source, (header, &record), &mut mqtt_topic, &mut properties);
+            let stored_in = match section.is_retained {
+                true => copied_from(&record).map(|((topic, _), _)| topic),
+                false => Some(section.partition.0),
+            };
+            let message = message.map(|message| Message { stored_in, ..message });
             self.groups.read((section.place, offset), message.as_ref());
             if let Some(message) = message {
                 self.message(section, &message, offset, outputs);

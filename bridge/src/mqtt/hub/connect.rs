@@ -246,7 +246,7 @@ impl Hub {
         let will = will.map(|will| Box::new(SessionWill { will, state: WillState::Held }));
         let (first, has_will) = (!session.stored, will.is_some());
         let changed = session.expiry != expiry || session.will != will || session.owner != owner;
-        session.owner = owner;
+        (session.owner, session.address) = (owner, connection.peer.address);
         (session.connection, session.ended, session.will) = (Some(key), None, will);
         session.expiry = expiry;
         // While the log is full a will alone is not worth waiting for. And a client that was told

@@ -45,14 +45,13 @@ impl Hub {
             return Ok(Step::Taken);
         }
         if is_reserved(topic) && source.is_none() {
-            let may = self.tells_sys(topic, publish.payload);
+            let may =
+                self.may_publish(key, topic, publish) && self.tells_sys(topic, publish.payload);
             self.answer_at_once(key, version, publish, may);
             return Ok(Step::Taken);
         }
-        if self.delivery.has(Guard::Publish) && !self.may_publish(key, topic) {
-            self.counters.publishes_denied.fetch_add(1, Relaxed);
-            self.answer_at_once(key, version, publish, false);
-            return Ok(Step::Taken);
+        if self.delivery.has(Guard::Publish) && !self.may_publish(key, topic, publish) {
+            return Ok(self.deny(key, version, publish));
         }
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
         if !self.wills.is_empty() {
@@ -73,6 +72,9 @@ impl Hub {
         };
         let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
         let target = match self.target(&message, clock.now) {
+            Ok(target) if !self.may_divert(key, target) => {
+                return Ok(self.deny(key, version, publish));
+            }
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
         };
@@ -118,10 +120,26 @@ impl Hub {
         Ok(None)
     }
 
-    fn may_publish(&mut self, key: Key, topic: &str) -> bool {
-        let Hub { delivery, connections, .. } = self;
-        let connection = connections.get(key);
-        connection.is_some_and(|one| delivery.access.allows((key, one), MqttAction::Publish, topic))
+    fn may_publish(&mut self, key: Key, topic: &str, publish: &Publish) -> bool {
+        let (access, connection) = (&mut self.delivery.access, self.connections.get(key));
+        connection.is_some_and(|one| access.allows_publish((key, one), topic, publish.properties))
+    }
+
+    /// A message that cannot go to its rule's topic must not be denied the default topic either.
+    fn may_divert(&self, key: Key, target: Target) -> bool {
+        let (access, topic) = (&self.delivery.access, self.diverted_to(target));
+        let both = self.connections.get(key).zip(topic);
+        both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
+    }
+
+    pub(super) fn diverted_to(&self, target: Target) -> Option<&str> {
+        target.diverted.map(|_| self.settings.default_topic.as_str())
+    }
+
+    fn deny(&mut self, key: Key, version: Version, publish: &Publish) -> Step {
+        self.counters.publishes_denied.fetch_add(1, Relaxed);
+        self.answer_at_once(key, version, publish, false);
+        Step::Taken
     }
 
     /// Answers a publish that is not for the log.

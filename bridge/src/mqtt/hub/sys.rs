@@ -74,6 +74,11 @@ struct Loads {
     averages: [[f64; MINUTES.len()]; LOADS.len()],
 }
 
+/// Whether only the gateway may publish to a topic, whatever the ACLs say.
+pub fn is_read_only(topic: &str) -> bool {
+    crate::mqtt::packet::is_reserved(topic) && !is_of_bridge(topic)
+}
+
 /// Whether a bridge tells its state there.
 fn is_of_bridge(topic: &str) -> bool {
     let name = topic.strip_prefix("$SYS/broker/connection/");

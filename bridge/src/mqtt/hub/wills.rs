@@ -8,6 +8,7 @@ use crate::mqtt::connection::access::Owner;
 use crate::mqtt::packet::{Framed, Incoming, Publish, Version, frame, is_reserved};
 use crate::mqtt::session::{Session, SessionWill, WILL, WillState};
 use crate::slab::Key;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ pub(crate) struct DueWill {
     pub client_id: Rc<str>,
     /// The session's user when the will fell due. Another may take the session over meanwhile.
     pub owner: Option<Owner>,
+    pub address: Option<IpAddr>,
     pub version: Version,
     pub packet: Box<[u8]>,
 }
@@ -83,6 +85,7 @@ impl Hub {
                 session: session_key,
                 client_id,
                 owner,
+                address: session.address,
                 version,
                 packet,
             });
@@ -113,21 +116,25 @@ impl Hub {
             return true;
         };
         let Ok(publish) = Publish::parse(will.version, first, body) else { return true };
+        let owner = will.owner.as_ref();
+        let (client_id, user) = (&*will.client_id, owner.map(|owner| &*owner.user));
+        let message = Incoming { client_id, user, topic: publish.topic, publish: &publish };
+        // The first check keeps a will that is denied from creating its rule's topic.
+        let sender = (owner, will.address);
+        if !self.delivery.access.allows_will(sender, &message, None) {
+            return self.deny_will(will, &publish);
+        }
         if is_reserved(publish.topic) {
             self.tells_sys(publish.topic, publish.payload);
             (0..records(&publish)).for_each(|_| self.will_durable(will.session));
             return true;
         }
-        let owner = will.owner.as_ref();
-        if !self.delivery.access.allows_will(owner, &will.client_id, publish.topic) {
-            log::info!("mqtt: client \"{}\" may not publish its will", will.client_id);
-            self.counters.publishes_denied.fetch_add(1, Relaxed);
-            (0..records(&publish)).for_each(|_| self.will_durable(will.session));
-            return true;
-        }
-        let (client_id, user) = (&*will.client_id, owner.map(|owner| &*owner.user));
-        let message = Incoming { client_id, user, topic: publish.topic, publish: &publish };
         let Ok(target) = self.target(&message, clock.now) else { return false };
+        if let Some(topic) = self.diverted_to(target).map(String::from)
+            && !self.delivery.access.allows_will(sender, &message, Some(&topic))
+        {
+            return self.deny_will(will, &publish);
+        }
         let mut identity = None;
         let session = self.sessions.get(will.session);
         // A start publishes what a durable record has.
@@ -139,6 +146,13 @@ impl Hub {
         }
         let ticket = Ticket::Will { session: will.session };
         self.push(target, &message, identity.as_deref(), [ticket; 2], clock);
+        true
+    }
+
+    fn deny_will(&mut self, will: &DueWill, publish: &Publish) -> bool {
+        log::info!("mqtt: client \"{}\" may not publish its will", will.client_id);
+        self.counters.publishes_denied.fetch_add(1, Relaxed);
+        (0..records(publish)).for_each(|_| self.will_durable(will.session));
         true
     }
 }

@@ -84,6 +84,8 @@ pub(crate) struct Session {
     pub client_id: Rc<str>,
     /// Nobody else may have it. `None`: it goes to the first who comes.
     pub owner: Option<Owner>,
+    /// The client's last address, for ACLs on its will. It is not stored.
+    pub address: Option<std::net::IpAddr>,
     /// Tells this session from earlier ones of the same client.
     pub id: u64,
     /// Sequence of the next QoS 2 publish.
@@ -295,6 +297,7 @@ impl Session {
         Session {
             client_id,
             owner: None,
+            address: None,
             id,
             next: 0,
             open: Rare::default(),

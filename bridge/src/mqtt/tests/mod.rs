@@ -11,6 +11,7 @@ mod exactly_once;
 mod fetches;
 mod formats;
 mod headers;
+mod kafka_topics;
 mod large;
 mod lives;
 mod logins;

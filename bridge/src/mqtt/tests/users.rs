@@ -19,7 +19,8 @@ pub(in crate::mqtt::tests) struct Site<'a> {
     pub anonymous: bool,
     /// Each has its name for a password.
     pub users: &'a [&'a str],
-    /// `allow ann write plant/#`: rights on MQTT topics.
+    /// `allow ann write plant/#`: rights on MQTT topics. `kafka:NAME` is a Kafka topic, and
+    /// `ann@ADDRESS` limits the ACL to a host.
     pub acls: &'a [&'a str],
 }
 
@@ -46,12 +47,14 @@ impl Site<'_> {
 fn acl(text: &str) -> Acl {
     let words: Vec<&str> = text.split(' ').collect();
     let [permission, user, operation, filter] = words[..] else { panic!("{text}") };
+    let (user, host) = user.split_once('@').unwrap_or((user, "*"));
+    let kafka = filter.strip_prefix("kafka:");
     Acl {
-        resource: ResourceType::MqttTopic,
+        resource: if kafka.is_some() { ResourceType::Topic } else { ResourceType::MqttTopic },
         pattern: PatternType::Literal,
-        name: filter.into(),
+        name: kafka.unwrap_or(filter).into(),
         principal: format!("User:{user}"),
-        host: "*".into(),
+        host: host.into(),
         operation: Operation::named(operation).unwrap(),
         permission: Permission::named(permission).unwrap(),
     }

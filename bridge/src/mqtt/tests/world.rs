@@ -158,7 +158,7 @@ impl World {
 
     /// Users and rights are as somebody else says.
     pub fn knows(&mut self, authority: Arc<Authority>) {
-        self.hub.delivery.access = Access::new(authority);
+        self.hub.delivery.access = Access::new(authority).with_rules(self.hub.rules.clone());
     }
 
     /// Checks passwords. Whether there were any.

@@ -13,6 +13,7 @@ use serde::Serialize;
 use std::fmt;
 use weir_bridge::auth::files::KafkaTopics;
 use weir_bridge::client::Client;
+use weir_bridge::mqtt::is_read_only;
 use weir_core::auth::{
     self, Decision, MqttAction, Operation, PLACEHOLDER, PatternType, Principal, ResourceType,
     Rights,
@@ -109,9 +110,14 @@ impl Asked {
         action: MqttAction,
         topic: &str,
     ) -> Answer {
+        if action == MqttAction::Publish && is_read_only(topic) {
+            return Answer { allowed: false, why: "only the gateway publishes there".into() };
+        }
         let answer = Answer::of(rights.decide_mqtt(client, &self.client_id, action, topic));
         let mapping = &rights.local().mapping;
-        let Some(kafka) = KafkaTopics::new(mapping).filter(|_| answer.allowed) else {
+        // What subscribers get below `$SYS` comes from no Kafka topic.
+        let is_stored = action == MqttAction::Publish || !auth::matches("$SYS/#", topic);
+        let Some(kafka) = KafkaTopics::new(mapping).filter(|_| answer.allowed && is_stored) else {
             return answer;
         };
         let denied = |name: &str, how: &str| {
@@ -236,6 +242,7 @@ mod tests {
             ("carl", Read, Topic, "sensors", "yes: allow read on Kafka topic sensors for *"),
             ("bob", Read, Topic, "sensors", "no: deny all on Kafka topic sensors for bob"),
             ("ann", Write, Topic, "sensors", "no: no ACL allows it"),
+            ("root", Write, MqttTopic, "$SYS/broker/uptime", "no: only the gateway"),
             ("ann", Write, Topic, "other", "yes: it has no ACL"),
             ("ann", Read, Topic, "__mqtt_sessions", "no: internal topics"),
             ("root", Read, Topic, "__mqtt_sessions", "yes: allow all on cluster"),
