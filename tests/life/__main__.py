@@ -19,8 +19,6 @@ from .life import Life
 TRACE_LINES_SHOWN = 25
 # The exit code of a life that has reported its own failure.
 FAILED = 3
-# A life that takes this many times the patience is stuck in a client library.
-PATIENCES_PER_LIFE = 10
 
 
 def parse_options():
@@ -103,7 +101,6 @@ def spawn(options, seed, directory):
         # librdkafka logs to standard error.
         os.dup2(os.open(directory / "clients.log", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
         faulthandler.enable()
-        faulthandler.dump_traceback_later(PATIENCES_PER_LIFE * options.patience, exit=True)
         passed = live(options, seed, directory)
     except BaseException:
         traceback.print_exc(file=sys.stdout)

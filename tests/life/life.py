@@ -1,5 +1,6 @@
 """One life: its state, its main loop, and the operations that several features share."""
 
+import faulthandler
 import random
 import signal
 import time
@@ -14,6 +15,8 @@ from .waiting import Broken, eventually
 
 # The checkers run after every fault, and after this many actions.
 CHECK_EVERY = 8
+# A life that makes no progress for this many times the patience is stuck in a client library.
+PATIENCES_PER_NOTE = 6
 # Seconds for which a deliberate violation must persist.
 SABOTAGE_PATIENCE = 5
 
@@ -68,7 +71,8 @@ class Life:
         self.check(Moment.STOPPED)
 
     def note(self, text):
-        """Adds a line to the trace, which a failure prints."""
+        """Adds a line to the trace, which a failure prints, and rearms the watchdog."""
+        faulthandler.dump_traceback_later(PATIENCES_PER_NOTE * self.options.patience, exit=True)
         elapsed = time.monotonic() - self._started_at
         clock = time.strftime("%H:%M:%S", time.gmtime())
         self.trace.append(f"{clock} {elapsed:6.2f} s  step {self._step:<3} {text}")

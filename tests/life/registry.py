@@ -10,6 +10,7 @@ class Event(enum.Enum):
 
     CONFIGURE = "before the first start"
     SET_UP = "after the first start, before the first action"
+    CARDS_LOST = "after a restore, before the restored gateways start"
     RESTORED = "after restored gateways have started"
     WIND_DOWN = "after the last action, before the last check"
 

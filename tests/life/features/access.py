@@ -111,9 +111,11 @@ def add_acl(life):
 def remove_acl(life):
     if life.history.acls:
         acl = life.random.choice(sorted(life.history.acls))
-        administer(life, "acl", "remove", *acl.arguments())
-        life.history.acls.remove(acl)
-        after_change(life, may_widen=acl.denies)
+        administer(life, "acl", "remove", acl.user, acl.operation, *acl.resource)
+        # The command does not distinguish hosts, or permissions from denials.
+        removed = {other for other in life.history.acls if other[:3] == acl[:3]}
+        life.history.acls -= removed
+        after_change(life, may_widen=any(other.denies for other in removed))
 
 
 @action(2, needs="users")

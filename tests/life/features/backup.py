@@ -45,6 +45,7 @@ def restore(life):
         flags = ["--site-is-lost"] if len(gateways) > 1 else []
         gateway.cli("restore", directory_of(gateway), "--data", gateway.data, *flags)
     life.replaced_cards.clear()
+    life.emit(Event.CARDS_LOST)
     lost, life.history = life.history, copy.deepcopy(life.saved)
     life.restores += 1
     life.ledger.lost |= lost.records() - life.history.records()

@@ -192,15 +192,27 @@ def consume(life):
     eventually(lambda: consumers_skip_nothing(life), "CommittedStays")
 
 
+@hook(Event.CARDS_LOST, needs="consumers")
+def drain_prefetched_records(life):
+    """When librdkafka 2.16 detects a truncation, it drops records that were not polled yet."""
+    for consumer, _, received in life.consumers:
+        if isinstance(consumer, LibrdkafkaConsumer):
+            poll_once(life, consumer, received)
+
+
+def poll_once(life, consumer, received):
+    for record in consumer.poll():
+        if not life.ledger.was_committed(record):
+            raise Broken(f"{consumer} got {record}, which is uncommitted", "CommittedStays")
+        if record in received and not life.restores:
+            raise Broken(f"{consumer} got {record} twice", "OrderKept")
+        received.add(record)
+
+
 @checker("CommittedStays", Moment.END, needs="consumers")
 def consumers_skip_nothing(life):
     for consumer, number, received in life.consumers:
-        for record in consumer.poll():
-            if not life.ledger.was_committed(record):
-                raise Broken(f"{consumer} got {record}, which is uncommitted", "CommittedStays")
-            if record in received and not life.restores:
-                raise Broken(f"{consumer} got {record} twice", "OrderKept")
-            received.add(record)
+        poll_once(life, consumer, received)
         expected = life.history.retained(life.history.topics[JOURNAL].partitions[number])
         # A record that was deleted in a lost history may lie before the consumer's position.
         missing = [p for p in expected if p[1] not in received and p[1] not in life.ledger.deleted]
