@@ -102,6 +102,8 @@ fn damage_to_the_metadata_opens_nothing() {
     gateway.stop();
     gateway.rot("User:chief");
     gateway.rot("payroll");
+    // The first entries of the metadata, too: they hold the gateway's registration.
+    gateway.rot("127.0.0.1");
     gateway.launch();
     check_backup_stays_closed(&gateway);
     gateway.try_serve(WHOLE).unwrap();

@@ -119,14 +119,27 @@ impl Found {
     fn fill(&mut self, index: u64) {
         while !self.entries.is_empty() && self.first_index + (self.entries.len() as u64) < index {
             let term = self.entries.last().map_or(0, |entry| entry.term);
-            let content = match term {
-                0 => Content::Payload(Bytes::new()),
-                _ => Content::Leader,
-            };
             self.damaged = true;
             let lost = self.first_index + self.entries.len() as u64;
             self.first_lost.get_or_insert(lost);
-            self.entries.push(Entry { term, content });
+            self.entries.push(blank(term));
+        }
+    }
+
+    /// Makes a log that Raft accepts of what damage has left, for a gateway without a peer to fetch
+    /// the rest from: it has no gap at its start, and each term begins with its leader's entry.
+    fn close_gaps(&mut self, log_start: Offset) {
+        let base = self.snapshot.as_ref().map_or(Position::default(), |it| it.position);
+        let first = base.index.max(log_start.0 as u64) + 1;
+        if self.first_index > first {
+            self.entries.splice(..0, (first..self.first_index).map(|_| blank(base.term)));
+            self.first_index = first;
+        }
+        for at in 1..self.entries.len() {
+            let (before, Entry { term, content }) = (&self.entries[at - 1], &self.entries[at]);
+            if *term > before.term && *content != Content::Leader {
+                self.entries[at - 1] = Entry { term: *term, content: Content::Leader };
+            }
         }
     }
 
@@ -161,8 +174,9 @@ impl Found {
             found.first_index = log_start.0 as u64 + 1;
         }
         found.fill(log_end.0 as u64 + 1);
-        if alone.is_none() {
-            found.leave_to_others(ends);
+        match alone {
+            Some(_) => found.close_gaps(log_start),
+            None => found.leave_to_others(ends),
         }
         let last_term = found.entries.last().map_or(0, |entry| entry.term);
         let first = found.first_index;
@@ -195,6 +209,12 @@ impl Found {
             confirmed: found.first_lost.map_or(0, |_| log_end.0 as u64),
         }
     }
+}
+
+/// An entry without records, in place of one that is lost.
+fn blank(term: u64) -> Entry {
+    let payload = if term == 0 { Bytes::new() } else { super::payload(&[]) };
+    Entry { term, content: Content::Payload(payload) }
 }
 
 /// Key and value.
