@@ -209,14 +209,7 @@ impl Consumer {
         match fetched.error_code {
             ErrorCode::NONE => {}
             ErrorCode::OFFSET_OUT_OF_RANGE => {
-                let reset = if position.offset < fetched.log_start_offset.max(0) {
-                    EARLIEST
-                } else {
-                    self.settings.reset_to
-                };
-                let found = self.client.list_offsets(&[(topic.clone(), partition, reset)]).await?;
-                log::warn!("{topic}-{partition}: offset {} is out of range", position.offset);
-                position.offset = found[0].offset;
+                position.offset = reset(&self.client, position, self.settings.reset_to).await?;
                 return Ok(None);
             }
             code if Handling::of(Asked::Fetch, code).repeats() => {
@@ -307,6 +300,22 @@ impl Consumer {
         self.positions = positions;
         Ok(())
     }
+}
+
+/// Where to resume after OFFSET_OUT_OF_RANGE. The error does not carry the log start offset, so
+/// that is looked up: a consumer that retention has overtaken skips nothing that is left.
+async fn reset(client: &Client, from: &FetchFrom, reset_to: i64) -> Result<i64> {
+    let FetchFrom { topic, partition, offset } = from;
+    let find = async |time| {
+        Ok::<i64, Error>(client.list_offsets(&[(topic.clone(), *partition, time)]).await?[0].offset)
+    };
+    let start = find(EARLIEST).await?;
+    let (next, why) = match *offset < start {
+        true => (start, "has been deleted"),
+        false => (find(reset_to).await?, "is beyond the end of the log"),
+    };
+    log::warn!("{topic}-{partition}: offset {offset} {why}; resuming at {next}");
+    Ok(next)
 }
 
 /// Joins and synchronises once; gives the partitions of this member.

@@ -33,9 +33,11 @@ impl Client {
             Ok(topic) if topic.partitions.len() <= index as usize => return Ok(asked),
             Ok(_) => {}
         }
-        let start = self.list_offsets(&[(topic.into(), index, EARLIEST)]).await?;
-        let start = start.first().map_or(0, |start| start.offset.max(0));
-        let mut offset = asked.max(start);
+        let log_start = async || {
+            let start = self.list_offsets(&[(topic.into(), index, EARLIEST)]).await?;
+            Ok::<i64, Error>(start.first().map_or(0, |start| start.offset.max(0)))
+        };
+        let mut offset = asked.max(log_start().await?);
         let mut end = self.log_end(topic, index).await?;
         let patience = Instant::now() + REPLICATED_WITHIN;
         while offset < end {
@@ -45,7 +47,13 @@ impl Client {
             let fetched = self.fetch(&[from], limits).await?;
             let Some(part) = fetched.into_iter().next() else { return Ok(offset) };
             if part.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                return Ok(offset);
+                let start = log_start().await?;
+                if start <= offset {
+                    return Ok(offset);
+                }
+                // The topic was trimmed meanwhile, after its state had been written again.
+                (offset, end) = (start, self.log_end(topic, index).await?);
+                continue;
             }
             Error::check(part.error_code, || format!("reading {topic}-{index} at {offset}"))?;
             let next = walk(&part, offset, &mut each);
