@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 use weir_bridge::client::{
-    Batch, Batches, Client, Consumer, ConsumerSettings, EARLIEST, Error as ClientError, FetchFrom,
-    FetchLimits, LATEST, decode_records,
+    Client, Consumer, ConsumerSettings, EARLIEST, Error as ClientError, FetchFrom, LATEST,
 };
 use weir_core::types::is_reserved;
 
@@ -179,42 +178,6 @@ pub async fn at_time(
         }
     }
     Ok(found)
-}
-
-/// The timestamp of the first record at or after an offset; `None` where there is none.
-pub async fn record_time(
-    client: &Client,
-    topic: &str,
-    partition: i32,
-    offset: i64,
-) -> Result<Option<i64>, ClientError> {
-    /// One batch comes anyhow.
-    const LIMITS: FetchLimits = FetchLimits {
-        max_wait: Duration::ZERO,
-        min_bytes: 0,
-        max_bytes: 1,
-        partition_max_bytes: 1,
-    };
-    let fetch = async |offset| {
-        let from = [FetchFrom { topic: topic.into(), partition, offset }];
-        Ok::<_, ClientError>(client.fetch(&from, LIMITS).await?.into_iter().next())
-    };
-    let (mut offset, mut fetched) = (offset, fetch(offset).await?);
-    if let Some(start) = fetched.as_ref().map(|fetched| fetched.log_start_offset)
-        && start > offset
-    {
-        // Retention has taken what was there.
-        (offset, fetched) = (start, fetch(start).await?);
-    }
-    let batch = fetched.as_ref().and_then(|fetched| Batches::new(fetched).next());
-    Ok(match batch.transpose()? {
-        Some(Batch::Data(header, batch)) => {
-            decode_records(&header, &batch, offset)?.first().map(|record| record.timestamp)
-        }
-        // The end of a transaction, or one that was aborted.
-        Some(Batch::Skipped(header)) => Some(header.base_timestamp),
-        None => None,
-    })
 }
 
 /// The partitions that were asked for.

@@ -26,6 +26,7 @@ pub mod said;
 pub mod status;
 pub mod topic;
 pub mod user;
+pub mod waiting;
 
 pub use args::records::Format;
 pub use args::{Cli, Command, DemoArgs, HttpTarget, KafkaTarget, Login};

@@ -4,13 +4,14 @@
 //! A node counts in offsets; a record's time stands in the record. So that is read where it is not
 //! known yet, a few records with each look, and nothing while nobody looks.
 
-use crate::cli::consume::{at_time, record_time};
+use crate::cli::consume::at_time;
+use crate::cli::waiting::oldest_waiting;
 use crate::moment::Moment;
 use smol::Timer;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use weir_bridge::client::{Client, LATEST};
+use weir_bridge::client::{Batch, Batches, Client, FetchFrom, FetchLimits, LATEST};
 use weir_core::node::{OffsetStatus, Status, TopicStatus};
 
 /// One look reads so many records, and takes so long. The others have their turn in the next.
@@ -22,9 +23,18 @@ type Place = (String, i32, i64);
 
 #[derive(Default)]
 pub struct Ages {
-    /// Of the records that groups read next; `None` where there is none.
-    next: RefCell<BTreeMap<Place, Option<i64>>>,
+    /// By committed offset.
+    next: RefCell<BTreeMap<Place, Next>>,
     newest: RefCell<BTreeMap<String, Newest>>,
+}
+
+/// The search for the record that a group reads next.
+struct Next {
+    /// Where the search continues.
+    from: FetchFrom,
+    /// The group's lag when the search found nothing: it continues once that changes.
+    ended_at_lag: Option<i64>,
+    time: Option<i64>,
 }
 
 /// The newest record of a topic.
@@ -48,7 +58,7 @@ impl Ages {
         for offset in status.groups.iter_mut().flat_map(|group| &mut group.offsets) {
             if offset.lag > 0 {
                 let place = (offset.topic.clone(), offset.partition, offset.committed);
-                offset.oldest_waiting_ms = next.get(&place).copied().flatten().map(age);
+                offset.oldest_waiting_ms = next.get(&place).and_then(|next| next.time).map(age);
             }
         }
         let newest = self.newest.borrow();
@@ -56,14 +66,14 @@ impl Ages {
         newest.collect()
     }
 
-    /// Forgets what is over, and gives the places whose time is not known.
-    fn look(&self, status: &Status, now: i64) -> Vec<Place> {
+    /// Forgets what is over, and gives the places whose time is not known, with their lag.
+    fn look(&self, status: &Status, now: i64) -> Vec<(Place, i64)> {
         let offsets = status.groups.iter().flat_map(|group| &group.offsets);
         let waiting = offsets.filter(|offset| offset.lag > 0);
-        let waiting: BTreeSet<Place> =
-            waiting.map(|it| (it.topic.clone(), it.partition, it.committed)).collect();
+        let waiting: BTreeMap<Place, i64> =
+            waiting.map(|it| ((it.topic.clone(), it.partition, it.committed), it.lag)).collect();
         let mut next = self.next.borrow_mut();
-        next.retain(|place, _| waiting.contains(place));
+        next.retain(|place, _| waiting.contains_key(place));
         let mut newest = self.newest.borrow_mut();
         let before = std::mem::take(&mut *newest);
         for topic in status.topics.iter().filter(|topic| !topic.internal) {
@@ -75,15 +85,25 @@ impl Ages {
             };
             newest.insert(topic.name.clone(), Newest { ends, time });
         }
-        waiting.into_iter().filter(|place| !next.contains_key(place)).collect()
+        let is_known = |(place, lag): &(Place, i64)| {
+            next.get(place).is_some_and(|it| it.time.is_some() || it.ended_at_lag == Some(*lag))
+        };
+        waiting.into_iter().filter(|waiting| !is_known(waiting)).collect()
     }
 
-    async fn read(&self, client: &Client, status: &Status, waiting: Vec<Place>) {
+    async fn read(&self, client: &Client, status: &Status, waiting: Vec<(Place, i64)>) {
         let mut reads = 0;
-        for place in waiting.into_iter().take(READS_MAX) {
+        for (place, lag) in waiting.into_iter().take(READS_MAX) {
             reads += 1;
-            if let Ok(time) = record_time(client, &place.0, place.1, place.2).await {
-                self.next.borrow_mut().insert(place, time);
+            let (topic, partition, offset) = place.clone();
+            let from = self.next.borrow().get(&place).map(|next| next.from.clone());
+            let mut from = from.unwrap_or(FetchFrom { topic, partition, offset });
+            let skipped = |from: &FetchFrom| {
+                let next = Next { from: from.clone(), ended_at_lag: None, time: None };
+                self.next.borrow_mut().insert(place.clone(), next);
+            };
+            if let Ok(time) = oldest_waiting(client, &mut from, skipped).await {
+                self.next.borrow_mut().insert(place, Next { from, ended_at_lag: Some(lag), time });
             }
         }
         for topic in &status.topics {
@@ -131,8 +151,23 @@ async fn newest(client: &Client, topic: &TopicStatus) -> Option<i64> {
     let mut newest = None;
     for (index, partition) in (0..).zip(&topic.partitions) {
         if partition.log_end > partition.log_start {
-            let time = record_time(client, &topic.name, index, partition.log_end - 1).await;
-            newest = newest.max(time.ok().flatten());
+            let (topic, offset) = (topic.name.clone(), partition.log_end - 1);
+            let from = [FetchFrom { topic, partition: index, offset }];
+            let fetched = client
+                .fetch(
+                    &from,
+                    FetchLimits {
+                        max_wait: Duration::ZERO,
+                        min_bytes: 0,
+                        max_bytes: 1,
+                        partition_max_bytes: 1,
+                    },
+                )
+                .await;
+            let batch = fetched.iter().flatten().find_map(|fetched| Batches::new(fetched).next());
+            if let Some(Ok(Batch::Data(header, _) | Batch::Skipped(header))) = batch {
+                newest = newest.max(Some(header.max_timestamp));
+            }
         }
     }
     newest

@@ -1,7 +1,7 @@
 //! `weir group describe`: members, committed offsets and lag, of groups of every protocol.
 
-use super::super::consume::record_time;
 use super::super::output::{Table, print, print_folded, print_json};
+use super::super::waiting::oldest_waiting;
 use super::super::{KafkaTarget, Outcome, connect::run};
 use super::listed;
 use super::offsets::committed;
@@ -10,7 +10,7 @@ use crate::units::{format_age, format_count};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weir_bridge::client::{Broker, Client, CommittedOffset, Error, LATEST};
+use weir_bridge::client::{Broker, Client, CommittedOffset, Error, FetchFrom, LATEST};
 use weir_core::error::ErrorCode;
 use weir_core::wire::consumer_group::ConsumerGroupDescribeRequest;
 use weir_core::wire::group::DescribeGroupsRequest;
@@ -136,7 +136,10 @@ pub async fn described(client: &Client, name: &str) -> Result<Description, Error
     for CommittedOffset { topic, partition, offset, .. } in committed {
         let end = ends.get(&(topic.clone(), partition)).copied().unwrap_or(-1);
         let time = match end > offset {
-            true => record_time(client, &topic, partition, offset).await?,
+            true => {
+                let mut from = FetchFrom { topic: topic.clone(), partition, offset };
+                oldest_waiting(client, &mut from, |_| ()).await?
+            }
             false => None,
         };
         offsets.push(OffsetLag {
