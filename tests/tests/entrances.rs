@@ -117,6 +117,25 @@ fn damage_to_the_metadata_opens_nothing() {
     assert!(weir(&gateway, "acl list", "", true).success().contains("payroll"));
 }
 
+#[test]
+fn a_gateway_that_has_lost_its_administrator_and_the_copy_requires_a_login() {
+    let mut gateway = Gateway::started("closed-no-copy");
+    weir(&gateway, "topic create earlier", "", false).success();
+    add_administrator(&gateway);
+    weir(&gateway, "user add device", "secret", true).success();
+    gateway.stop();
+    gateway.rot("User:chief");
+    fs::remove_file(gateway.data().join("access.copy")).unwrap();
+    for _ in 0..2 {
+        gateway.start();
+        assert_eq!(code(&gateway, BACKUP, "X-Forwarded-For: 192.0.2.7\r\n"), Some(401));
+        gateway.stop();
+    }
+    gateway.start();
+    weir(&gateway, "acl add device all --cluster", "", false).success();
+    assert_eq!(code(&gateway, BACKUP, ""), Some(403));
+}
+
 /// Starts nginx in front of the console, with these lines beside `proxy_pass`; returns its port.
 fn nginx(gateway: &Gateway, lines: &str) -> (Background, u16) {
     let (folder, port, to) = (gateway.folder().display(), free_port(), gateway.http_port);

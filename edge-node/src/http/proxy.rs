@@ -3,10 +3,10 @@
 //!
 //! | sign of a proxy | seen with |
 //! |---|---|
-//! | `Forwarded`, `Via`, `X-Forwarded-*`, `X-Real-IP` | Caddy, Traefik, Apache, a configured nginx |
-//! | HTTP/1.0 with `Connection: close`, which is that version's default anyway | nginx's `proxy_pass` |
+//! | `Forwarded`, `Via`, `X-Forwarded-*`, `X-Real-IP` | most proxies |
+//! | HTTP/1.0 with a redundant `Connection: close` | nginx's `proxy_pass` |
 //! | `Host` names another address or port than the connection's | `Host $host`, TCP forwarders |
-//! | the socket belongs to a system account, or to a known proxy program | any of them as a service |
+//! | the socket belongs to a system account or a known proxy program | any local proxy |
 //!
 //! A visitor cannot hide the last sign by what it sends. Looking it up takes milliseconds, so it is
 //! used only where being on the gateway replaces a login: before there is an administrator.
@@ -100,7 +100,7 @@ impl Ends {
     }
 }
 
-/// Reads `0100007F:1F90`. The kernel prints the address as 32-bit words in the machine's byte order.
+/// Reads `0100007F:1F90`. The address is printed as 32-bit words in the machine's byte order.
 fn socket_address(field: &str) -> Option<(IpAddr, u16)> {
     let (words, port) = field.split_once(':')?;
     let mut bytes = Vec::new();

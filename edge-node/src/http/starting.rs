@@ -1,5 +1,5 @@
-//! Keeps HTTP closed until the gateway knows its site's users and ACLs. It is the only listener that
-//! accepts clients during a start, for health checks and to show what the start is waiting for.
+//! Keeps HTTP closed until the gateway knows its site's users and ACLs. It is the only listener
+//! that accepts clients during a start, for health checks and to show what the start waits for.
 
 use super::Node;
 use super::request::Head;

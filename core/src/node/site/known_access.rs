@@ -1,9 +1,9 @@
 //! The users and ACLs that a gateway goes by, from the first moment of its start.
 //!
-//! The metadata image cannot serve for that at first: it is empty until the quorum is back, and then
-//! passes through older states, including the one before the first administrator. So the image
-//! counts only once it holds this run's own registration, which is newer than everything that was
-//! committed before the start.
+//! The metadata image cannot serve for that at first: it is empty until the quorum is back, and
+//! then passes through older states, including the one before the first administrator. So the
+//! image counts only once it holds this run's own registration, which is newer than everything that
+//! was committed before the start.
 //!
 //! | state | event | next state |
 //! |---|---|---|
@@ -115,11 +115,13 @@ impl Node {
 
     /// The copy to keep for the next start; `None` until the gateway has caught up.
     pub fn access_copy(&self) -> Option<AccessCopy> {
-        matches!(self.site.access, KnownAccess::Current).then(|| AccessCopy {
-            store: self.log.store(),
-            index: self.site.applied,
-            access: self.image.access().clone(),
-        })
+        (matches!(self.site.access, KnownAccess::Current) && !self.site.lost_administrator).then(
+            || AccessCopy {
+                store: self.log.store(),
+                index: self.site.applied,
+                access: self.image.access().clone(),
+            },
+        )
     }
 
     /// Hands over the copy that an earlier run kept. Call it before the first input.
@@ -153,6 +155,14 @@ impl Node {
             was_registered |= matches!(record, Record::Broker { node, directory, .. }
                 if (*node, *directory) == (me, store));
         }));
+        if is_alone && is_damaged && copy.is_none() && *access != Access::default() {
+            self.site.lost_administrator = !access.acls.iter().any(Acl::makes_administrator);
+            let advice = match self.site.lost_administrator {
+                true => "every client must log in until an administrator is added on this gateway",
+                false => "check `weir user list` and `weir acl list`",
+            };
+            log::error!("users and ACLs may have been lost with the damaged metadata: {advice}");
+        }
         let is_complete = is_alone || copy.is_some() || was_registered && !is_damaged;
         self.site.access = match is_complete {
             true => KnownAccess::Stored(access),
@@ -192,7 +202,7 @@ impl Node {
         };
         let is_same = Arc::ptr_eq(access, self.rights.access());
         if has_caught_up || !is_same || self.cluster() != self.rights.cluster() {
-            self.set_rights(Rights::new(access.clone(), self.rights.local().clone()));
+            self.set_rights(access.clone());
         }
         if matches!(self.site.access, KnownAccess::Stored(_))
             && !self.rights.has_administrator()
@@ -203,15 +213,22 @@ impl Node {
     }
 
     pub(in crate::node) fn set_local_access(&mut self, local: Arc<Local>) {
-        self.set_rights(Rights::new(self.rights.access().clone(), local));
+        self.settings.local_access = local;
+        self.set_rights(self.rights.access().clone());
     }
 
     fn cluster(&self) -> [u8; 16] {
         self.image.cluster_id().map_or([0; 16], |id| id.0)
     }
 
-    fn set_rights(&mut self, rights: Rights) {
-        self.rights = Arc::new(rights.of_cluster(self.cluster()));
+    fn set_rights(&mut self, access: Arc<Access>) {
+        let mut local = self.settings.local_access.clone();
+        self.site.lost_administrator =
+            self.site.lost_administrator && !access.acls.iter().any(Acl::makes_administrator);
+        if self.site.lost_administrator {
+            Arc::make_mut(&mut local).anonymous = false;
+        }
+        self.rights = Arc::new(Rights::new(access, local).of_cluster(self.cluster()));
         self.outputs.push_back(Output::Rights(self.rights.clone()));
         self.connections.judge(&self.rights, &mut self.outputs);
         self.judge_fetches();

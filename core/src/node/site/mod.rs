@@ -67,6 +67,8 @@ pub(super) struct Site {
     access: known_access::KnownAccess,
     /// From an earlier run, until the start has read the log.
     access_copy: Option<AccessCopy>,
+    /// Damage has left users or ACLs but no administrator, and there is no copy.
+    lost_administrator: bool,
     ledger: ledger::Ledger,
     quorum: Option<Quorum>,
     /// While this gateway leads the quorum.
