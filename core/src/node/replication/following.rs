@@ -5,7 +5,7 @@ use super::log_state;
 use crate::batch::{self, Header};
 use crate::log::{Append, AppendError};
 use crate::peer::Message;
-use crate::replica::{self, Step};
+use crate::replica::{self, LogState, Step};
 use crate::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 use bytes::Bytes;
 
@@ -74,6 +74,12 @@ impl Node {
         };
         let steps = following.follower.answered(now, &answer, &state, epoch_end);
         for step in steps {
+            let step = match step {
+                Step::Truncate(_) if self.is_compacted_backup(number, &state) => {
+                    Step::RestartAt(answer.log_start)
+                }
+                step => step,
+            };
             match step {
                 Step::Truncate(to) => {
                     log::info!(
@@ -109,6 +115,15 @@ impl Node {
             }
         }
         self.fetch_next(now, number);
+    }
+
+    /// Whether this is a compacted partition that is still as it was restored. If its backup is
+    /// newer than the leader's, compaction may have removed records that a truncation would make
+    /// the newest of their keys again.
+    fn is_compacted_backup(&self, number: PartitionNumber, state: &LogState) -> bool {
+        let topic = self.image.partition_of(number).and_then(|of| self.image.topic_by_id(of.topic));
+        topic.is_some_and(|topic| topic.policy.cleanup.compact.is_some())
+            && state.last_epoch.is_some_and(|it| it.0 < self.image.restore_point().leader_epoch)
     }
 
     fn append_fetched(
