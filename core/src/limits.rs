@@ -1,5 +1,23 @@
 //! Every limit of the core, with its reason. Nothing is allocated by a size that a peer claims;
-//! what has no bound of its own has one here.
+//! what has no bound of its own has one here. Limits that depend on the machine are in [`Memory`].
+
+mod memory;
+
+pub use memory::Memory;
+
+/// The log target of [`crate::limit_reached`].
+pub const LOG_TARGET: &str = "weir::limit";
+
+/// Logs that a limit was reached: which one, what that means for clients, and what to do.
+///
+/// Call it every time. The gateway's logger writes one line a minute for each place that calls it,
+/// so callers need neither a clock nor state.
+#[macro_export]
+macro_rules! limit_reached {
+    ($($message:tt)+) => {
+        log::warn!(target: $crate::limits::LOG_TARGET, $($message)+)
+    };
+}
 
 /// The largest request or response frame that a connection may carry, in bytes. Kafka's
 /// `socket.request.max.bytes` is 100 MiB; a gateway with 512 MB cannot hold that many times over.
@@ -41,8 +59,8 @@ pub const SEARCHES_READING_MAX: usize = 4;
 /// keep one to five; `franz-go` and tools that pipeline a few more.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 
-/// Producers whose sequences are remembered for one partition. Each costs about 100 bytes; the one
-/// idle longest is forgotten first. Kafka forgets by time only and has no bound.
+/// Producers whose sequences are remembered for one partition. Each costs about 300 bytes; the one
+/// idle longest is forgotten first. See also [`Memory::producers`]. Kafka forgets by time only.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 1_000;
 
 /// Batches of each producer that a repeated one is looked for in: Kafka's
@@ -104,9 +122,8 @@ pub const GIVEN_BACK_MAX: usize = 1_000;
 /// Replicas of one partition: a site has three to nine gateways.
 pub const REPLICAS_MAX: usize = 9;
 
-/// Consumer groups of one node. Each costs about 1 KiB without members and offsets. Kafka has no
-/// bound; a client that makes up group ids must not fill the memory.
-pub const GROUPS_MAX: usize = 1_000;
+/// Groups with configs of their own: all of them are in the metadata and in its snapshots.
+pub const GROUP_CONFIGS_MAX: usize = 1_000;
 
 /// Members of one group: Kafka's `group.max.size`, which has no bound there.
 pub const GROUP_MEMBERS_MAX: usize = 500;
@@ -115,13 +132,10 @@ pub const GROUP_MEMBERS_MAX: usize = 500;
 /// offers. Kafka Streams with a hundred tasks brings about 20 KiB.
 pub const GROUP_MEMBER_BYTES_MAX: usize = 256 << 10;
 
-/// Bytes of all members of all groups together, and of their assignments.
-pub const GROUPS_BYTES_MAX: usize = 16 << 20;
-
 /// Bytes of a group's record in `__consumer_offsets`, which has to fit one batch of that topic.
 pub const GROUP_RECORD_BYTES_MAX: usize = 1 << 20;
 
-/// Committed offsets of all groups together. Each costs about 150 bytes and its metadata.
+/// Committed offsets of all groups together. See also [`Memory::offsets_bytes`].
 pub const GROUP_OFFSETS_MAX: usize = 100_000;
 
 /// Characters of the metadata beside a committed offset: Kafka's `offset.metadata.max.bytes`.

@@ -5,15 +5,39 @@
 use crate::moment::format_time;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use rustix::fs::fstat;
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use weir_core::limits::LOG_TARGET;
+
+/// How often the same limit is logged at most.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(60);
 
 struct Logger {
     default: LevelFilter,
     /// Levels by module path, the longest path first.
     targets: Vec<(String, LevelFilter)>,
     style: Style,
+    limits: Mutex<Repeats>,
+}
+
+/// For each source line that reports a limit: when it was last logged, and how often it was not.
+#[derive(Default)]
+struct Repeats(BTreeMap<(&'static str, u32), (Instant, u64)>);
+
+impl Repeats {
+    /// Returns `None` if the line is to be left out, else how many were left out before it.
+    fn admit(&mut self, source: (&'static str, u32), now: Instant) -> Option<u64> {
+        match self.0.get_mut(&source) {
+            Some((logged, skipped)) if now < *logged + LIMIT_INTERVAL => {
+                *skipped += 1;
+                None
+            }
+            _ => Some(self.0.insert(source, (now, 0)).map_or(0, |(_, skipped)| skipped)),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +67,8 @@ pub fn start(verbosity: u8, filter: Option<&str>) -> Result<(), String> {
     let max = targets.iter().map(|(_, level)| *level).fold(default, Ord::max);
     log::set_max_level(max);
     // A second call has no effect, which only tests make.
-    let _ = log::set_logger(Box::leak(Box::new(Logger { default, targets, style })));
+    let logger = Logger { default, targets, style, limits: Mutex::default() };
+    let _ = log::set_logger(Box::leak(Box::new(logger)));
     Ok(())
 }
 
@@ -88,13 +113,23 @@ impl Log for Logger {
         if !self.enabled(record.metadata()) {
             return;
         }
+        let mut skipped = 0;
+        if record.target() == LOG_TARGET {
+            let source = (record.file_static().unwrap_or(""), record.line().unwrap_or(0));
+            let mut limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some(count) = limits.admit(source, Instant::now()) else { return };
+            skipped = count;
+        }
         // What comes from clients must not forge lines or drive a terminal.
-        let message: String = record
+        let mut message: String = record
             .args()
             .to_string()
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c })
             .collect();
+        if skipped > 0 {
+            message += &format!(" ({skipped} more times since this was last logged)");
+        }
         let target = record.target();
         let line = match self.style {
             Style::Journal => format!("<{}>{target}: {message}\n", priority(record.level())),
@@ -151,10 +186,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_limit_is_logged_once_a_minute() {
+        let (mut repeats, start) = (Repeats::default(), Instant::now());
+        let mut admit =
+            |line, seconds| repeats.admit(("a.rs", line), start + Duration::from_secs(seconds));
+        assert_eq!([admit(1, 0), admit(1, 1), admit(2, 2)], [Some(0), None, Some(0)]);
+        assert_eq!([admit(1, 59), admit(1, 60), admit(1, 61)], [None, Some(2), None]);
+    }
+
+    #[test]
     fn the_most_specific_target_decides() {
         let filter = "warn,weir_core=debug,weir_core::log=trace";
         let (default, targets) = parse(LevelFilter::Info, filter).unwrap();
-        let logger = Logger { default, targets, style: Style::Plain };
+        let logger = Logger { default, targets, style: Style::Plain, limits: Mutex::default() };
         assert_eq!(logger.level_of("weir::driver"), LevelFilter::Warn);
         assert_eq!(logger.level_of("weir_core::node"), LevelFilter::Debug);
         assert_eq!(logger.level_of("weir_core::log::commit"), LevelFilter::Trace);

@@ -4,28 +4,34 @@
 //! `MemoryMax` of the unit does nothing there: the gateway holds its limits itself, and they follow
 //! from the memory that there is.
 
+use rustix::process::{Resource, getrlimit};
 use std::fs;
 use std::path::Path;
 
-/// Bytes of memory that this process may use: the machine's, or what its control group or container
-/// allows.
+/// Bytes of memory that this process may use: the machine's, or what its control group, its
+/// container or its `RLIMIT_DATA` (`LimitDATA` of a systemd unit, `ulimit -d`) allows.
 pub fn available() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
     let group = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    machine.min(group_limit(Path::new("/sys/fs/cgroup"), &group))
+    let data = getrlimit(Resource::Data).current.unwrap_or(u64::MAX);
+    machine.min(data).min(group_limit(Path::new("/sys/fs/cgroup"), &group))
 }
 
-/// The least limit of a control group (cgroup v2) and of those around it. Above `memory.high` the
-/// kernel slows the process down, so that is one, too.
+/// The lowest limit of a control group and its ancestors; `own` is `/proc/self/cgroup`, see
+/// cgroups(7). Above `memory.high` the kernel slows the process down, so that is a limit, too.
 fn group_limit(root: &Path, own: &str) -> u64 {
-    let own = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or("");
-    let groups = root.join(own);
-    let groups = groups.ancestors().take_while(|group| group.starts_with(root));
-    let files = groups.flat_map(|group| [group.join("memory.max"), group.join("memory.high")]);
-    // "max" is no number, and no limit.
-    let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-    limits.min().unwrap_or(u64::MAX)
+    let lowest = |root: &Path, marker: &str, files: &[&str]| {
+        let path = own.lines().find_map(|line| line.split_once(marker)).map_or("", |it| it.1);
+        let group = root.join(path);
+        let groups = group.ancestors().take_while(|group| group.starts_with(root));
+        let files = groups.flat_map(|group| files.iter().map(|file| group.join(file)));
+        // "max" is no number, and no limit.
+        let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+        limits.min().unwrap_or(u64::MAX)
+    };
+    let version_1 = lowest(&root.join("memory"), ":memory:/", &["memory.limit_in_bytes"]);
+    lowest(root, "0::/", &["memory.max", "memory.high"]).min(version_1)
 }
 
 /// Sets up glibc's allocator; call it before the second thread starts.
@@ -76,6 +82,9 @@ mod tests {
         assert_eq!(limit(), 335_544_320);
         fs::write(root.join("memory.max"), "1000000\n").unwrap();
         assert_eq!(limit(), 1_000_000);
+        fs::create_dir_all(root.join("memory/docker")).unwrap();
+        fs::write(root.join("memory/docker/memory.limit_in_bytes"), "4096\n").unwrap();
+        assert_eq!(group_limit(&root, "4:memory:/docker/weir\n0::/\n"), 4_096);
         fs::remove_dir_all(&root).unwrap();
         assert!(available() > 16 << 20);
     }

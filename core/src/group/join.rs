@@ -65,6 +65,7 @@ impl Group {
     pub fn join(&mut self, cx: &mut Context<'_>, join: Join<'_>) {
         let id = join.request.member_id.clone();
         if !self.has_room_for(&id, join.request.group_instance_id.as_deref()) {
+            super::capacity::log_full_group(&self.id, GROUP_MEMBERS_MAX);
             self.remove_member(cx, &id);
             return join.answer(cx, join_error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
         }

@@ -20,6 +20,7 @@
 //! no record is written for a group without assignment and offsets, nor for a member's commit that
 //! only repeats the one before.
 
+mod capacity;
 mod configs;
 mod consumer;
 mod join;
@@ -41,6 +42,7 @@ mod transactions;
 use crate::bytes::Malformed;
 use crate::coordinator::{self, AppendToken, Clock, Ended, Machine, Output, Record, Ticket};
 use crate::error::ErrorCode;
+use crate::limits::Memory;
 use crate::rng::Rng;
 use crate::types::{Time, WallTime};
 use crate::wire::AnyResponse;
@@ -53,6 +55,7 @@ use records::Fact;
 use share::ShareGroups;
 use state::{Group, join_error};
 
+pub use capacity::Usage;
 pub use configs::{GroupConfigs, ShareConfigs, StreamsConfigs};
 pub use refusal::{refusal, unfetched};
 pub use state::State;
@@ -86,6 +89,8 @@ pub struct Settings {
     pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`: also for empty groups without offsets.
     pub offsets_retention_check_interval_ms: u64,
+    /// Determines the limits that all groups share.
+    pub memory: Memory,
 }
 
 impl Default for Settings {
@@ -101,26 +106,7 @@ impl Default for Settings {
             session_timeout_ms_max: 1_800_000,
             offsets_retention_ms: 7 * 24 * 3_600_000,
             offsets_retention_check_interval_ms: 600_000,
-        }
-    }
-}
-
-/// What groups use of the limits that all groups of a gateway share.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    pub groups: usize,
-    pub members_bytes: usize,
-    pub offsets: usize,
-}
-
-impl core::ops::Add for Usage {
-    type Output = Usage;
-
-    fn add(self, other: Usage) -> Usage {
-        Usage {
-            groups: self.groups + other.groups,
-            members_bytes: self.members_bytes + other.members_bytes,
-            offsets: self.offsets + other.offsets,
+            memory: Memory::default(),
         }
     }
 }
@@ -159,21 +145,6 @@ impl Groups {
             outbox: Outbox::default(),
             undo: VecDeque::new(),
         }
-    }
-
-    /// What these groups use.
-    pub fn usage(&self) -> Usage {
-        let members_bytes = self.groups.values().map(|group| group.members_bytes).sum::<usize>();
-        Usage {
-            groups: self.groups.len() + self.shares.len(),
-            members_bytes: members_bytes + self.shares.members_bytes(),
-            offsets: self.offsets_count(),
-        }
-    }
-
-    /// Sets what the groups of other partitions use: the limits are for all.
-    pub fn set_elsewhere(&mut self, usage: Usage) {
-        self.elsewhere = usage;
     }
 
     /// Removes expired offsets, and empty groups without offsets, if it is time. `latest_ms` is the
@@ -265,19 +236,17 @@ impl Groups {
             }
             Fact::Offset { key, committed: Some(committed) } => {
                 self.supersede(&key);
-                let offsets = &mut self.group_or_new(&key.group).offsets;
-                let partitions = offsets.entry(key.topic).or_default();
-                let is_new = partitions.insert(key.partition, committed).is_none();
-                self.offsets_count += usize::from(is_new);
+                let group = self.group_or_new(&key.group);
+                let old = group.set_offset(key.topic, key.partition, Some(committed));
+                self.offsets_count += usize::from(old.is_none());
             }
             Fact::Offset { key, committed: None } => {
                 self.supersede(&key);
                 let Some(group) = self.groups.get_mut(&key.group) else { return };
-                let Some(partitions) = group.offsets.get_mut(&key.topic) else { return };
-                self.offsets_count -= usize::from(partitions.remove(&key.partition).is_some());
-                if partitions.is_empty() {
-                    group.offsets.remove(&key.topic);
+                if group.set_offset(key.topic, key.partition, None).is_none() {
+                    return;
                 }
+                self.offsets_count -= 1;
                 self.forget_if_bare(&key.group);
             }
             Fact::Group { group, record: Some((value, _)) } => {

@@ -1,5 +1,6 @@
 //! Committed offsets: whether a commit is allowed, and when offsets expire.
 
+use super::capacity::OffsetsRoom;
 use super::outbox::Context;
 use super::records::{self, Fact};
 use super::state::{Group, State};
@@ -195,14 +196,13 @@ impl Group {
 }
 
 /// The records of a commit, for the partitions that exist, and the answer once they are durable.
-/// `room` is how many new offsets are allowed.
 pub(super) fn decide_commit(
     group: Option<&Group>,
     request: &OffsetCommitRequest,
     api_version: i16,
     topics: &impl Topics,
     wall_ms: i64,
-    mut room: usize,
+    mut room: OffsetsRoom,
 ) -> (Vec<Record>, OffsetCommitResponse) {
     let mut records = Vec::new();
     let mut answered = Vec::new();
@@ -212,21 +212,22 @@ pub(super) fn decide_commit(
         // A topic id that does not exist needs no authorization.
         let is_refused = !(name.is_empty() || topics.is_allowed(name));
         let mut partitions = Vec::new();
+        let mut is_new_topic = group.is_none_or(|group| !group.offsets.contains_key(name));
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let error_code = match check_partition(known, api_version, partition) {
                 _ if is_refused => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                 Err(code) => code,
                 Ok(known) => {
-                    let is_new = group.is_none_or(|g| g.committed(known.name, index).is_none());
-                    if is_new && room == 0 {
-                        ErrorCode::INVALID_COMMIT_OFFSET_SIZE
-                    } else {
-                        room -= usize::from(is_new);
-                        let committed = Committed::new(request, partition, known.id, wall_ms);
-                        let group = &request.group_id;
-                        records.push(records::offset(group, known.name, index, &committed));
+                    let id = &request.group_id;
+                    let old = group.and_then(|group| group.committed(known.name, index));
+                    let new = Committed::new(request, partition, known.id, wall_ms);
+                    if room.take(id, old, &new, is_new_topic) {
+                        is_new_topic = false;
+                        records.push(records::offset(id, known.name, index, &new));
                         ErrorCode::NONE
+                    } else {
+                        ErrorCode::INVALID_COMMIT_OFFSET_SIZE
                     }
                 }
             };
@@ -265,6 +266,10 @@ fn check_partition<'a>(
     }
     let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
     if metadata.chars().map(char::len_utf16).sum::<usize>() > OFFSET_METADATA_MAX {
+        crate::limit_reached!(
+            "an offset commit is rejected: its metadata exceeds the limit of \
+             {OFFSET_METADATA_MAX} characters"
+        );
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
     Ok(known)

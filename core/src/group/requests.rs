@@ -1,12 +1,12 @@
 //! Requests about groups of all protocols: the checks before a group processes them.
 
+use super::capacity::check_member_bytes;
 use super::consumer::Commit;
 use super::offsets::{GROUP_ID_NOT_FOUND_FROM, decide_commit};
 use super::outbox::Then;
 use super::state::{Group, Member, State, join_error, sync_error};
 use super::{Caller, Groups, Record, Ticket, Topics, join};
 use crate::error::ErrorCode;
-use crate::limits::{GROUP_MEMBER_BYTES_MAX, GROUP_OFFSETS_MAX, GROUPS_BYTES_MAX, GROUPS_MAX};
 use crate::types::Time;
 use crate::wire::AnyResponse;
 use crate::wire::group::*;
@@ -64,9 +64,7 @@ impl Groups {
         let protocols = request.protocols.iter().map(|p| p.name.len() + p.metadata.len() + 64);
         let instance_id = request.group_instance_id.as_ref().map_or(0, String::len);
         let bytes = protocols.sum::<usize>() + instance_id + caller.client_id.len();
-        if bytes > GROUP_MEMBER_BYTES_MAX {
-            return Err(ErrorCode::INVALID_REQUEST);
-        }
+        check_member_bytes(bytes).map_err(|(code, _)| code)?;
         let consumer = self.groups.get(&request.group_id).and_then(|it| it.consumer.as_ref());
         let runs_streams =
             consumer.is_some_and(|it| it.streams.is_some() && !it.members.is_empty());
@@ -77,17 +75,12 @@ impl Groups {
             if !request.member_id.is_empty() {
                 return Err(ErrorCode::UNKNOWN_MEMBER_ID);
             }
-            if self.groups.len() + self.elsewhere.groups >= GROUPS_MAX {
-                return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-            }
+            self.check_new_group(&request.group_id).map_err(|(code, _)| code)?;
         }
-        let held = self.usage().members_bytes + self.elsewhere.members_bytes;
         let known = self.groups.get(&request.group_id).map(|group| &group.members);
         let replaced = known.and_then(|members| members.get(&request.member_id));
-        if held + bytes > GROUPS_BYTES_MAX + replaced.map_or(0, Member::bytes) {
-            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        }
-        Ok(())
+        let more = bytes.saturating_sub(replaced.map_or(0, Member::bytes));
+        self.check_members_bytes(&request.group_id, more).map_err(|(code, _)| code)
     }
 
     /// Kafka's format: the instance id or the client id, and a UUID.
@@ -189,8 +182,7 @@ impl Groups {
             Some(group) => group.check_commit(&request),
             None => self.check_commit_of_new_group(&request, api_version),
         };
-        let kept = self.offsets_count() + self.elsewhere.offsets;
-        let room = GROUP_OFFSETS_MAX.saturating_sub(kept);
+        let room = self.offsets_room(&request.group_id);
         let group = self.groups.get(&request.group_id);
         let wall_ms = self.wall_ms(now);
         let (records, response) =
@@ -236,10 +228,7 @@ impl Groups {
                 ErrorCode::ILLEGAL_GENERATION
             });
         }
-        if self.groups.len() + self.elsewhere.groups >= GROUPS_MAX {
-            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        }
-        Ok(())
+        self.check_new_group(&request.group_id).map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 
     pub fn delete_offsets(

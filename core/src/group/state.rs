@@ -76,6 +76,8 @@ pub(super) struct Group {
     /// Bytes of the members after the last join. Assignments come later, and are bounded by the
     /// size of the group's record.
     pub members_bytes: usize,
+    /// Memory for its offsets, those of open transactions included.
+    pub offsets_bytes: usize,
     /// The group's durable record.
     pub record: Option<Bytes>,
     /// The consumer group (KIP-848), if it is one; then `state` is Empty.
@@ -154,6 +156,7 @@ impl Group {
             sync_deadline: None,
             assigning: false,
             members_bytes: 0,
+            offsets_bytes: 0,
             record: None,
             consumer: None,
             offsets: BTreeMap::new(),
@@ -180,6 +183,7 @@ impl Group {
     pub fn replace_classic(&mut self, by: Group) -> Group {
         let mut old = core::mem::replace(self, by);
         self.offsets = core::mem::take(&mut old.offsets);
+        self.offsets_bytes = core::mem::take(&mut old.offsets_bytes);
         self.uncommitted = core::mem::take(&mut old.uncommitted);
         self.consumer = old.consumer.take();
         old

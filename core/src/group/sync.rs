@@ -79,6 +79,7 @@ impl Group {
         }
         let record = records::group(self, &assignments);
         if record.value.as_ref().is_some_and(|value| value.len() > GROUP_RECORD_BYTES_MAX) {
+            super::capacity::log_large_group(&self.id);
             return self.assignment_refused(cx, ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         self.assigning = true;

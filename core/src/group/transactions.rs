@@ -18,7 +18,6 @@ use super::{Groups, Topics};
 use crate::batch::ProducerStamp;
 use crate::coordinator::{Ended, Ticket};
 use crate::error::ErrorCode;
-use crate::limits::{GROUP_OFFSETS_MAX, GROUPS_MAX};
 use crate::types::Time;
 use crate::wire::AnyResponse;
 use crate::wire::consumer_offsets::OffsetCommitKey;
@@ -56,12 +55,11 @@ impl Groups {
             None if request.generation_id_or_member_epoch >= 0 => {
                 Err(ErrorCode::ILLEGAL_GENERATION)
             }
-            None if self.groups.len() + self.elsewhere.groups >= GROUPS_MAX => {
-                Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
-            }
-            None => Ok(()),
+            None => self
+                .check_new_group(&request.group_id)
+                .map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
         };
-        let room = GROUP_OFFSETS_MAX.saturating_sub(self.offsets_count() + self.elsewhere.offsets);
+        let room = self.offsets_room(&request.group_id);
         let wall_ms = self.clock.wall_ms(now);
         let (records, response) = decide_commit(group, &request, BY_NAME, topics, wall_ms, room);
         let mut response = AnyResponse::TxnOffsetCommit(as_transactional(response));
@@ -85,9 +83,12 @@ impl Groups {
         committed: Committed,
     ) {
         let group = self.group_or_new(&key.group);
+        group.offsets_bytes += committed.bytes();
         let offsets = group.uncommitted.entry(producer_id).or_default();
-        let is_new = offsets.insert((key.topic, key.partition), committed).is_none();
-        self.offsets_count += usize::from(is_new);
+        match offsets.insert((key.topic, key.partition), committed) {
+            Some(old) => group.offsets_bytes -= old.bytes(),
+            None => self.offsets_count += 1,
+        }
     }
 
     /// An offset was committed or deleted outside of transactions, and replaces uncommitted ones.
@@ -98,7 +99,10 @@ impl Groups {
         }
         let place = (key.topic.clone(), key.partition);
         let offsets = group.uncommitted.values_mut();
-        self.offsets_count -= offsets.filter_map(|offsets| offsets.remove(&place)).count();
+        for old in offsets.filter_map(|offsets| offsets.remove(&place)) {
+            self.offsets_count -= 1;
+            group.offsets_bytes -= old.bytes();
+        }
         group.uncommitted.retain(|_, offsets| !offsets.is_empty());
     }
 
@@ -108,10 +112,10 @@ impl Groups {
         for (id, group) in &mut self.groups {
             let Some(offsets) = group.uncommitted.remove(&ended.producer_id) else { continue };
             self.offsets_count -= offsets.len();
+            group.offsets_bytes -= offsets.values().map(Committed::bytes).sum::<usize>();
             for ((topic, partition), committed) in offsets.into_iter().filter(|_| ended.committed) {
-                let partitions = group.offsets.entry(topic).or_default();
-                let is_new = partitions.insert(partition, committed).is_none();
-                self.offsets_count += usize::from(is_new);
+                let old = group.set_offset(topic, partition, Some(committed));
+                self.offsets_count += usize::from(old.is_none());
             }
             done.push(id.clone());
         }

@@ -5,7 +5,7 @@ use super::configs::Configs;
 use super::plan::{Change, ConfigOperation};
 use super::{Image, Plan, Record, Refusal};
 use crate::error::ErrorCode;
-use crate::limits::{GROUPS_MAX, TOPIC_NAME_BYTES_MAX};
+use crate::limits::{GROUP_CONFIGS_MAX, TOPIC_NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -222,8 +222,8 @@ impl Plan<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
         }
         let is_new = !image.group_configs.contains_key(group);
-        if is_new && image.group_configs.len() >= GROUPS_MAX {
-            return invalid(format!("No more than {GROUPS_MAX} groups have configs."));
+        if is_new && image.group_configs.len() >= GROUP_CONFIGS_MAX {
+            return invalid(format!("No more than {GROUP_CONFIGS_MAX} groups have configs."));
         }
         let mut set = image.group_configs.get(group).cloned().unwrap_or_default();
         for (name, operation, value) in changes {

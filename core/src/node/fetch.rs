@@ -271,9 +271,8 @@ impl Node {
             fetch.deadline = fetch.deadline.min(now.plus_ms(UNKNOWN_WAIT_MS));
         }
         let named = self.fetches.waiting_partitions + fetch.targets.len();
-        let mut urgent = fetch.bytes_missing == 0
-            || fetch.deadline <= now
-            || named > limits::FETCH_PARTITIONS_MAX;
+        let mut urgent =
+            fetch.bytes_missing == 0 || fetch.deadline <= now || !room::may_wait(named);
         urgent = urgent || fetch.targets.iter().any(|it| self.nearby(&fetch, it).is_some());
         for target in &mut fetch.targets {
             urgent =

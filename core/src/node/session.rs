@@ -155,7 +155,15 @@ impl Sessions {
             let idlest = self.by_id.iter().min_by_key(|(_, session)| session.used);
             match idlest.filter(|(_, session)| session.used + IDLE <= now).map(|(id, _)| *id) {
                 Some(id) => self.remove(id),
-                None => return Kind::Sessionless,
+                None => {
+                    crate::limit_reached!(
+                        "this gateway has reached its limit of {} fetch sessions or {} partitions \
+                         in them: further consumers send full fetch requests, which cost more",
+                        limits::FETCH_SESSIONS_MAX,
+                        limits::FETCH_PARTITIONS_MAX
+                    );
+                    return Kind::Sessionless;
+                }
             }
         }
         let id = loop {

@@ -44,6 +44,11 @@ impl Budget {
             self.overdraft.set(Some(conn));
             return true;
         }
+        weir_core::limit_reached!(
+            "Kafka requests have reached their limit of {} MiB of memory: clients are slowed down \
+             until earlier requests are answered",
+            self.bytes_max >> 20
+        );
         self.waiting.borrow_mut().insert(conn, cx.waker().clone());
         false
     }

@@ -46,15 +46,11 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use weir_bridge::auth::Authority;
 use weir_bridge::tls::Acceptor;
-use weir_core::limits::FRAME_BYTES_MAX;
+use weir_core::limits::Memory;
 use weir_core::log::OpenError;
 use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_core::types::{Nanos, NodeId, Time};
 
-/// Bytes of requests that are being received or handled, all connections together. Two frames of
-/// the largest size, or the produce requests of some hundred usual clients. At most a sixteenth of
-/// the memory, but one frame.
-const REQUEST_BYTES_MAX: usize = 32 << 20;
 /// How often stuck and idle connections are looked for, in seconds.
 const PROGRESS_CHECK_SECONDS: u32 = 5;
 /// Seconds without a byte after which an unfinished frame or an unread reply ends the connection.
@@ -129,8 +125,8 @@ impl Driver {
         let inbox = Arc::new(Inbox::default());
         let disk = Disk::start(medium.0, medium.1, medium.2, inbox.clone())?;
         let memory = usize::try_from(limits.memory_bytes).unwrap_or(usize::MAX);
-        let request_bytes_max = REQUEST_BYTES_MAX.min(memory / 16).max(FRAME_BYTES_MAX);
-        let budget = Rc::new(Budget::new(request_bytes_max));
+        let scaled = Memory::new(limits.memory_bytes);
+        let budget = Rc::new(Budget::new(scaled.requests_bytes()));
         let (port, opens) = Port::new(settings.node);
         let peers = peers.map(|peers| {
             Peers::new(peers, port.clone(), inbox.clone(), budget.clone(), executor.clone())
@@ -138,7 +134,7 @@ impl Driver {
         let shared = Rc::new(Shared::new(inbox, budget, authority.clone(), memory));
         let served = memory::serve(opens, peers.clone(), executor.clone(), shared.clone());
         executor.spawn(served).detach();
-        let node = Rc::new(RefCell::new(Node::new(clock.now(), settings)));
+        let node = Rc::new(RefCell::new(Node::new(clock.now(), settings).with_memory(scaled)));
         let handle = Handle { node: node.clone(), shared: shared.clone(), peers: peers.clone() };
         let (progress, progressed) = async_channel::unbounded();
         let opened = Cell::new(false);

@@ -90,6 +90,13 @@ impl Shared {
     pub(super) fn is_short(&self) -> bool {
         // The node answers only while the largest batch has room.
         let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + ROOM_STEP);
+        if self.room() < least {
+            weir_core::limit_reached!(
+                "responses that Kafka clients have not read are near their limit of {} MiB of \
+                 memory: fetches wait, and clients that have stopped reading are disconnected",
+                self.unsent_bytes_max >> 20
+            );
+        }
         self.room() < least || self.budget.is_full()
     }
 

@@ -331,11 +331,15 @@ fn advance(outgoing: &mut VecDeque<Bytes>, mut written: usize) {
 }
 
 fn describe(BadSize { claimed }: BadSize) -> String {
+    let limit = format!(
+        " The limit is {FRAME_BYTES_MAX} bytes (socket.request.max.bytes), and \
+         {BEFORE_LOGIN_BYTES_MAX} before a client has logged in."
+    );
     let guess = match &claimed {
         b"GET " | b"POST" | b"HEAD" | b"PUT " => " It looks like HTTP: that is another port.",
         [0x16, 0x03, ..] => " It looks like TLS, which has a port of its own: kafka.listen_tls.",
         [0x10, ..] => " It looks like MQTT: that is another port.",
-        _ => "",
+        _ => &limit,
     };
     format!("it claims a request of {} bytes.{guess}", i32::from_be_bytes(claimed))
 }

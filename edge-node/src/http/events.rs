@@ -35,6 +35,10 @@ impl Drop for Watched<'_> {
 pub async fn send(connection: &mut Connection<'_>, page: &str, head: &Head) -> io::Result<()> {
     let state = connection.state;
     if state.watched.get() >= WATCHED_MAX {
+        weir_core::limit_reached!(
+            "{WATCHED_MAX} console pages are open, which is the limit: further ones do not update \
+             by themselves. Close unused tabs"
+        );
         let refusal = text(503, "too many pages are open\n");
         return connection.write(&refusal.encode(false, true)).await;
     }

@@ -150,6 +150,7 @@ impl Draft<'_> {
             Some(member) => member.check_epoch(request.member_epoch, reported)?,
             None if !joins => return Err(unknown_member(id, self.id)),
             None if replaced.is_none() && group.members.len() >= GROUP_MEMBERS_MAX => {
+                crate::group::capacity::log_full_group(self.id, GROUP_MEMBERS_MAX);
                 let why = format!(
                     "The consumer group has reached its maximum capacity of {GROUP_MEMBERS_MAX} \
                      members."

@@ -100,7 +100,7 @@ impl Groups {
         let response = draft.join_classic(&around, caller, id, request)?;
         let change = draft.into_change();
         if let Some((after, records)) = &change {
-            self.check_change(before, after, records).map_err(|(code, _)| code)?;
+            self.check_change(group_id, before, after, records).map_err(|(code, _)| code)?;
         }
         Ok((change, response))
     }

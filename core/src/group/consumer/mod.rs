@@ -47,7 +47,7 @@ pub(super) use draft::{Around, Draft, Refusal, hash_topics};
 pub(super) use facts::{Fact, assignment_epoch_value, by_topic, decoded, encoded, owned};
 pub(super) use heartbeat::unknown_member;
 pub(super) use offsets::Commit;
-pub(super) use requests::{Change, Undo, check_member_bytes};
+pub(super) use requests::{Change, Undo};
 
 /// A topic id and a partition index.
 pub(super) type Partition = (TopicId, i32);

@@ -4,10 +4,11 @@ use super::draft::{Around, Refusal};
 use super::{ConsumerGroup, Draft, Fact, heartbeat};
 use crate::coordinator::{AppendToken, Record, Ticket};
 use crate::error::ErrorCode;
+use crate::group::capacity::{check_member_bytes, log_large_group};
 use crate::group::outbox::{Then, fail};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, Topics, records};
-use crate::limits::{GROUP_MEMBER_BYTES_MAX, GROUP_RECORD_BYTES_MAX, GROUPS_BYTES_MAX, GROUPS_MAX};
+use crate::limits::GROUP_RECORD_BYTES_MAX;
 use crate::types::{Time, TopicId};
 use crate::wire::AnyResponse;
 use crate::wire::consumer_group::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
@@ -153,7 +154,7 @@ impl Groups {
                 return Err((ErrorCode::GROUP_ID_NOT_FOUND, why));
             }
             None => {
-                self.check_new_group()?;
+                self.check_new_group(group_id)?;
                 &new
             }
         };
@@ -166,13 +167,14 @@ impl Groups {
             let around = Around { now, wall_ms, topics, configs };
             draft.heartbeat(&around, caller, id, request)?
         };
-        let change = self.changed(before, draft.into_change(), records)?;
+        let change = self.changed(group_id, before, draft.into_change(), records)?;
         Ok(Decided { change, response })
     }
 
     /// A change with what is to be said before it, if there is room for it.
     pub(in crate::group) fn changed(
         &self,
+        group_id: &str,
         before: &ConsumerGroup,
         mut change: Change,
         mut records: Vec<Record>,
@@ -180,7 +182,7 @@ impl Groups {
         if let Some((after, said)) = &mut change {
             records.append(said);
             *said = records;
-            self.check_change(before, after, said)?;
+            self.check_change(group_id, before, after, said)?;
         }
         Ok(change)
     }
@@ -198,32 +200,19 @@ impl Groups {
         check_member_bytes(texts + ids + names.sum::<usize>())
     }
 
-    /// Checks that this gateway may have another group.
-    pub(in crate::group) fn check_new_group(&self) -> Result<(), Refusal> {
-        match self.groups.len() + self.elsewhere.groups >= GROUPS_MAX {
-            true => {
-                let why = "This gateway has reached its maximum number of groups.".into();
-                Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, why))
-            }
-            false => Ok(()),
-        }
-    }
-
     /// Checks that there is memory for a change, and that it fits one batch, as it has to be
     /// atomic.
     pub(super) fn check_change(
         &self,
+        id: &str,
         before: &ConsumerGroup,
         after: &ConsumerGroup,
         records: &[Record],
     ) -> Result<(), Refusal> {
         let grows = after.bytes().saturating_sub(before.bytes());
-        let held = self.usage().members_bytes + self.elsewhere.members_bytes;
-        if grows > 0 && held + grows > GROUPS_BYTES_MAX {
-            let why = "This gateway has reached its memory limit for group members.".into();
-            return Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, why));
-        }
+        self.check_members_bytes(id, grows)?;
         if records.iter().map(Record::bytes).sum::<usize>() > GROUP_RECORD_BYTES_MAX {
+            log_large_group(id);
             let why = "The group is too large.".into();
             return Err((ErrorCode::UNKNOWN_SERVER_ERROR, why));
         }
@@ -353,14 +342,6 @@ impl Groups {
     ) {
         let Some(records) = self.groups.get(id).map(Group::tombstones) else { return };
         self.change_consumer_group(id, None, records, answer);
-    }
-}
-
-/// Checks the size of what a member sends about itself.
-pub(in crate::group) fn check_member_bytes(bytes: usize) -> Result<(), Refusal> {
-    match bytes > GROUP_MEMBER_BYTES_MAX {
-        true => Err((ErrorCode::INVALID_REQUEST, "The member's metadata is too large.".into())),
-        false => Ok(()),
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::{Partition, ShareGroup, ShareGroups};
 use crate::error::ErrorCode;
-use crate::group::consumer::{JOIN_EPOCH, LEAVE_EPOCH, check_member_bytes};
+use crate::group::capacity::check_member_bytes;
+use crate::group::consumer::{JOIN_EPOCH, LEAVE_EPOCH};
 use crate::group::{Caller, Groups, Topics};
-use crate::limits::{GROUPS_BYTES_MAX, GROUPS_MAX, SHARE_GROUP_MEMBERS_MAX};
+use crate::limits::SHARE_GROUP_MEMBERS_MAX;
 use crate::types::{Time, TopicId};
 use crate::wire::share_group::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
@@ -65,10 +66,7 @@ impl Groups {
         }
         let group = self.shares.get(group_id);
         let Some(member) = group.and_then(|group| group.members.get(id)) else {
-            let held = self.usage().members_bytes + self.elsewhere.members_bytes;
             let members = group.map_or(0, |group| group.members.len());
-            let is_full =
-                group.is_none() && self.usage().groups + self.elsewhere.groups >= GROUPS_MAX;
             return match epoch {
                 // Also after a restart of this gateway: the member joins again.
                 epoch if epoch != JOIN_EPOCH => {
@@ -76,14 +74,16 @@ impl Groups {
                     Err((ErrorCode::UNKNOWN_MEMBER_ID, why))
                 }
                 _ if members >= SHARE_GROUP_MEMBERS_MAX => {
+                    crate::group::capacity::log_full_group(group_id, SHARE_GROUP_MEMBERS_MAX);
                     let why = "The share group has reached its maximum capacity.";
                     refuse(ErrorCode::GROUP_MAX_SIZE_REACHED, why)
                 }
-                _ if is_full || held + bytes > GROUPS_BYTES_MAX => {
-                    let why = "This gateway has reached its limit for groups and their members.";
-                    refuse(ErrorCode::COORDINATOR_NOT_AVAILABLE, why)
+                _ => {
+                    if group.is_none() {
+                        self.check_new_group(group_id)?;
+                    }
+                    self.check_members_bytes(group_id, bytes)
                 }
-                _ => Ok(()),
             };
         };
         let is_known = [JOIN_EPOCH, LEAVE_EPOCH, member.epoch, member.previous_epoch];

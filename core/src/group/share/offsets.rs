@@ -5,7 +5,6 @@ use super::{Partition, ShareGroup};
 use crate::coordinator::{Record, Ticket};
 use crate::error::ErrorCode;
 use crate::group::{Groups, KnownTopic, Topics, records};
-use crate::limits::{GROUP_OFFSETS_MAX, GROUPS_MAX};
 use crate::types::{Time, TopicId};
 use crate::wire::AnyResponse;
 use crate::wire::consumer_offsets::ShareStateValue;
@@ -124,8 +123,7 @@ impl Groups {
         let partition: Partition = (topic.id, asked.partition_index);
         let before = self.shares.get(group_id).and_then(|group| group.states.get(&partition));
         let key = share_key(group_id, topic.id, asked.partition_index);
-        let is_full = self.offsets_count() + self.elsewhere.offsets >= GROUP_OFFSETS_MAX;
-        if self.is_on_its_way(&key) || (before.is_none() && is_full) {
+        if self.is_on_its_way(&key) || (before.is_none() && !self.has_room_for_share_state()) {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let state = ShareStateValue {
@@ -180,10 +178,7 @@ impl Groups {
             Some(group) if group.members.is_empty() => Ok(()),
             Some(_) => Err((ErrorCode::NON_EMPTY_GROUP, "The group is not empty.".into())),
             None if creates && !id.is_empty() && !self.groups.contains_key(id) => {
-                match self.usage().groups + self.elsewhere.groups < GROUPS_MAX {
-                    true => Ok(()),
-                    false => Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, String::new())),
-                }
+                self.check_new_group(id)
             }
             None => Err(self.no_share_group(id)),
         }

@@ -13,7 +13,7 @@ use crate::coordinator::{Record, Ticket};
 use crate::error::ErrorCode;
 use crate::group::outbox::Then;
 use crate::group::{Groups, records};
-use crate::limits::{GROUP_OFFSETS_MAX, SHARE_BATCHES_MAX};
+use crate::limits::SHARE_BATCHES_MAX;
 use crate::types::{Time, TopicId};
 use crate::wire::consumer_offsets::{ShareStateKey, ShareStateValue};
 use crate::wire::share_group::{
@@ -112,11 +112,17 @@ impl Groups {
         if asked.state_epoch != state_epoch {
             return Err(ErrorCode::FENCED_STATE_EPOCH);
         }
-        if before.is_none() && self.offsets_count() + self.elsewhere.offsets >= GROUP_OFFSETS_MAX {
+        if before.is_none() && !self.has_room_for_share_state() {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let kept = self.shares.batches_count - before.map_or(0, |state| state.state_batches.len());
         let has_room = kept + asked.state_batches.len() <= SHARE_BATCHES_MAX;
+        if !has_room {
+            crate::limit_reached!(
+                "share groups have reached their limit of {SHARE_BATCHES_MAX} batches of delivery \
+                 state: acknowledged records may be delivered again after a change of leader"
+            );
+        }
         let state_batches = if has_room { asked.state_batches } else { Vec::new() };
         let is_known = !state_batches.is_empty() || has_room;
         let state = ShareStateValue {

@@ -175,6 +175,7 @@ impl Draft<'_> {
             }
             None if !joins(request) => Err(unknown_member(id, self.id)),
             None if self.group().members.len() >= GROUP_MEMBERS_MAX => {
+                crate::group::capacity::log_full_group(self.id, GROUP_MEMBERS_MAX);
                 let why = format!(
                     "The streams group has reached its maximum capacity of {GROUP_MEMBERS_MAX} \
                      members."

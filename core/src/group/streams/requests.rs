@@ -3,7 +3,8 @@
 use super::heartbeat::{self, Answer, LiveState};
 use crate::coordinator::Ticket;
 use crate::error::ErrorCode;
-use crate::group::consumer::{Around, Change, ConsumerGroup, Draft, Refusal, check_member_bytes};
+use crate::group::capacity::check_member_bytes;
+use crate::group::consumer::{Around, Change, ConsumerGroup, Draft, Refusal};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, StreamsConfigs, Topics};
 use crate::types::Time;
@@ -104,7 +105,7 @@ impl Groups {
             }
             None if self.shares.get(group_id).is_none() => match heartbeat::joins(request) {
                 true => {
-                    self.check_new_group()?;
+                    self.check_new_group(group_id)?;
                     &new
                 }
                 false => {
@@ -122,7 +123,7 @@ impl Groups {
             true => draft.leave_streams_group(around.wall_ms, request)?,
             false => draft.streams_heartbeat(around, live, caller, request)?,
         };
-        Ok((self.changed(before, draft.into_change(), records)?, answer))
+        Ok((self.changed(group_id, before, draft.into_change(), records)?, answer))
     }
 
     /// Keeps the errors of an attempt to create internal topics, for the members' status.

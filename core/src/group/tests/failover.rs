@@ -293,11 +293,11 @@ fn every_request_about_groups_can_be_refused() {
 #[test]
 fn the_groups_of_all_partitions_share_the_limits() {
     let mut partition = Partition::new();
-    let elsewhere = Usage { groups: crate::limits::GROUPS_MAX, ..Usage::default() };
+    let elsewhere = Usage { groups: crate::limits::Memory::default().groups(), ..Usage::default() };
     partition.coordinator.serving().unwrap().set_elsewhere(elsewhere);
     partition.commit(1, 5);
     partition.join(2, "");
-    let full = Some(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert_eq!((partition.outcome(1), partition.outcome(2)), (full, full));
+    assert_eq!(partition.outcome(1), Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
+    assert_eq!(partition.outcome(2), Some(ErrorCode::GROUP_MAX_SIZE_REACHED));
     assert_eq!(partition.coordinator.machine().usage(), Usage::default());
 }

@@ -201,13 +201,14 @@ fn a_group_has_no_more_members_than_its_limit_and_a_node_no_more_groups() {
     let ticket = world.ask_join(3, join_request("", None));
     assert_eq!(world.joined(ticket).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
     let mut world = World::new();
-    for group in 0..=crate::limits::GROUPS_MAX {
+    let groups_max = world.groups.settings.memory.groups();
+    for group in 0..=groups_max {
         let mut request = join_request("", None);
         request.group_id = group.to_string();
         let ticket = world.ask_join(5, request);
-        let full = group == crate::limits::GROUPS_MAX;
+        let full = group == groups_max;
         let code =
-            if full { ErrorCode::COORDINATOR_NOT_AVAILABLE } else { ErrorCode::MEMBER_ID_REQUIRED };
+            if full { ErrorCode::GROUP_MAX_SIZE_REACHED } else { ErrorCode::MEMBER_ID_REQUIRED };
         assert_eq!(world.joined(ticket).error_code, code);
     }
 }
@@ -223,14 +224,14 @@ fn the_memory_of_members_is_bounded_over_all_groups() {
         request.protocols[0].metadata = vec![0; 250_000].into();
         let ticket = world.ask_join(3, request);
         if world.is_answered(ticket) {
-            assert_eq!(world.joined(ticket).error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            assert_eq!(world.joined(ticket).error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
             full += 1;
         } else if group == 0 {
             world.pass(300);
             id = world.joined(ticket).member_id;
         }
     }
-    assert_eq!(full, 80 - crate::limits::GROUPS_BYTES_MAX / 250_400);
+    assert_eq!(full, 80 - world.groups.settings.memory.members_bytes() / 250_400);
     // Who is in may join again, since it brings nothing new.
     let mut request = join_request(&id, None);
     request.group_id = "0".into();

@@ -79,7 +79,11 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let settings = Settings { offsets_retention_check_interval_ms: 0, ..Settings::default() };
+        let settings = Settings {
+            offsets_retention_check_interval_ms: 0,
+            memory: crate::limits::Memory::SMALLEST,
+            ..Settings::default()
+        };
         World {
             groups: Groups::new(settings.clone(), 0),
             settings,

@@ -172,7 +172,10 @@ impl Node {
         let version = self.site.applied;
         let known = Known { image: &self.image, client: Some((asking, operation)), version };
         let Ok(groups) = self.coordinators.serving(number) else { return };
-        elsewhere.into_iter().for_each(|usage| groups.set_elsewhere(usage));
+        if let Some(usage) = elsewhere {
+            groups.set_elsewhere(usage);
+            groups.delete_unused_groups();
+        }
         let response = match request {
             AnyRequest::JoinGroup(request) => {
                 return groups.join(now, &who, request, &known, ticket);

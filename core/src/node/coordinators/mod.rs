@@ -30,6 +30,7 @@ use crate::batch::{Header, ProducerStamp};
 use crate::coordinator::{self, AppendToken, Ended, Machine, Record, Ticket, batch_of};
 use crate::error::ErrorCode;
 use crate::group::{self, Groups};
+use crate::limits::Memory;
 use crate::log::{Answer, Append, Batches, FetchError, FetchSpec};
 use crate::metadata::{CONSUMER_OFFSETS, Image, TRANSACTION_STATE};
 use crate::txn::{self, Transactions};
@@ -69,6 +70,7 @@ enum Asked {
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
     by_number: BTreeMap<PartitionNumber, Coordinator>,
+    memory: Memory,
     reading: Option<Reading>,
     /// Damaged partitions, up to which offset. Removed with the coordinator.
     lost: BTreeMap<PartitionNumber, Offset>,
@@ -156,6 +158,13 @@ fn partition_for(
 }
 
 impl Node {
+    /// Scales the limits of a new node to the memory that it may use.
+    #[must_use]
+    pub fn with_memory(mut self, memory: Memory) -> Node {
+        self.coordinators.memory = memory;
+        self
+    }
+
     /// This gateway's role in a partition may have changed: creates or removes the coordinator.
     pub(super) fn coordinate(&mut self, now: Time, number: PartitionNumber) {
         let of = self.image.partition_of(number).map(|partition| partition.topic);
@@ -178,7 +187,9 @@ impl Node {
             let mut kept = match keeps_groups {
                 true => {
                     let seed = self.rng.next_u64();
-                    CoordinatorState::Groups(Groups::new(group::Settings::default(), seed))
+                    let memory = self.coordinators.memory;
+                    let settings = group::Settings { memory, ..group::Settings::default() };
+                    CoordinatorState::Groups(Groups::new(settings, seed))
                 }
                 false => CoordinatorState::Transactions(Transactions::new(
                     txn::Settings {

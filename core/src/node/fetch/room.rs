@@ -4,7 +4,7 @@
 //! left for replies, each fetch gets a share of it, and a fetch for which there is none waits until
 //! others have read theirs or are gone.
 
-use crate::limits::{FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 
 /// The share of the room that one answer may take: an eighth. Clients that do not read then leave
 /// room for many others; whoever reads asks again.
@@ -56,6 +56,17 @@ impl Room {
     pub fn taken(&mut self) {
         self.answered = 0;
     }
+}
+
+/// Whether the waiting fetches may name this many partitions together.
+pub(super) fn may_wait(partitions: usize) -> bool {
+    if partitions > FETCH_PARTITIONS_MAX {
+        crate::limit_reached!(
+            "waiting fetches have reached their limit of {FETCH_PARTITIONS_MAX} partitions: \
+             further ones are answered immediately, so their consumers poll more often"
+        );
+    }
+    partitions <= FETCH_PARTITIONS_MAX
 }
 
 #[cfg(test)]

@@ -172,6 +172,12 @@ impl Shares {
         let partition = self.led.get_mut(place)?.partition.as_mut()?;
         let before = partition.open();
         let limits = limits(image, &place.group);
+        if self.open >= SHARE_RECORDS_MAX {
+            crate::limit_reached!(
+                "share groups have reached their limit of {SHARE_RECORDS_MAX} records in flight: \
+                 consumers get no more until some are acknowledged"
+            );
+        }
         let room = before + SHARE_RECORDS_MAX.saturating_sub(self.open);
         let limits = Limits { open_max: limits.open_max.min(room), ..limits };
         let done = step(partition, limits);

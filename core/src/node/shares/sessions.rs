@@ -77,7 +77,7 @@ impl Sessions {
             return self.open(key, asked);
         }
         if self.partitions + asked.added.len() > SHARE_PARTITIONS_MAX {
-            return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+            return Err(limit_reached());
         }
         let session = self.check(key, asked.epoch)?;
         session.conn = asked.conn;
@@ -104,7 +104,7 @@ impl Sessions {
         if self.by_key.len() >= SHARE_SESSIONS_MAX
             || self.partitions + asked.added.len() > SHARE_PARTITIONS_MAX
         {
-            return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+            return Err(limit_reached());
         }
         self.last_holder += 1;
         let holder = Holder(self.last_holder);
@@ -148,4 +148,12 @@ impl Sessions {
             self.partitions -= session.partitions.len();
         }
     }
+}
+
+fn limit_reached() -> ErrorCode {
+    crate::limit_reached!(
+        "a share consumer is rejected: this gateway has reached its limit of {SHARE_SESSIONS_MAX} \
+         share sessions or {SHARE_PARTITIONS_MAX} partitions in them. Run fewer share consumers"
+    );
+    ErrorCode::SHARE_SESSION_LIMIT_REACHED
 }

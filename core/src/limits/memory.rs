@@ -1,0 +1,112 @@
+//! Limits that scale with the memory that the gateway may use.
+//!
+//! Each is a share of that memory, chosen for the 128 MiB of a Raspberry Pi Zero 2 W. The system
+//! test `limits` fills them under that cap. A limit only rejects new state: a gateway with less
+//! memory than before still loads everything that it has stored.
+
+const MIB: usize = 1 << 20;
+
+/// The memory that the gateway may use, and the limits that follow from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    bytes: usize,
+}
+
+/// A machine with 2 GiB.
+impl Default for Memory {
+    fn default() -> Memory {
+        Memory::new(2 << 30)
+    }
+}
+
+impl Memory {
+    /// The smallest supported board. Limits do not shrink below its limits.
+    pub const SMALLEST: Memory = Memory { bytes: 128 * MIB };
+
+    pub fn new(bytes: u64) -> Memory {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Memory { bytes: bytes.max(Memory::SMALLEST.bytes) }
+    }
+
+    /// Bytes of Kafka requests that are being received or handled. One request may exceed it.
+    pub fn requests_bytes(self) -> usize {
+        (self.bytes / 16).min(32 * MIB)
+    }
+
+    /// Groups of all kinds. Kafka has no limit, but a client that makes up a group id at every
+    /// start must not fill the memory. Some requests look at every group, hence the upper bound.
+    pub fn groups(self) -> usize {
+        self.scaled(1_000).min(10_000)
+    }
+
+    /// Bytes of all group ids, members and assignments.
+    pub fn members_bytes(self) -> usize {
+        (self.bytes / 32).min(64 * MIB)
+    }
+
+    /// Bytes of memory for committed offsets and their metadata.
+    pub fn offsets_bytes(self) -> usize {
+        self.bytes / 10
+    }
+
+    /// Producers whose sequences are remembered, counted once for each partition.
+    pub fn producers(self) -> usize {
+        self.scaled(30_000)
+    }
+
+    /// Aborted transactions that are still in the log, counted once for each partition.
+    pub fn aborted_transactions(self) -> usize {
+        self.scaled(200_000)
+    }
+
+    /// Bytes of MQTT packets that have arrived only in part. One packet may exceed it.
+    pub fn mqtt_input_bytes(self) -> usize {
+        (self.bytes / 16).min(16 * MIB)
+    }
+
+    /// Bytes of large messages that MQTT subscribers have not read yet. One message may exceed it.
+    pub fn mqtt_large_output_bytes(self) -> usize {
+        (self.bytes / 16).min(32 * MIB)
+    }
+
+    /// Bytes of unread messages above which each MQTT subscriber is held to an equal share.
+    pub fn mqtt_output_bytes(self) -> usize {
+        self.bytes / 32
+    }
+
+    /// Bytes of memory that the subscriptions of all MQTT sessions take once they are connected.
+    pub fn subscriptions_bytes(self) -> usize {
+        self.bytes / 6
+    }
+
+    /// Bytes of memory for the names of topics with a retained message. Payloads stay on flash.
+    pub fn retained_bytes(self) -> usize {
+        self.bytes / 8
+    }
+
+    /// Bytes of all large wills.
+    pub fn wills_bytes(self) -> usize {
+        self.bytes / 32
+    }
+
+    /// Scales a count on the smallest board to this one.
+    fn scaled(self, count: usize) -> usize {
+        let scaled = count as u64 * (self.bytes / MIB) as u64 / 128;
+        usize::try_from(scaled).unwrap_or(usize::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_grow_with_memory_from_those_of_the_smallest_board() {
+        let groups = |mib: u64| Memory::new(mib << 20).groups();
+        assert_eq!([64, 128, 512, 8_192].map(groups), [1_000, 1_000, 4_000, 10_000]);
+        let large = Memory::new(512 << 20);
+        let bytes = [large.requests_bytes(), large.members_bytes(), large.mqtt_input_bytes()];
+        assert_eq!(bytes, [32 * MIB, 16 * MIB, 16 * MIB]);
+        assert!(large.subscriptions_bytes() >= 64 * MIB);
+    }
+}
