@@ -6,10 +6,9 @@ use crate::cli::output::lossy;
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::time::Instant;
-use weir_bridge::client::{
-    Client, Consumer, ConsumerSettings, Error, FetchFrom, LATEST, OwnedRecord,
-};
+use weir_bridge::client::{Client, Error, FetchFrom, LATEST, OwnedRecord};
 use weir_core::auth::matches;
 
 #[derive(Serialize)]
@@ -21,21 +20,25 @@ pub struct Reading {
     pub value: Option<String>,
 }
 
-impl Reading {
-    /// As much of the value as a table has room for.
-    pub fn short(&self) -> Option<String> {
-        self.value.as_ref().map(|value| value.chars().take(200).collect())
-    }
+/// Bounds the memory of [`Readings`].
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub sensors: usize,
+    /// Bytes of all sensor names together. A Kafka key can be as large as a record.
+    pub names_bytes: usize,
+    /// Characters that are kept of each value.
+    pub value_chars: usize,
 }
 
 pub struct Readings {
     client: Client,
-    consumer: Consumer,
+    positions: Vec<FetchFrom>,
     filters: Vec<String>,
-    names_max: usize,
+    limits: Limits,
+    names_bytes: usize,
     pub found: BTreeMap<String, Reading>,
     pub records: u64,
-    /// Sensors beyond `names_max` are not remembered.
+    /// Whether sensors were left out because of the limits.
     pub is_full: bool,
 }
 
@@ -46,19 +49,17 @@ impl Readings {
         topics: &[String],
         time: i64,
         filters: Vec<String>,
-        names_max: usize,
+        limits: Limits,
     ) -> Result<Readings, Error> {
         let partitions = partitions_of(client, topics, None).await?;
         let starts = at_time(client, &partitions, time).await?;
         let from = |((topic, partition), offset)| FetchFrom { topic, partition, offset };
-        let mut settings = ConsumerSettings::default();
-        settings.limits.max_bytes = 8 << 20;
-        let starts = starts.into_iter().map(from).collect();
         Ok(Readings {
             client: client.clone(),
-            consumer: Consumer::of_partitions(client.clone(), starts, settings),
+            positions: starts.into_iter().map(from).collect(),
             filters,
-            names_max,
+            limits,
+            names_bytes: 0,
             found: BTreeMap::new(),
             records: 0,
             is_full: false,
@@ -67,7 +68,7 @@ impl Readings {
 
     /// Takes up topics that were made since, and lets go of those that are gone.
     pub async fn follow(&mut self, topics: &[String]) -> Result<(), Error> {
-        let known = self.consumer.positions();
+        let known = &self.positions;
         let partitions = partitions_of(&self.client, topics, None).await?;
         let offset = |topic: &str, partition: i32| {
             let at = known.iter().find(|at| at.topic == topic && at.partition == partition);
@@ -78,8 +79,7 @@ impl Readings {
             topic,
             partition,
         };
-        let positions = partitions.into_iter().map(from).collect();
-        self.consumer.seek(positions);
+        self.positions = partitions.into_iter().map(from).collect();
         Ok(())
     }
 
@@ -90,22 +90,25 @@ impl Readings {
         until: Option<Instant>,
         mut progress: impl FnMut(u64),
     ) -> Result<bool, Error> {
-        let positions = self.consumer.positions().iter();
+        let positions = self.positions.iter();
         let partitions: Vec<_> = positions.map(|at| (at.topic.clone(), at.partition)).collect();
         let ends = at_time(&self.client, &partitions, LATEST).await?;
         let is_behind = |at: &FetchFrom| {
             ends.get(&(at.topic.clone(), at.partition)).is_some_and(|end| at.offset < *end)
         };
-        while self.consumer.positions().iter().any(is_behind) {
+        let client = self.client.clone();
+        while self.positions.iter().any(is_behind) {
             if until.is_some_and(|until| Instant::now() >= until) {
                 return Ok(false);
             }
-            for batch in self.consumer.poll().await? {
-                self.records += batch.records.len() as u64;
-                for record in &batch.records {
-                    self.take(&batch.topic, batch.partition, record);
-                }
-            }
+            let mut positions = self.positions.clone();
+            let visit = |at: &FetchFrom, record: &OwnedRecord| {
+                self.records += 1;
+                self.take(&at.topic, at.partition, record);
+                ControlFlow::Continue(())
+            };
+            _ = client.scan(&mut positions, visit).await?;
+            self.positions = positions;
             progress(self.records);
         }
         Ok(true)
@@ -118,21 +121,32 @@ impl Readings {
         }
         match self.found.get(&name) {
             Some(known) if known.timestamp > record.timestamp => return,
-            None if self.found.len() >= self.names_max => {
+            Some(_) => {}
+            None if self.found.len() >= self.limits.sensors
+                || name.len() > self.limits.names_bytes - self.names_bytes =>
+            {
                 self.is_full = true;
                 return;
             }
-            _ => {}
+            None => self.names_bytes += name.len(),
         }
         let reading = Reading {
             topic: topic.into(),
             partition,
             offset: record.offset,
             timestamp: record.timestamp,
-            value: record.value.as_deref().map(lossy),
+            value: record.value.as_deref().map(|value| excerpt(value, self.limits.value_chars)),
         };
         self.found.insert(name, reading);
     }
+}
+
+/// The first characters of a value as text, without converting the rest.
+pub fn excerpt(value: &[u8], chars: usize) -> String {
+    let head = &value[..value.len().min(chars.saturating_mul(4))];
+    let mut text: String = String::from_utf8_lossy(head).chars().take(chars).collect();
+    text.shrink_to_fit();
+    text
 }
 
 /// The MQTT topic, or the key of a record that came by Kafka. Where it has none, the Kafka topic is
@@ -141,4 +155,16 @@ fn name_of(record: &OwnedRecord) -> Option<String> {
     let header = record.headers.iter().find(|(name, _)| name == "mqtt.topic");
     let name: &Option<Bytes> = header.map_or(&record.key, |(_, value)| value);
     name.as_deref().map(lossy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excerpt_ends_between_characters() {
+        assert_eq!(excerpt("🌡🌡🌡".as_bytes(), 2), "🌡🌡");
+        assert_eq!(excerpt("a🌡🌡🌡".as_bytes(), 2), "a🌡");
+        assert_eq!(excerpt(b"a\xffb", usize::MAX), "a\u{fffd}b");
+    }
 }

@@ -30,6 +30,7 @@ mod oauth;
 mod produce;
 pub(crate) mod read;
 mod records;
+mod scan;
 mod secret;
 mod stream;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use super::consume::all_topics;
 use super::output::{Table, plain, print, print_json, tell};
 use super::{Failure, Outcome};
 use crate::moment::Moment;
-use crate::readings::{Reading, Readings};
+use crate::readings::{Limits, Reading, Readings};
 use crate::units::{format_age, format_count};
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -15,6 +15,7 @@ use weir_bridge::client::Client;
 
 /// Names that are remembered at most.
 const NAMES_MAX: usize = 1_000_000;
+const NAMES_BYTES_MAX: usize = 256 << 20;
 /// Characters of a value in the table.
 const SHOWN_MAX: usize = 40;
 
@@ -57,12 +58,15 @@ async fn newest(client: &Client, args: &LastArgs) -> Result<BTreeMap<String, Rea
         topics => topics.to_vec(),
     };
     let (since, filters) = (args.since.0, args.filters.clone());
-    let readings = Readings::since(client, &topics, since, filters, NAMES_MAX).await;
+    // JSON has complete values. The table needs one more character to know that it cuts one off.
+    let value_chars = if args.target.json { usize::MAX } else { SHOWN_MAX + 1 };
+    let limits = Limits { sensors: NAMES_MAX, names_bytes: NAMES_BYTES_MAX, value_chars };
+    let readings = Readings::since(client, &topics, since, filters, limits).await;
     let (mut readings, mut progress) = (readings.map_err(failure)?, Progress::new());
     readings.read(None, |records| progress.say(records)).await.map_err(failure)?;
     progress.end();
     if readings.is_full {
-        let most = format_count(NAMES_MAX as u64);
+        let most = format_count(readings.found.len() as u64);
         return Err(Failure::Failed(format!("there are more than {most} sensors: name a filter")));
     }
     Ok(readings.found)

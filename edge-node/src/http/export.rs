@@ -3,9 +3,10 @@
 
 use super::connection::Connection;
 use super::login::Access;
-use super::look::Look;
+use super::look::{Look, Turn};
 use super::operate::failed;
 use super::request::{Head, decoded};
+use super::response::text;
 use crate::cli::Format;
 use crate::cli::records::CSV_HEAD;
 use std::io;
@@ -29,7 +30,7 @@ impl Export {
     }
 
     pub async fn send(mut self, connection: &mut Connection<'_>, head: &Head) -> io::Result<()> {
-        let client = &connection.state.client;
+        let state = connection.state;
         let (kind, end) = match self.format {
             Format::Csv => ("text/csv; charset=utf-8", "csv"),
             _ => ("application/x-ndjson", "json"),
@@ -38,9 +39,17 @@ impl Export {
         let mut is_begun = false;
         loop {
             let format = self.format;
+            let Some(turn) = Turn::wait(state).await else {
+                if is_begun {
+                    // Unread responses time out, so the download resumes.
+                    continue;
+                }
+                return connection.write(&text(503, Turn::BUSY).encode(false, true)).await;
+            };
             let found =
-                self.look.go_on(client, |record| record.put(&mut body, format, false, false));
-            let is_complete = match found.await {
+                self.look.go_on(&turn, |record| record.put(&mut body, format, false, false)).await;
+            drop(turn);
+            let is_complete = match found {
                 Ok(found) => found.is_complete,
                 Err(error) if !is_begun => {
                     return connection.write(&failed(error).encode(false, true)).await;
@@ -60,8 +69,8 @@ impl Export {
                 connection.write(answer.as_bytes()).await?;
             }
             if !body.is_empty() {
-                connection.write(&piece(&body, head.is_old)).await?;
-                body.clear();
+                let piece = piece(std::mem::take(&mut body), head.is_old);
+                connection.write(&piece).await?;
             }
             if is_complete {
                 return match head.is_old {
@@ -74,9 +83,9 @@ impl Export {
 }
 
 /// RFC 9112, 7.1.
-fn piece(body: &[u8], is_old: bool) -> Vec<u8> {
+fn piece(body: Vec<u8>, is_old: bool) -> Vec<u8> {
     match is_old {
-        true => body.to_vec(),
-        false => [format!("{:x}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat(),
+        true => body,
+        false => [format!("{:x}\r\n", body.len()).as_bytes(), &body, b"\r\n"].concat(),
     }
 }

@@ -1,19 +1,58 @@
 //! Looks into the records of a topic, a bounded piece at a time: each look goes on where the one
 //! before it ended.
 
+use super::State;
 use super::request::Query;
 use crate::cli::consume::{Offsets, at_time, partitions_of};
 use crate::cli::records::Printed;
 use crate::moment::Moment;
+use smol::Timer;
+use smol::lock::MutexGuard;
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
-use weir_bridge::client::{
-    Client, Consumer, ConsumerSettings, EARLIEST, Error, FetchFrom, LATEST, OwnedRecord,
-};
+use weir_bridge::client::{Client, EARLIEST, Error, FetchFrom, LATEST, OwnedRecord};
+use weir_core::limit_reached;
 
 /// One look finds at most so many records and bytes, and takes so long.
 pub const RECORDS_MAX: usize = 500;
 const BYTES_MAX: usize = 1 << 20;
 pub const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Bytes of responses that clients have not read yet, above which no more records are read.
+const UNREAD_BYTES_MAX: usize = 8 << 20;
+/// The longest wait for clients to read their responses.
+const UNREAD_WAIT: Duration = Duration::from_secs(5);
+
+/// Permission to read records. Requests take turns, because each may hold several times the
+/// largest record until its response is sent.
+pub struct Turn<'a> {
+    client: &'a Client,
+    _guard: MutexGuard<'a, ()>,
+}
+
+impl Turn<'_> {
+    /// The error message for a request that gets no turn.
+    pub const BUSY: &'static str = "other clients do not read their answers: try again\n";
+
+    /// Waits for earlier requests, and for their clients to read the responses. Returns `None` if
+    /// they do not.
+    pub async fn wait(state: &State) -> Option<Turn<'_>> {
+        let guard = state.readings.turn().await;
+        let until = Instant::now() + UNREAD_WAIT;
+        while state.unread_bytes.get() >= UNREAD_BYTES_MAX {
+            if Instant::now() >= until {
+                limit_reached!(
+                    "HTTP clients have left {} MiB of responses unread: requests for records are \
+                     rejected until they read them or time out",
+                    UNREAD_BYTES_MAX >> 20
+                );
+                return None;
+            }
+            Timer::after(Duration::from_millis(10)).await;
+        }
+        Some(Turn { client: &state.client, _guard: guard })
+    }
+}
 
 /// Which records of a topic are looked for.
 pub struct Look {
@@ -104,12 +143,13 @@ impl Look {
         texts.any(|bytes| String::from_utf8_lossy(bytes).to_lowercase().contains(wanted))
     }
 
-    /// `take` gets what is found.
+    /// Passes the records that it finds to `take`.
     pub async fn go_on(
         &mut self,
-        client: &Client,
+        turn: &Turn<'_>,
         mut take: impl FnMut(Printed<'_>),
     ) -> Result<Found, Error> {
+        let client = turn.client;
         let until = Instant::now() + PATIENCE;
         let partitions = partitions_of(client, std::slice::from_ref(&self.topic), self.partition);
         let ends = at_time(client, &partitions.await?, LATEST).await?;
@@ -119,32 +159,30 @@ impl Look {
             partition: *partition,
             offset: *offset,
         };
-        let mut settings = ConsumerSettings::default();
-        settings.limits.max_wait = Duration::from_millis(100);
         let behind = next.iter().filter(|(partition, offset)| **offset < ends[*partition]);
-        let mut consumer =
-            Consumer::of_partitions(client.clone(), behind.map(from).collect(), settings);
+        let mut positions: Vec<FetchFrom> = behind.map(from).collect();
         let (mut found, mut bytes, mut read) = (0, 0, 0);
         let is_behind = |next: &Offsets| next.iter().any(|(it, offset)| *offset < ends[it]);
-        'reading: while is_behind(&next) && Instant::now() < until {
-            for batch in consumer.poll().await? {
-                let (topic, partition) = (&*batch.topic, batch.partition);
-                for record in &batch.records {
-                    if found >= self.records_max || bytes >= BYTES_MAX {
-                        break 'reading;
-                    }
-                    read += 1;
-                    next.insert((topic.into(), partition), record.offset + 1);
-                    if self.finds(record) {
-                        found += 1;
-                        bytes += record.value.as_ref().map_or(0, bytes::Bytes::len) + 100;
-                        take(Printed { topic, partition, record });
-                    }
-                }
+        let mut visit = |at: &FetchFrom, record: &OwnedRecord| {
+            if found >= self.records_max || bytes >= BYTES_MAX {
+                return ControlFlow::Break(());
             }
-            // Over what holds no records, such as what compaction has left.
-            for at in consumer.positions() {
+            read += 1;
+            if self.finds(record) {
+                found += 1;
+                bytes += size_of_record(record);
+                take(Printed { topic: &at.topic, partition: at.partition, record });
+            }
+            ControlFlow::Continue(())
+        };
+        // At least one fetch, so that a caller that loops makes progress on a slow gateway.
+        while is_behind(&next) {
+            let flow = client.scan(&mut positions, &mut visit).await?;
+            for at in &positions {
                 next.insert((at.topic.clone(), at.partition), at.offset);
+            }
+            if flow.is_break() || Instant::now() >= until {
+                break;
             }
         }
         let text = |((_, index), offset): (&(String, i32), &i64)| format!("{index}:{offset}");
@@ -153,4 +191,11 @@ impl Look {
         self.begin = Begin::At(next.into_iter().map(|((_, index), at)| (index, at)).collect());
         Ok(Found { at, is_complete, read })
     }
+}
+
+/// Roughly the bytes of a record when it is printed.
+fn size_of_record(record: &OwnedRecord) -> usize {
+    let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
+    let headers = record.headers.iter().map(|(name, value)| name.len() + len(value) + 8);
+    len(&record.key) + len(&record.value) + headers.sum::<usize>() + 100
 }

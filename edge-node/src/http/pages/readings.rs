@@ -7,7 +7,7 @@ use super::{Ask, Part, Parts};
 use crate::cli::output::counted;
 use crate::cli::said::said;
 use crate::moment::Moment;
-use crate::readings::{Reading, Readings};
+use crate::readings::{Reading, Readings, excerpt};
 use crate::units::{format_age, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
@@ -15,6 +15,8 @@ use weir_bridge::client::escaped;
 
 /// More rows than that nobody reads; a search finds the others.
 const ROWS_MAX: usize = 500;
+/// Characters of a name that are shown, and that its link searches for.
+const NAME_CHARS_MAX: usize = 256;
 const ORDERS: [(&str, &str); 3] =
     [("name", "by name"), ("silent", "silent ones first"), ("new", "newest first")];
 
@@ -58,15 +60,16 @@ fn shown(
         _ => {}
     }
     let now = Moment::now().0;
+    let short = |name: &str| excerpt(name.as_bytes(), NAME_CHARS_MAX);
     let records = |topic: &str, name: &str| match topic == name {
         true => format!("topic?name={}", escaped(topic)),
-        false => format!("topic?name={}&search={}", escaped(topic), escaped(name)),
+        false => format!("topic?name={}&search={}", escaped(topic), escaped(&short(name))),
     };
     let rows = html! {
         @for (name, reading) in found.iter().take(ROWS_MAX) {
             tr {
-                td { a href=(records(&reading.topic, name)) { (name) } }
-                td.text { (reading.short().unwrap_or_else(|| "none".into())) }
+                td { a href=(records(&reading.topic, name)) { (short(name)) } }
+                td.text { (reading.value.as_deref().unwrap_or("none")) }
                 td.n { (ago(reading.timestamp, now)) }
                 td { (reading.topic) }
             }

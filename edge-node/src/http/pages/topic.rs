@@ -1,12 +1,13 @@
 //! A topic: its records as they come, searched and saved; its configs; a record to try something
 //! out; its end.
 
-use super::super::look::Look;
+use super::super::look::{Look, Turn};
 use super::parts::{choice, curve, field, needed, table, time};
 use super::{Ask, Part, Parts};
 use crate::cli::configs::{self, Of, Setting};
-use crate::cli::output::{counted, lossy};
+use crate::cli::output::counted;
 use crate::cli::said::said;
+use crate::readings::excerpt;
 use maud::{Markup, html};
 use std::collections::VecDeque;
 use weir_bridge::client::{OwnedRecord, Topic, escaped};
@@ -14,6 +15,9 @@ use weir_bridge::client::{OwnedRecord, Topic, escaped};
 /// Records that a page keeps for its curve, and those that it shows.
 const KEPT: usize = 500;
 const ROWS: usize = 200;
+/// Characters that are kept of a key or value.
+const TEXT_CHARS: usize = 2_000;
+const BINARY_CHARS: usize = 200;
 const BEGINS: [(&str, &str); 6] = [
     ("", "the newest 50"),
     ("10min", "10 minutes ago"),
@@ -40,7 +44,11 @@ struct Row {
 
 impl Row {
     fn of(partition: i32, record: &OwnedRecord) -> Row {
-        let short = |bytes: &[u8]| lossy(bytes).chars().take(2_000).collect::<String>();
+        let short = |bytes: &[u8]| {
+            // Each byte of a picture may become a replacement character of three bytes.
+            let is_text = bytes.utf8_chunks().next().is_none_or(|it| it.invalid().is_empty());
+            excerpt(bytes, if is_text { TEXT_CHARS } else { BINARY_CHARS })
+        };
         Row {
             time: record.timestamp,
             partition,
@@ -65,13 +73,22 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
         None => Tail { look: Look::read(name, ask.query)?, rows: VecDeque::new(), found: 0 },
     };
     let mut new = Vec::new();
-    let found = tail.look.go_on(&ask.state.client, |it| new.push(Row::of(it.partition, it.record)));
+    let turn = Turn::wait(ask.state).await.ok_or(Turn::BUSY.trim_end())?;
+    let found = tail.look.go_on(&turn, |it| new.push(Row::of(it.partition, it.record)));
     let is_complete = found.await.map_err(|error| said(&error))?.is_complete;
+    drop(turn);
     tail.found += new.len() as u64;
     // Partitions come one after the other.
     new.sort_by_key(|row| row.time);
     tail.rows.extend(new);
     tail.rows.drain(..tail.rows.len().saturating_sub(KEPT));
+    // Older rows are only points of the curve.
+    for row in tail.rows.iter_mut().rev().skip(ROWS) {
+        row.key = None;
+        if row.number().is_none() {
+            row.value = None;
+        }
+    }
     let records = shown(&tail, is_complete);
     ask.memory.tail = Some(tail);
     ask.memory.is_behind = !is_complete;
