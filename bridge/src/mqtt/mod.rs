@@ -380,9 +380,8 @@ async fn begin(setup: &Setup) -> Option<(Hub, Client, bool)> {
         let found = crate::ingest::topics::open_by_all_means(&client, &wanted).await;
         hub.ingest.opened(topic, &found, Instant::now());
     }
-    // The topics of the rules are there before the first message: who consumes them finds them.
-    for topic in hub.rule_topics.clone().into_iter().flatten() {
-        hub.ingest.is_open(topic);
+    if restored.topics().next().is_some() {
+        hub.open_rule_topics();
     }
     if hub.rule_topics.contains(&None) {
         hub.existing_topics = crate::ingest::topics::names(&client).await.into_iter().collect();

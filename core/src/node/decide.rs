@@ -66,10 +66,7 @@ impl Node {
             Change::Record(record) => (Vec::from([record]), Then::Nothing),
             Change::Asked(asker, ask) => self.decide_asked(now, asker, ask),
             Change::Admin(caller, request) => self.decide_admin(now, caller, request),
-            Change::CreateTopics(caller, request) => {
-                let asking = self.connections.asking(caller, &self.rights);
-                super::topics::create_topics(plan(&mut self.rng), settings, asking, caller, request)
-            }
+            Change::CreateTopics(caller, request) => self.decide_create_topics(caller, request),
             Change::DeleteTopics(caller, request) => {
                 let asking = self.connections.asking(caller, &self.rights);
                 super::topics::delete_topics(plan(&mut self.rng), image, asking, caller, request)

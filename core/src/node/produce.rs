@@ -26,7 +26,7 @@ use crate::error::ErrorCode;
 use crate::limits;
 use crate::log::{Append, AppendError, Log};
 use crate::metadata::{Image, Topic, is_internal};
-use crate::types::{Offset, PartitionNumber, Time};
+use crate::types::{Offset, PartitionNumber, Time, TopicId};
 use crate::wire::produce::{
     BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceResponse,
@@ -82,6 +82,8 @@ struct Leader<'a> {
     /// Whether partitions take a transaction only if its coordinator knows of them.
     asks_coordinators: bool,
     sent_back: &'a mut SentBack,
+    /// Topics that are being replaced.
+    replaced: &'a [TopicId],
     /// The ends that the answer waits for.
     waits: Vec<(PartitionNumber, Offset)>,
     /// What was appended that others follow.
@@ -120,6 +122,7 @@ impl Node {
             judged,
             asks_coordinators,
             sent_back: &mut self.produces.sent_back,
+            replaced: if self.changes.is_idle() { &[] } else { &self.produces.replaced },
             waits: Vec::new(),
             followed: Vec::new(),
         };
@@ -208,6 +211,9 @@ impl Leader<'_> {
                 ErrorCode::INVALID_TOPIC_EXCEPTION,
                 "Internal topics are not written to.",
             );
+        }
+        if self.replaced.contains(&topic.id) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
         let leader = self.replicas.leader(number)?;
         if self.acks == Acks::All {

@@ -13,7 +13,7 @@ use crate::auth::Operation;
 use crate::error::ErrorCode;
 use crate::metadata::configs::{Configs, DEFINITIONS};
 use crate::metadata::{Image, NewTopic, Plan, Record, Refusal, Topic};
-use crate::types::{PartitionNumber, Time, TopicId};
+use crate::types::{Offset, PartitionNumber, Time, TopicId};
 use crate::wire::topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
     CreatePartitionsResponse, CreatePartitionsTopicResult, CreateTopicsRequest,
@@ -26,8 +26,10 @@ use alloc::vec::Vec;
 /// What a decider says: the records that make it true, and what follows.
 type Decision = (Vec<Record>, Then);
 
-pub(super) fn create_topics(
+/// `unused` are the placeholders that the request may replace.
+fn create_topics(
     mut plan: Plan<'_>,
+    unused: &[&Topic],
     settings: &Settings,
     asking: Asking<'_>,
     caller: Caller,
@@ -41,7 +43,7 @@ pub(super) fn create_topics(
     for topic in &request.topics {
         let planned = match named.get(topic.name.as_str()) {
             Some(1) if !asking.may_create_topic(&topic.name) => Err(forbidden()),
-            Some(1) => create_topic(&mut plan, settings, caller.version, topic),
+            Some(1) => create_topic(&mut plan, unused, settings, caller.version, topic),
             _ => {
                 let message = "Duplicate topic name.";
                 Err(Refusal::new(ErrorCode::INVALID_REQUEST, message))
@@ -72,6 +74,7 @@ pub(super) fn create_topics(
 
 fn create_topic(
     plan: &mut Plan<'_>,
+    unused: &[&Topic],
     settings: &Settings,
     version: i16,
     topic: &CreatableTopic,
@@ -82,7 +85,7 @@ fn create_topic(
         let message = "Defaults are for CreateTopics 4 and above.";
         return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
     }
-    let new = NewTopic {
+    let mut new = NewTopic {
         name: topic.name.clone(),
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor,
@@ -93,7 +96,16 @@ fn create_topic(
             .collect(),
         configs: topic.configs.iter().map(|c| (c.name.clone(), c.value.clone())).collect(),
     };
-    let created = plan.create_topic(&new, settings.new_topics())?;
+    let created = match unused.iter().find(|old| old.name == new.name) {
+        Some(old) => {
+            // The default for this topic is what its rule says.
+            if chosen && new.partitions == -1 {
+                new.partitions = old.partitions.len() as i32;
+            }
+            plan.replace_topic(old, &new, settings.new_topics())?
+        }
+        None => plan.create_topic(&new, settings.new_topics())?,
+    };
     let image = plan.image();
     let set: Configs = new.configs.into_iter().filter_map(|(n, v)| Some((n, v?))).collect();
     let configs = DEFINITIONS.iter().map(|definition| {
@@ -219,6 +231,37 @@ fn forbidden() -> Refusal {
 }
 
 impl Node {
+    /// Decides a CreateTopics request. It may name a [placeholder](Topic::is_placeholder) that has
+    /// never held a record, if its client may delete that. Only a standalone gateway knows this
+    /// for certain: on a site, another leader may be appending the first record right now.
+    pub(super) fn decide_create_topics(
+        &mut self,
+        caller: Caller,
+        request: CreateTopicsRequest,
+    ) -> Decision {
+        let (image, asking) = (&self.image, self.connections.asking(caller, &self.rights));
+        let is_for_devices = self.connections.is_for_devices(caller.conn);
+        let is_standalone = image.brokers().all(|broker| broker.node == self.settings.node);
+        let is_empty = |number: &PartitionNumber| {
+            self.log.partition(*number).is_some_and(|view| view.log_end == Offset::ZERO)
+        };
+        let named = request.topics.iter().filter_map(|topic| image.topic(&topic.name));
+        let unused: Vec<&Topic> = named
+            .filter(|topic| is_standalone && !is_for_devices && topic.is_placeholder())
+            .filter(|topic| topic.partitions.iter().all(is_empty))
+            .filter(|topic| asking.may_topic(Operation::Delete, &topic.name))
+            .collect();
+        let plan = Plan::new(image, self.settings.node, &mut self.rng);
+        let plan = if is_for_devices { plan.for_placeholders() } else { plan };
+        let decision = create_topics(plan, &unused, &self.settings, asking, caller, request);
+        let deleted = decision.0.iter().filter_map(|record| match record {
+            Record::TopicDeleted { id } => Some(*id),
+            _ => None,
+        });
+        self.produces.replaced = deleted.collect();
+        decision
+    }
+
     /// Topics are gone from the image: their partitions, and no others, go from the log, and
     /// whoever waits is told. A start replays each deletion when the image does not know yet what
     /// was created after it.

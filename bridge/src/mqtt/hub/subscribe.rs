@@ -332,6 +332,13 @@ impl Hub {
         self.delivery.grown(topic, &self.ingest);
     }
 
+    /// Has the topics opened whose rules always name the same one.
+    pub(crate) fn open_rule_topics(&mut self) {
+        for topic in self.rule_topics.iter().flatten() {
+            self.ingest.is_open(*topic);
+        }
+    }
+
     /// The name of the topic of retained messages.
     pub(crate) fn retained_topic(ingest: &mut crate::ingest::Ingest) -> TopicNumber {
         ingest.topic(RETAINED, 1, true)

@@ -49,6 +49,7 @@ use crate::slab::Key;
 use crate::tls::Acceptor;
 use smol::{LocalExecutor, Timer};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::TcpStream;
 use std::rc::{Rc, Weak};
@@ -269,13 +270,36 @@ impl Net {
     }
 
     /// Opens the topics that are wanted.
+    ///
+    /// The topics of the rules are created at once, so that consumers find them before the first
+    /// reading. They are opened only when a client needs a topic, because until then an operator
+    /// may create them anew with other partitions.
     pub async fn open_topics(self: Rc<Net>) {
+        if !self.hub.borrow().ingest.has_wanted() {
+            self.create_rule_topics();
+        }
+        while !self.hub.borrow().ingest.has_wanted() {
+            self.open.wait().await;
+        }
+        self.hub.borrow_mut().open_rule_topics();
         loop {
             while let Some(wanted) = self.hub.borrow_mut().ingest.next_wanted() {
                 let net = self.clone();
                 self.begin(net.open_topic(wanted));
             }
             self.open.wait().await;
+        }
+    }
+
+    fn create_rule_topics(&self) {
+        let hub = self.hub.borrow();
+        for topic in hub.rule_topics.iter().flatten().collect::<BTreeSet<_>>() {
+            let (client, wanted) = (self.client.clone(), hub.ingest.wanted(*topic));
+            self.begin(async move {
+                if let Err(error) = topics::open(&client, &wanted).await {
+                    log::warn!("mqtt: {error}; trying again when the first message arrives");
+                }
+            });
         }
     }
 

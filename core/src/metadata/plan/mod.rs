@@ -2,6 +2,7 @@
 //! it.
 
 mod alter;
+mod placeholder;
 
 pub use alter::{Change, ConfigOperation};
 
@@ -71,6 +72,10 @@ pub struct Plan<'a> {
     next_partition: u32,
     partitions_count: usize,
     new_names: BTreeSet<String>,
+    /// The topic whose name the one that is being planned may take.
+    replaced: Option<TopicId>,
+    /// Whether the topics that it creates are placeholders.
+    creates_placeholders: bool,
 }
 
 /// Where new partitions shall be.
@@ -111,6 +116,8 @@ impl<'a> Plan<'a> {
             next_partition: image.next_partition,
             partitions_count: image.partitions_count(),
             new_names: BTreeSet::new(),
+            replaced: None,
+            creates_placeholders: false,
         }
     }
 
@@ -326,7 +333,11 @@ impl<'a> Plan<'a> {
 
     /// Kafka's rule: names that differ only in `.` and `_` would share a metric.
     fn check_collision(&self, name: &str) -> Result<(), Refusal> {
-        if self.image.topic(name).is_some() || self.new_names.contains(name) {
+        let existing = self.image.topic(name);
+        if existing.is_some_and(|topic| self.replaced == Some(topic.id)) {
+            return Ok(());
+        }
+        if existing.is_some() || self.new_names.contains(name) {
             let message = format!("Topic '{name}' already exists.");
             return Err(Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, message));
         }
@@ -364,6 +375,7 @@ impl<'a> Plan<'a> {
     fn new_id(&mut self) -> TopicId {
         loop {
             let id = TopicId(self.rng.uuid());
+            let id = if self.creates_placeholders { placeholder::marked(id) } else { id };
             if !id.to_string().starts_with('-') && self.image.topic_by_id(id).is_none() {
                 return id;
             }

@@ -17,6 +17,8 @@ pub(in crate::node) struct Produces {
     /// Requests whose batches are looked into first.
     pub checks: Checks,
     pub sent_back: SentBack,
+    /// Empty topics that the change in flight replaces. They accept no records meanwhile.
+    pub replaced: Vec<crate::types::TopicId>,
     /// Who waits for which end of a partition, ascending by the end that it waits for.
     by_partition: BTreeMap<(PartitionNumber, Acks), VecDeque<(Offset, u64)>>,
     deadlines: BTreeSet<(Time, u64)>,
