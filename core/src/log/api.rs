@@ -151,7 +151,7 @@ pub enum ReplaceError {
     UnknownPartition,
     /// A part of the partition is being replaced already.
     Busy,
-    /// No slots are left but those of the meta lane.
+    /// There is no room for the replacements.
     Full,
     Fenced,
 }

@@ -61,6 +61,10 @@ pub enum Fault {
     UncutArrivals,
     /// Recovery forgets transactions.
     ForgetTransactions,
+    /// Slots without live records wait for the next periodic checkpoint, however few are free.
+    NoCheckpointForSlots,
+    /// Internal topics may use every slot.
+    NoMetaReserve,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

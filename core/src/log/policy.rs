@@ -14,8 +14,8 @@ pub enum RetentionClass {
     /// Compacted topics, what survived the cleaning of any slot, and records that expire within
     /// [`RetentionClass::MEDIUM_MS_MAX`]: beside those of a week they would leave slots half dead.
     Compacted = 2,
-    /// The node's own records, and checkpoints. Appends to it may use the slots that are kept back
-    /// from user data.
+    /// The node's own records, and checkpoints. Appends to it may use slots that are kept back from
+    /// user data.
     Meta = 3,
 }
 

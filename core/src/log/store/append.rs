@@ -4,7 +4,6 @@ use crate::log::api::{Append, AppendError};
 use crate::log::faults::Fault;
 use crate::log::policy::{Policy, RetentionClass};
 use crate::log::store::index::partition::Partition;
-use crate::log::store::writer::lanes::GROUP_BYTES_MAX;
 use crate::log::store::writer::pending::Pending;
 use crate::log::store::{Phase, Store};
 use crate::types::{Offset, PartitionNumber, Time};
@@ -18,7 +17,6 @@ impl Store {
         if !matches!(self.phase, Phase::Running) {
             return Err(AppendError::Fenced);
         }
-        let index_full = self.is_index_full();
         let Some(partition) = self.partitions.get_mut(&append.partition) else {
             return Err(AppendError::UnknownPartition);
         };
@@ -28,14 +26,13 @@ impl Store {
         }
         partition.lane = self.writer.lane_of(append.partition, partition);
         let lane = partition.lane;
-        let room = || self.writer.has_room(&self.space, &self.geometry, lane, &append.batch);
         // A truncation waits in another lane, because slots are short.
-        let waits = partition.policy.lane != lane;
-        let full = self.space.disk_full || index_full || !room();
-        if lane != RetentionClass::Meta && full || lane == RetentionClass::Meta && waits {
+        let waits = lane == RetentionClass::Meta && partition.policy.lane != lane;
+        if waits || !self.admit(lane, &append) {
             self.stats.full_refusals += 1;
             return Err(AppendError::Full);
         }
+        let partition = self.partitions.get_mut(&append.partition).expect("it was found above");
         partition.note_epoch(append.leader_epoch, append.base_offset);
         let begun = partition.epochs.last().filter(|&&(epoch, _)| epoch == append.leader_epoch);
         let epoch_start = begun.map_or(append.base_offset, |&(_, start)| start);
@@ -43,19 +40,11 @@ impl Store {
         partition.log_end = pending.end_offset();
         partition.max_timestamp = partition.max_timestamp.max(pending.max_timestamp);
         partition.producers.apply(&append.header, append.base_offset);
-        self.stats.payload_bytes += append.batch.len() as u64;
+        let bytes = append.batch.len() as u64;
+        partition.appended_bytes = partition.appended_bytes.saturating_add(bytes);
+        self.stats.payload_bytes += bytes;
         self.writer.push(now, lane, pending);
         Ok(())
-    }
-
-    pub fn is_too_busy_for(&self, bytes: usize) -> bool {
-        let pending: usize = self.writer.lanes.iter().map(|lane| lane.pending_bytes).sum();
-        if pending < GROUP_BYTES_MAX || !self.is_running() {
-            return false;
-        }
-        // As the writer counts: half of each slot. One more is for headers and padding.
-        let slots = (pending + bytes).div_ceil(self.geometry.slot_bytes as usize / 2) + 1;
-        (self.space.free().saturating_sub(self.space.reserve()) as usize) < slots
     }
 
     /// Returns whether its records have another policy now.

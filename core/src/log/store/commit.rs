@@ -64,6 +64,7 @@ impl Store {
                 match frame.header.kind {
                     Kind::Replace => {
                         self.moved(group.place, group.seq, frame, commit.truncations.until(number));
+                        committed.something_died |= frame.is_rewrite();
                     }
                     Kind::Truncate => {
                         self.truncated(group.seq, number);
@@ -149,25 +150,10 @@ impl Store {
         moved.into_keys().collect()
     }
 
-    /// Frees slots without live records. Requests a checkpoint if that would free more and slots
-    /// are short.
-    pub(super) fn sweep(&mut self) {
-        let footers = &mut self.footers;
-        let more = self.space.sweep(self.checkpointer.as_of(), |slot| footers.forget(slot));
-        // A checkpoint is worth its bytes if it frees many times as many, or if slots are nearly
-        // used up.
-        let frees = u64::from(more) * u64::from(self.geometry.slot_bytes);
-        let worth = frees >= 16 * self.checkpointer.bytes()
-            || self.space.free() <= self.space.reserve() + RetentionClass::ALL.len() as u32;
-        if more > 0 && worth && self.space.free() <= self.space.pressure() {
-            self.checkpointer.wanted = true;
-        }
-    }
-
     fn commit_failed(&mut self, now: Time, commit: Commit) {
         self.writer.failures_in_row += 1;
         if self.writer.failures_in_row >= 2 {
-            return self.fence();
+            return self.fence("two writes failed in a row");
         }
         log::warn!(
             "a write or flush of the log failed: its slots are abandoned, its records are written \
@@ -283,10 +269,9 @@ impl Store {
         }
     }
 
-    pub(super) fn fence(&mut self) {
+    pub(super) fn fence(&mut self, reason: &str) {
         log::error!(
-            "the log is fenced, as two writes failed in a row: rejecting writes until a restart; \
-             reads go on"
+            "the log is fenced, as {reason}: rejecting writes until a restart; reads go on"
         );
         self.phase = Phase::Fenced;
         self.emit(Event::Fenced);

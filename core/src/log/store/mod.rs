@@ -15,6 +15,7 @@
 //! | operations | |
 //! |---|---|
 //! | `append`, `trim`, `truncate`, `delete`, `replace` | changes of partitions |
+//! | `room` | who may use the last free slots, and how slots are freed |
 //! | `write`, `commit` | closing a commit, and its end |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
 //! | `start` | from recovery to a running store |
@@ -37,6 +38,7 @@ mod delete;
 mod fetch;
 mod load;
 pub mod replace;
+pub mod room;
 mod search;
 mod start;
 mod transactions;
@@ -58,6 +60,7 @@ use crate::log::store::reader::footers::Footers;
 use crate::log::store::reader::questions::Questions;
 use crate::log::store::reader::tail::Tail;
 use crate::log::store::recovery::Recovery;
+use crate::log::store::room::Rejected;
 use crate::log::store::writer::checkpoint::Checkpointer;
 use crate::log::store::writer::commit::Commit;
 use crate::log::store::writer::lanes::Writer;
@@ -106,6 +109,8 @@ pub struct Store {
     /// retention clock.
     expired: BTreeSet<PartitionNumber>,
     expired_since_ms: i64,
+    /// Appends that were rejected for lack of slots since upkeep last asked.
+    rejected: Rejected,
     notices: VecDeque<Notice>,
     stats: Stats,
 }
@@ -148,7 +153,7 @@ pub enum Notice {
 pub struct Committed {
     /// Bytes of new batches in partitions that are compacted.
     pub compacted_bytes: u64,
-    /// Records of a slot have expired or were truncated.
+    /// Records of a slot have expired, or were truncated or replaced.
     pub something_died: bool,
 }
 
@@ -175,6 +180,7 @@ impl Store {
             arrivals_logged_ms: 0,
             expired: BTreeSet::new(),
             expired_since_ms: 0,
+            rejected: Rejected::default(),
             notices: VecDeque::new(),
             stats: Stats::default(),
             settings,
@@ -300,12 +306,8 @@ impl Store {
         self.checkpointer.as_of()
     }
 
-    /// Requests a commit if a checkpoint is due, as it may free slots. Returns whether a checkpoint
-    /// is due or being written.
-    pub fn hurry_checkpoint(&mut self, now: Time) -> bool {
-        if self.checkpointer.wanted {
-            self.writer.wake(now);
-        }
+    /// Whether a checkpoint is requested or being written.
+    pub fn is_checkpointing(&self) -> bool {
         self.checkpointer.is_busy()
     }
 

@@ -7,7 +7,7 @@
 //!
 //! Frames wait until a commit has room for them: a commit takes at most [`MOVE_BYTES_MAX`], and
 //! none if a checkpoint is taken with it, as that has to find the whole commit in memory. They may
-//! use the slots that are reserved for cleaning, not those of the meta lane.
+//! use reserved slots: see `room`.
 //!
 //! # Rewriting a partition (key compaction)
 //!
@@ -47,6 +47,13 @@ pub enum Copies {
     Dropped,
 }
 
+/// The retention clock and the partition's count of appended bytes when a compaction began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Began {
+    pub date_ms: Option<i64>,
+    pub appended_bytes: u64,
+}
+
 impl Store {
     /// Puts batches and holes in the place of what a partition has at their offsets, or has lost.
     /// Compaction hears when they are durable, and others by [`Event::Replaced`]. See the module
@@ -64,9 +71,6 @@ impl Store {
         let partition = self.partitions.get(&number).ok_or(ReplaceError::UnknownPartition)?;
         if self.moves.is_rewriting(number) || replacements.is_empty() {
             return Err(ReplaceError::Busy);
-        }
-        if self.space.free() < self.space.meta_reserve() + 2 || self.is_index_full() {
-            return Err(ReplaceError::Full);
         }
         let mut end = Offset(i64::MIN);
         let mut frames = Vec::with_capacity(replacements.len());
@@ -88,6 +92,14 @@ impl Store {
             end = offsets.end;
         }
         assert!(end <= partition.durable_end, "only what is durable is replaced");
+        let bytes: usize = frames.iter().map(|frame| frame.header.frame_bytes()).sum();
+        let has_room = match reason {
+            RewriteReason::Compaction => bytes <= self.move_room_bytes(),
+            RewriteReason::Repair => self.space.free() > self.space.meta_reserve(),
+        };
+        if !has_room || self.is_index_full() {
+            return Err(ReplaceError::Full);
+        }
         // Copies that the cleaner has not written yet would supersede the replacement.
         self.moves
             .queue
@@ -141,11 +153,13 @@ impl Store {
         }
     }
 
-    /// A partition is compacted up to there; what came since `began` is not.
-    pub fn note_compacted(&mut self, number: PartitionNumber, end: Offset, began: Option<i64>) {
+    /// A partition is compacted up to `end`; what came since `began` is not.
+    pub fn note_compacted(&mut self, number: PartitionNumber, end: Offset, began: Began) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.cleaned = partition.cleaned.max(end);
-            partition.dirty_since = began;
+            partition.dirty_since = began.date_ms;
+            partition.appended_bytes =
+                partition.appended_bytes.saturating_sub(began.appended_bytes);
         }
     }
 
@@ -154,16 +168,17 @@ impl Store {
         self.space.free_early(slot);
     }
 
-    /// Whether the next waiting frame has slots, apart from those of the meta lane. If none waits:
-    /// whether one slot may be opened, which is enough for the rest of a slot that is being
-    /// cleaned.
+    /// Whether there is room for the next waiting frame; if none waits, for a small one.
     pub fn has_room_to_move(&self) -> bool {
-        let next = self.moves.queue.front().map(|(lane, frame)| (*lane, &frame.body));
-        let wanted = match next {
-            Some(_) => self.writer.slots_wanted(&self.geometry, next),
-            None => 1,
-        };
-        self.space.free() >= self.space.meta_reserve() + wanted
+        match self.moves.queue.front() {
+            Some((lane, frame)) => self.lane_for_move(*lane, frame.body.len()).is_some(),
+            None => self.move_room_bytes() > 0,
+        }
+    }
+
+    /// The most that one commit relocates, in bytes, unless a single frame is larger.
+    pub fn move_bytes_max(&self) -> usize {
+        MOVE_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4)
     }
 
     /// Whether frames that a commit took wait for the next one.
@@ -183,15 +198,18 @@ impl Store {
         if !self.moves.is_waiting() || self.has_moves_pending() {
             return;
         }
-        let bytes_max = MOVE_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4);
-        let mut bytes = 0;
-        while let Some((_, frame)) = self.moves.queue.front() {
+        let (mut bytes, mut previous) = (0, None);
+        while let Some(&(wanted, ref frame)) = self.moves.queue.front() {
             bytes += frame.header.frame_bytes();
-            let full = bytes > bytes_max && !self.faults.has(Fault::UnboundedMoves);
-            if full && bytes > frame.header.frame_bytes() || !self.has_room_to_move() {
+            let full = bytes > self.move_bytes_max() && !self.faults.has(Fault::UnboundedMoves);
+            let Some(lane) = self.lane_for_move(wanted, frame.body.len()) else { break };
+            // Frames keep their order only within one lane of a commit.
+            let changes_lane = previous.is_some_and(|(same, used)| same == wanted && used != lane);
+            if full && previous.is_some() || changes_lane {
                 break;
             }
-            let Some((lane, frame)) = self.moves.queue.pop_front() else { break };
+            previous = Some((wanted, lane));
+            let Some((_, frame)) = self.moves.queue.pop_front() else { break };
             self.writer.push(now, lane, frame);
         }
     }

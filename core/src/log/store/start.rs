@@ -63,9 +63,6 @@ impl Store {
         let is_short = self.space.free() <= self.space.reserve()
             && !recovery.faults.has(Fault::NoFirstCheckpoint);
         self.checkpointer.wanted = is_short || recovery.visited.len() > VISITED_MAX;
-        if self.checkpointer.wanted {
-            self.writer.wake(now);
-        }
         self.stats.start_bytes_read = recovery.bytes_read;
         if recovery.verdict.missing > 0 {
             log::error!(
@@ -85,19 +82,26 @@ impl Store {
         for (slot, index) in recovery.indexes {
             self.footers.insert(slot, index);
         }
-        for carry in core::mem::take(&mut recovery.carried) {
-            self.carry(now, carry);
-        }
         self.sweep();
+        // Taken before the owner can append, so that the first commit already frees slots.
+        if self.checkpointer.wanted && !self.faults.has(Fault::NoFirstCheckpoint) {
+            self.close_commit(now);
+        }
+        // The meta lane opens a slot in any case, so its copies come first and are always made.
+        // Those of each other lane need a slot to spare.
+        let spare = self.space.free().saturating_sub(self.space.pressure() + 1);
+        let carried = core::mem::take(&mut recovery.carried);
+        for (index, carry) in (0..).zip(carried.into_iter().rev()) {
+            let lane = RetentionClass::checked(self.space.slot(carry.slot).lane);
+            if lane == RetentionClass::Meta || index < spare {
+                self.carry(now, lane, carry);
+            }
+        }
     }
 
     /// Copies the live batches of a nearly empty slot.
-    pub(super) fn carry(&mut self, now: Time, carry: Carry) {
+    fn carry(&mut self, now: Time, lane: RetentionClass, carry: Carry) {
         let Carry { slot, frames: Some(frames), .. } = carry else { return };
-        if self.space.free() <= self.space.pressure() {
-            return;
-        }
-        let lane = RetentionClass::checked(self.space.slot(slot).lane);
         for (at, frame) in frames {
             let header = &frame.header;
             let (number, base, end) = (header.partition, header.base_offset, header.end_offset());

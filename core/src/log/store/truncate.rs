@@ -23,7 +23,6 @@ use crate::log::store::writer::pending::Pending;
 use crate::log::store::{Phase, Store};
 use crate::types::{Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 impl Store {
     pub fn truncate(&mut self, now: Time, number: PartitionNumber, to: Offset) -> Option<Offset> {
@@ -117,15 +116,13 @@ impl Store {
             partition == number && matches!(kind, Kind::Batch | Kind::Truncate)
         };
         let waits = self.writer.lanes[lane as usize].pending.iter().any(waits);
-        let has_room = || self.writer.has_room(&self.space, &self.geometry, lane, &Bytes::new());
-        if lane != RetentionClass::Meta
+        let is_diverted = lane != RetentionClass::Meta
             && !waits
-            && !has_room()
-            && !self.faults.has(Fault::TruncateFromReserve)
-        {
-            partition.lane = RetentionClass::Meta;
-        }
-        partition.lane
+            && !self.has_room_for_data(lane, 0, self.space.reserve())
+            && !self.faults.has(Fault::TruncateFromReserve);
+        let lane = if is_diverted { RetentionClass::Meta } else { lane };
+        self.partitions.entry(number).and_modify(|partition| partition.lane = lane);
+        lane
     }
 
     /// The truncate frame is written with that group. Open slots of other lanes hold older records

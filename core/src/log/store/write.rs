@@ -66,7 +66,7 @@ impl Store {
             let is_whole = barrier || meta_first && lane == RetentionClass::Meta;
             while !self.writer.lanes[lane as usize].pending.is_empty() {
                 if !self.write_group(lane, &mut commit) {
-                    return self.fence();
+                    return self.fence("it has no free slot (raise flash.bytes)");
                 }
                 if !is_whole && !self.takes_another_group(lane, &commit) {
                     break;
@@ -253,6 +253,9 @@ impl Store {
     }
 
     fn open_slot(&mut self, lane: RetentionClass) -> Option<()> {
+        if self.space.free() == 0 && lane == RetentionClass::Meta {
+            self.free_for_checkpoint();
+        }
         let slot = self.space.take(lane as u8)?;
         self.tail.forget_slot(slot);
         self.footers.forget(slot);

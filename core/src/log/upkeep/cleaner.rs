@@ -15,21 +15,25 @@
 //! Live bytes are known from the runs in memory: a choice looks at each run once and reads nothing.
 //! They include frame headers but not the padding of groups, like the copy. The best slot has the
 //! largest `(1 - u) * age / (1 + u)`, `u` being its live share: the gain for the bytes read and
-//! written, weighted by age, as old records have shown that they stay. A slot whose records all
-//! expire before the free slots are used up, at the present rate of writing, is not cleaned.
+//! written, weighted by age, as old records have shown that they stay. While slots are not yet
+//! short, one whose records all expire before the free slots are used up is not cleaned, unless it
+//! is nearly empty.
 //!
 //! # How hard
 //!
-//! Cleaning begins when 10 % is free, with slots at most half live; at 8 %, three quarters. If
-//! there are none, the oldest records expire where policies allow it; and if there are none of
-//! these, slots up to 7/8 live are cleaned. Slots with damage are left alone: see `salvage`.
+//! Cleaning begins when 13 % is free, before the first warning, with slots at most a quarter live;
+//! at 10 %, half; at 8 %, three quarters. If there are none, the oldest records expire where
+//! policies allow it; and if there are none of these, slots up to 7/8 live are cleaned. Slots with
+//! damage are left alone: see `salvage`.
 
 use crate::batch::Header as BatchHeader;
+use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
 use crate::log::store::index::space::SlotState;
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::log::store::layout::frame_seed;
+use crate::log::store::room::{IdleSlot, Rejected};
 use crate::log::store::writer::pending::Pending;
 use crate::log::upkeep::rewrite::{Got, Task, Want};
 use crate::types::{Offset, PartitionNumber};
@@ -42,8 +46,9 @@ use bytes::Bytes;
 const READ_BYTES_MAX: u32 = 4 << 20;
 
 /// How much of a slot may be live, in sixteenths.
+const SPARSE: u64 = 4;
 const SOFT: u64 = 8;
-const HARD: u64 = 12;
+pub const HARD: u64 = 12;
 pub const LAST: u64 = 14;
 
 #[derive(Debug, Default)]
@@ -98,6 +103,8 @@ struct SlotContents {
     /// When the last of it expires, by retention's clock.
     expires: i64,
     busy: bool,
+    /// Some of its records may not expire early.
+    stays: bool,
 }
 
 impl Cleaner {
@@ -119,6 +126,12 @@ impl Cleaner {
 
     pub fn abort(&mut self) {
         self.state = State::Idle;
+    }
+
+    /// There was no room for the copies: nothing is chosen until that may have changed.
+    pub fn give_up(&mut self, store: &Store) {
+        self.abort();
+        self.nothing = Some((LAST, store.space().free(), store.space().next_seg_seq));
     }
 
     /// The copies are durable: the slot goes on, or is done.
@@ -146,13 +159,13 @@ impl Cleaner {
     /// sixteenths.
     pub fn choose(&mut self, store: &Store, share_max: Option<u64>) -> bool {
         let space = store.space();
-        let free = space.free() + space.dead;
-        let short = free <= space.pressure() + (space.count() / 50).max(1);
-        if !short || !store.has_room_to_move() {
-            return false;
-        }
-        let hard = if free <= space.pressure() { HARD } else { SOFT };
-        let share_max = share_max.unwrap_or(hard);
+        let usual = match space.available() {
+            free if free <= space.pressure() => HARD,
+            free if free <= space.pressure() + (space.count() / 50).max(1) => SOFT,
+            free if free <= space.tight() => SPARSE,
+            _ => return false,
+        };
+        let share_max = share_max.unwrap_or(usual);
         let at = (space.free(), space.next_seg_seq);
         if self.nothing.is_some_and(|(share, a, b)| share >= share_max && (a, b) == at) {
             return false;
@@ -168,23 +181,26 @@ impl Cleaner {
         let slot_bytes = u64::from(store.geometry().slot_bytes);
         let slots = slot_contents(store);
         let slack = store.space().free().saturating_sub(store.space().reserve());
-        let lasts_ms = u64::from(slack) * slot_bytes * 1000 / self.rate.max(1);
+        let lasts_ms = (u64::from(slack) * slot_bytes * 1000).checked_div(self.rate).unwrap_or(0);
+        let room = store.move_room_bytes() as u64;
         let mut best: Option<(u64, u32)> = None;
         for (number, slot) in store.space().iter() {
             let contents = slots[number as usize];
             let excluded = self.excluded.get(&number) == Some(&slot.seg_seq);
             let usable = slot.state == SlotState::Sealed && slot.runs > 0 && !excluded;
-            if !usable || contents.busy || store.space().pinned.contains(&number) {
+            let stays_pinned = store.space().pinned.contains(&number) && !store.can_unpin();
+            if !usable || contents.busy || stays_pinned {
                 continue;
             }
             let live = store.space().framed(number, contents.live);
-            if live * 16 > slot_bytes * share_max || is_close(store, number, contents.live) {
+            let is_worth = live * 16 <= slot_bytes * share_max;
+            if !is_worth || live >= room || is_close(store, number, contents.live) {
                 continue;
             }
             let expires_ms = contents.expires.saturating_sub(store.clock().open_ms);
-            if contents.expires < i64::MAX
-                && expires_ms <= i64::try_from(lasts_ms).unwrap_or(i64::MAX)
-            {
+            let expires_in_time = contents.expires < i64::MAX
+                && expires_ms <= i64::try_from(lasts_ms).unwrap_or(i64::MAX);
+            if expires_in_time && share_max <= SOFT && live * 16 > slot_bytes * SPARSE {
                 continue;
             }
             let age = (store.space().next_seg_seq - slot.seg_seq).min(1 << 30);
@@ -279,6 +295,27 @@ impl Task for Cleaner {
     }
 }
 
+/// An open slot that would make room for rejected appends if it were sealed, because it could then
+/// be freed, cleaned or expired.
+pub fn worth_sealing(store: &Store, rejected: Rejected) -> Option<IdleSlot> {
+    let slots = slot_contents(store);
+    let half = u64::from(store.geometry().slot_bytes) / 2;
+    let live = |slot: u32| store.space().framed(slot, slots[slot as usize].live);
+    let is_worth = |idle: &IdleSlot| {
+        let (live, stays) = (live(idle.slot), slots[idle.slot as usize].stays);
+        let can_clean = live <= half && live < store.move_room_bytes() as u64;
+        // These two lanes need a new slot at once, so they gain only the dead bytes: at least a
+        // quarter of the slot.
+        let has_dead = u64::from(idle.used_bytes) >= live + half / 2;
+        match idle.lane {
+            RetentionClass::Short | RetentionClass::Long => !stays || can_clean,
+            RetentionClass::Compacted => !stays || can_clean && has_dead,
+            RetentionClass::Meta => rejected.internal && has_dead && store.space().free() > 0,
+        }
+    };
+    store.idle_slots().filter(is_worth).min_by_key(|idle| live(idle.slot))
+}
+
 fn segment_in(store: &Store, slot: u32) -> Segment {
     Segment { slot, seg_seq: store.space().slot(slot).seg_seq }
 }
@@ -294,9 +331,14 @@ fn holds_records(store: &Store, cleaned: Segment) -> bool {
 /// the live bytes, which are an estimate: the batch at the log start is copied in whole.
 fn is_close(store: &Store, number: u32, batch_bytes: u64) -> bool {
     let slot = store.space().slot(number);
-    let full = u64::from(slot.framed) * 16 > u64::from(store.geometry().slot_bytes) * 9;
-    let packed = u64::from(slot.copied) * 8 > u64::from(slot.framed) * 7;
-    packed || full && batch_bytes * 8 > u64::from(slot.filled) * 7
+    let slot_bytes = store.geometry().slot_bytes;
+    let is_above = |share| u64::from(slot.framed) * 16 > u64::from(slot_bytes) * share;
+    // Appends between the copies may have filled the slot with padding.
+    let packed = match is_above(SOFT) {
+        true => u64::from(slot.copied) * 8 > u64::from(slot.framed) * 7,
+        false => is_above(SPARSE) && slot.copied == slot.framed,
+    };
+    packed || is_above(9) && batch_bytes * 8 > u64::from(slot.filled) * 7
 }
 
 fn slot_contents(store: &Store) -> Vec<SlotContents> {
@@ -309,6 +351,7 @@ fn slot_contents(store: &Store) -> Vec<SlotContents> {
             let end = partition.run_end(index);
             contents.live += u64::from(run.live_bytes(end, partition.log_start_durable));
             contents.busy |= busy;
+            contents.stays |= !retention.yields_to_pressure || end > partition.final_end();
             let expires = match retention.ms {
                 ms if ms >= 0 => {
                     let arrived = partition.arrivals.by(end).unwrap_or(store.clock().open_ms);

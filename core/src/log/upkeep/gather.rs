@@ -45,7 +45,6 @@ use crate::log::faults::Fault;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
 use crate::log::store::index::space::SlotState;
-use crate::log::store::writer::moves::MOVE_BYTES_MAX;
 use crate::log::store::writer::pending::Pending;
 use crate::log::upkeep::rewrite::{Got, Task, Want};
 use crate::types::{Offset, PartitionNumber};
@@ -196,7 +195,7 @@ impl Task for Gatherer {
                 self.begin(store);
             }
             let Some(work) = &mut self.work else { break };
-            let bytes_max = MOVE_BYTES_MAX.min(store.geometry().slot_bytes as usize / 4);
+            let bytes_max = store.move_bytes_max();
             if store.copy_bytes() >= bytes_max {
                 self.is_copying = true;
                 return Want::Commit;

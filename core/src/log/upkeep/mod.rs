@@ -15,13 +15,15 @@
 //! | `wear` | limits flushes, so that a card lasts |
 //! | `pressure` | tracks and reports how short the disk budget is |
 //!
-//! The first three that write do it in one way: see `rewrite`.
+//! The first three that write do it in one way: see `rewrite`. When slots are short, `relief`
+//! decides which job makes room.
 
 mod cleaner;
 mod compaction;
 mod gather;
 mod pressure;
 mod probe;
+mod relief;
 mod retention;
 pub mod rewrite;
 mod scrub;
@@ -32,13 +34,13 @@ mod wear;
 use crate::log::api::{Event, Ticket};
 use crate::log::faults::Fault;
 use crate::log::stats::{Card, Life, Pressure, Stats};
-use crate::log::store::index::partition::Partition;
 use crate::log::store::replace::Copies;
 use crate::log::store::{Committed, Notice, Store};
 use crate::log::upkeep::cleaner::Cleaner;
-use crate::log::upkeep::compaction::Compactor;
+use crate::log::upkeep::compaction::{Compactor, Urgency};
 use crate::log::upkeep::gather::Gatherer;
 use crate::log::upkeep::probe::Prober;
+use crate::log::upkeep::relief::Relief;
 use crate::log::upkeep::retention::Expiry;
 use crate::log::upkeep::rewrite::{Got, Worker};
 use crate::log::upkeep::scrub::Scrub;
@@ -51,6 +53,7 @@ pub struct Jobs {
     /// No new job begins.
     pub winding_down: bool,
     pressure: Pressure,
+    relief: Relief,
     pub retention: Expiry,
     cleaner: Worker<Cleaner>,
     gatherer: Worker<Gatherer>,
@@ -71,13 +74,19 @@ impl Jobs {
             self.compactor.go_on(now, store);
             if self.compactor.task.end(store) {
                 // The map may have been too small for all keys, and other partitions may be dirty.
-                self.begin_compaction(store);
+                self.begin_compaction(store, Urgency::Usual);
+            }
+            if self.compactor.task.is_idle() {
+                self.relief.look_again();
             }
             self.compactor
                 .task
                 .number()
                 .into_iter()
                 .for_each(|number| self.rewritten(store, number));
+        }
+        if self.relief.is_due(now, store) || self.cleaner.due().is_some() {
+            self.relieve_pressure(now, store);
         }
         if self.gatherer.due().is_some() {
             self.gather(now, store);
@@ -144,13 +153,14 @@ impl Jobs {
     fn committed(&mut self, now: Time, store: &mut Store, committed: Committed) {
         if committed.something_died {
             self.cleaner.task.look_again();
+            self.relief.look_again();
         }
         let is_dirty = self.compactor.task.note_fresh(committed.compacted_bytes);
         self.wear.govern(now, store);
         self.retention.apply_for_slot(now, store);
         self.relieve_pressure(now, store);
         if is_dirty && store.clock().date_ms().is_some() {
-            self.begin_compaction(store);
+            self.begin_compaction(store, Urgency::Usual);
         }
     }
 
@@ -170,28 +180,10 @@ impl Jobs {
     fn apply_policies(&mut self, now: Time, store: &mut Store) {
         self.retention.apply(now, store);
         self.cleaner.task.look_again();
+        self.compactor.task.look_again();
+        self.relief.look_again();
         self.relieve_pressure(now, store);
-        self.begin_compaction(store);
-    }
-
-    /// When slots are short: cleans, and if that finds nothing, expires the records in the oldest
-    /// slot of partitions that allow it. One slot at a time, and the next only when the slots of
-    /// expired records are free or cannot be freed.
-    fn relieve_pressure(&mut self, now: Time, store: &mut Store) {
-        pressure::note(&mut self.pressure, store.space());
-        let checkpoints = store.hurry_checkpoint(now);
-        if self.clean(now, store, None) {
-            return;
-        }
-        self.gather(now, store);
-        let short = store.space().free() + store.space().dead <= store.space().pressure();
-        let waits = |partition: &Partition| partition.log_start != partition.log_start_durable;
-        if !short || checkpoints || store.partitions().values().any(waits) {
-            return;
-        }
-        if !self.retention.expire_oldest(now, store) {
-            self.clean(now, store, Some(cleaner::LAST));
-        }
+        self.begin_compaction(store, Urgency::Usual);
     }
 
     /// Continues cleaning, or begins if slots are short; `share_max` is how much of a slot may be
@@ -203,12 +195,13 @@ impl Jobs {
         if self.cleaner.is_waiting() {
             return true;
         }
+        self.cleaner.forget();
         if self.cleaner.task.copying().is_some() {
             match store.poll_copies() {
                 Copies::Waiting => return true,
                 Copies::Durable => self.cleaner.task.copied(store),
                 Copies::Dropped => {
-                    self.cleaner.task.abort();
+                    self.cleaner.task.give_up(store);
                     return false;
                 }
             }
@@ -217,14 +210,18 @@ impl Jobs {
             self.cleaner.task.abort();
             return false;
         }
-        let others = self.gatherer.is_waiting() || store.is_copying();
-        let goes_on =
-            !self.cleaner.task.is_idle() || !others && self.cleaner.task.choose(store, share_max);
-        if goes_on {
-            // If the slot turns out not to be worth it, the next one is chosen at the next call.
+        // Copies of other jobs come first, unless they have no room.
+        let others = self.gatherer.is_waiting()
+            || store.is_copying() && store.poll_copies() == Copies::Waiting;
+        // A slot may turn out to have nothing that can be copied; it is not chosen again.
+        while !self.cleaner.task.is_idle() || !others && self.cleaner.task.choose(store, share_max)
+        {
             self.cleaner.go_on(now, store);
+            if !self.cleaner.task.is_idle() {
+                return true;
+            }
         }
-        goes_on
+        false
     }
 
     /// Goes on with gathering, or begins it when the index is short.
@@ -252,19 +249,23 @@ impl Jobs {
     }
 
     /// Begins to compact the partition that needs it most.
-    fn begin_compaction(&mut self, store: &mut Store) {
+    fn begin_compaction(&mut self, store: &mut Store, urgency: Urgency) {
         let room = store.has_room_to_move() && !store.is_index_full();
         if !self.compactor.task.is_idle() || self.is_paused(store) || !room {
             return;
         }
         store.note_dirty();
-        if self.compactor.task.choose(store) {
+        if self.compactor.task.choose(store, urgency) {
             self.compactor.begin();
         }
     }
 
     fn compaction_due(&self, store: &Store) -> Option<Time> {
-        self.compactor.due().filter(|_| !self.is_paused(store))
+        // Compaction takes slots, and relies on the cleaner and on checkpoints to free the old
+        // ones. It also keeps the cleaner away from the partition that it is rewriting.
+        let is_freeing = !self.cleaner.task.is_idle() || store.is_checkpointing();
+        let yields = is_freeing && store.space().free() <= store.space().pressure();
+        self.compactor.due().filter(|_| !self.is_paused(store) && !yields)
     }
 
     fn is_paused(&self, store: &Store) -> bool {
@@ -284,6 +285,8 @@ impl Jobs {
     }
 
     pub fn dropped(&mut self, number: PartitionNumber) {
+        self.cleaner.task.look_again();
+        self.relief.look_again();
         if self.compactor.task.dropped(number) {
             self.compactor.forget();
         }

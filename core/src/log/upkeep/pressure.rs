@@ -7,7 +7,8 @@
 //! - Refusing: user data is refused: 4 %, the reserve
 //!
 //! Each change is logged. A state is left only when [`Space::slack`] more is free than at its
-//! limit, so that a log near a limit does not log at each slot.
+//! limit, so that a log near a limit does not log at each slot. Slots that wait only for a
+//! checkpoint count as free.
 
 use crate::log::stats::Pressure;
 use crate::log::store::index::space::Space;
@@ -19,7 +20,7 @@ impl Pressure {
         let mut next = Pressure::Roomy;
         for (state, entered) in Pressure::ALL.into_iter().zip(entered) {
             let slack = if state <= self { space.slack() } else { 0 };
-            if space.free() <= entered.saturating_add(slack) {
+            if space.available() <= entered.saturating_add(slack) {
                 next = state;
             }
         }
@@ -27,13 +28,14 @@ impl Pressure {
     }
 }
 
-pub fn note(pressure: &mut Pressure, space: &Space) {
-    let before = *pressure;
-    *pressure = before.next(space);
-    if *pressure == before {
+/// Updates the state. It does not rise while `is_passing`: upkeep is about to end the shortage.
+pub fn note(pressure: &mut Pressure, space: &Space, is_passing: bool) {
+    let next = pressure.next(space);
+    if next == *pressure || next > *pressure && is_passing {
         return;
     }
-    let (free, count) = (space.free(), space.count());
+    *pressure = next;
+    let (free, count) = (space.available(), space.count());
     let share = free * 100 / count.max(1);
     match *pressure {
         Pressure::Roomy => log::info!("{share} % of the disk budget is free again"),

@@ -41,6 +41,9 @@ pub struct Partition {
     pub cleaned: Offset,
     /// Since when there is something beyond, in milliseconds since 1970.
     pub dirty_since: Option<i64>,
+    /// Bytes that were appended since the last compaction began; `u64::MAX` if it ran before the
+    /// last restart.
+    pub appended_bytes: u64,
     pub bytes: u64,
     pub max_timestamp: i64,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
@@ -66,6 +69,7 @@ impl Partition {
             high_watermark: Offset(i64::MAX),
             cleaned: Offset::ZERO,
             dirty_since: None,
+            appended_bytes: u64::MAX,
             bytes: 0,
             max_timestamp: -1,
             epochs: Vec::new(),

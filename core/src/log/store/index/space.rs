@@ -37,6 +37,23 @@ pub struct Slot {
     pub zeroed: u32,
 }
 
+impl Slot {
+    fn is_dead(&self) -> bool {
+        self.state == SlotState::Sealed && self.runs == 0
+    }
+}
+
+/// The state of checkpoints and footers that decides which slots [`Space::sweep`] may free.
+#[derive(Debug)]
+pub struct Sweep {
+    /// The last group that the newest durable checkpoint covers.
+    pub checkpointed: u64,
+    /// Whether new checkpoints would release the slots of the present ones without taking as many.
+    pub unpins: bool,
+    /// Slots whose footer is not durable yet.
+    pub without_footer: Vec<u32>,
+}
+
 #[derive(Debug, Default)]
 pub struct Space {
     slots: Vec<Slot>,
@@ -48,7 +65,7 @@ pub struct Space {
     /// Slots that hold the last two durable checkpoints.
     pub pinned: Vec<u32>,
     pub next_seg_seq: u64,
-    /// Slots that the next checkpoint frees.
+    /// Slots without live records that the next one or two checkpoints free.
     pub dead: u32,
     /// Runs in all slots.
     pub runs: u64,
@@ -89,18 +106,27 @@ impl Space {
         self.free
     }
 
-    /// Slots that appends of user data must leave: for cleaning the larger of 4 slots and 2 %, for
-    /// the meta lane 4 slots, and 4 % in all at least. On media of less than 32 slots an eighth
-    /// each.
-    pub fn reserve(&self) -> u32 {
-        let small = self.meta_reserve();
-        let cleaning = small.max(self.count() / 50);
-        (cleaning + small).max(self.count() / 25)
+    /// Slots that are free, or need only a checkpoint to become free.
+    pub fn available(&self) -> u32 {
+        self.free + self.dead
     }
 
-    /// Slots that cleaning leaves for the meta lane.
+    /// Slots that appends of user data must leave: [`Space::meta_reserve`], and for cleaning the
+    /// larger of 4 slots and 2 % (an eighth on media of less than 32 slots); at least 4 % in all.
+    pub fn reserve(&self) -> u32 {
+        let cleaning = (self.count() / 8).clamp(1, 4).max(self.count() / 50);
+        (cleaning + self.meta_reserve()).max(self.count() / 25)
+    }
+
+    /// Slots that internal topics and transaction markers must leave. There are at least two: one
+    /// for cleaning, and one for the checkpoint after a restart.
     pub fn meta_reserve(&self) -> u32 {
-        (self.count() / 8).clamp(1, 4)
+        (self.count() / 8).clamp(2, 4)
+    }
+
+    /// Slots that only checkpoints and the metadata quorum may use.
+    pub fn last_reserve(&self) -> u32 {
+        self.meta_reserve() / 2
     }
 
     /// When no more than this is free, data is expired before its time: 8 %, and above the reserve.
@@ -109,14 +135,21 @@ impl Space {
     }
 
     /// A warning is logged when no more than this is free: half as much again as
-    /// [`Space::pressure`].
+    /// [`Space::pressure`], but at most a sixteenth of the slots more.
     pub fn low(&self) -> u32 {
-        self.pressure() + self.pressure().div_ceil(2)
+        self.pressure() + self.pressure().div_ceil(2).min((self.count() / 16).max(1))
     }
 
-    /// Hysteresis of these limits.
+    /// Hysteresis of these limits. It is no larger than the distance between them, or a log that
+    /// wraps would be reported as rejecting produce forever.
     pub fn slack(&self) -> u32 {
-        (self.count() / 100).max(2)
+        (self.count() / 100).max(2).min(self.pressure() - self.reserve())
+    }
+
+    /// When no more than this is free, space that costs little to reclaim is reclaimed, so that
+    /// only live records cause a warning.
+    pub fn tight(&self) -> u32 {
+        self.low() + self.slack()
     }
 
     /// The slot that [`Space::take`] gives next.
@@ -147,8 +180,7 @@ impl Space {
     /// records. In the meta lane these may hold deletions that no checkpoint has, so they are freed
     /// only if there is no room for a checkpoint otherwise, oldest first.
     pub fn free_dead(&mut self) {
-        let is_dead = |slot: &Slot| slot.state == SlotState::Sealed && slot.runs == 0;
-        let dead = self.iter().filter(|(_, slot)| is_dead(slot));
+        let dead = self.iter().filter(|(_, slot)| slot.is_dead());
         let mut dead: Vec<(bool, u64, u32)> = dead
             .map(|(number, slot)| (slot.lane == RetentionClass::Meta as u8, slot.seg_seq, number))
             .collect();
@@ -169,27 +201,43 @@ impl Space {
         self.free = self.slots.iter().filter(|slot| slot.state == SlotState::Free).count() as u32;
     }
 
-    /// Frees slots without live records that the last checkpoint does not need; returns how many
-    /// more a new checkpoint would free.
+    /// Frees slots without live records that the last checkpoint does not need, and counts those
+    /// that further checkpoints would free.
     ///
     /// Slots with groups after the checkpoint are kept, as recovery has to read them. So are slots
     /// whose records were moved after it: the checkpoint still refers to them.
-    pub fn sweep(&mut self, checkpointed: u64, mut freed: impl FnMut(u32)) -> u32 {
-        let mut more = 0;
+    pub fn sweep(&mut self, sweep: &Sweep, mut freed: impl FnMut(u32)) {
+        self.dead = 0;
         for (number, slot) in (0u32..).zip(self.slots.iter_mut()) {
-            if slot.state != SlotState::Sealed || slot.runs > 0 || self.pinned.contains(&number) {
+            if !slot.is_dead() {
                 continue;
             }
-            if slot.last_seq.max(slot.moved_seq) <= checkpointed {
+            let is_covered = slot.last_seq.max(slot.moved_seq) <= sweep.checkpointed;
+            if self.pinned.contains(&number) {
+                self.dead += u32::from(sweep.unpins);
+            } else if is_covered && !sweep.without_footer.contains(&number) {
                 slot.state = SlotState::Free;
                 self.free += 1;
                 freed(number);
             } else {
-                more += 1;
+                self.dead += 1;
             }
         }
-        self.dead = more;
-        more
+    }
+
+    /// Frees a slot without live records although no checkpoint covers that yet; `kept` are not
+    /// considered. It prefers a slot that recovery does not have to read, and then one with user
+    /// data, because the meta lane holds deletions.
+    pub fn free_uncovered(&mut self, checkpointed: u64, kept: &[u32]) -> Option<u32> {
+        let dead = self.iter().filter(|(number, slot)| slot.is_dead() && !kept.contains(number));
+        let (number, _) = dead.min_by_key(|(_, slot)| {
+            (slot.last_seq > checkpointed, slot.lane == RetentionClass::Meta as u8, slot.seg_seq)
+        })?;
+        self.slot_mut(number).state = SlotState::Free;
+        self.free += 1;
+        self.dead = self.dead.saturating_sub(1);
+        self.pinned.retain(|&pinned| pinned != number);
+        Some(number)
     }
 
     /// The size of record batches in a slot with their frame headers.

@@ -68,7 +68,12 @@ pub struct Checkpointer {
 }
 
 impl Checkpointer {
-    pub fn new(interval_bytes: u64, durable: Option<Durable>, written: u64) -> Checkpointer {
+    pub fn new(interval_bytes: u64, mut durable: Option<Durable>, written: u64) -> Checkpointer {
+        // After the root's slot, recovery lists that of the checkpoint before. It is not needed
+        // once there is a new checkpoint.
+        if let Some(Durable { root, slots, .. }) = &mut durable {
+            slots.pop_if(|slot| *slot != root.slot);
+        }
         Checkpointer { interval_bytes, durable, written, ..Checkpointer::default() }
     }
 
@@ -88,6 +93,17 @@ impl Checkpointer {
 
     pub fn durable_root(&self) -> Option<SlotPosition> {
         self.durable.as_ref().map(|durable| durable.root)
+    }
+
+    /// The slots of the newest durable checkpoint, and of the one that is being written.
+    pub fn slots(&self) -> Vec<u32> {
+        let (parts, root) = match &self.state {
+            State::Idle => (&[][..], None),
+            State::Parts { placed, .. } => (&placed[..], None),
+            State::Root { parts, place, .. } => (&parts[..], place.map(|root| root.slot)),
+        };
+        let durable = self.durable.iter().flat_map(|durable| durable.slots.iter().copied());
+        durable.chain(parts.iter().map(|part| part.slot)).chain(root).collect()
     }
 
     /// About how long one is.

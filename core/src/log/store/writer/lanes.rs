@@ -5,7 +5,6 @@
 use crate::log::policy::RetentionClass;
 use crate::log::store::index::image::LaneTail;
 use crate::log::store::index::partition::Partition;
-use crate::log::store::index::space::Space;
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, Kind};
 use crate::log::store::layout::group::GROUP_HEADER_BYTES;
@@ -15,7 +14,6 @@ use crate::log::store::writer::pending::Pending;
 use crate::types::{Nanos, PartitionNumber, Time};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 /// The most that one group holds, but for a single larger batch: about what a card writes in 50 ms.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
@@ -101,34 +99,28 @@ impl Writer {
         }
     }
 
-    /// Whether user data of that size still fits, with the reserve left alone.
-    pub fn has_room(
-        &self,
-        space: &Space,
-        geometry: &Geometry,
-        lane: RetentionClass,
-        batch: &Bytes,
-    ) -> bool {
-        let own = self.lanes[lane as usize].slots_wanted(geometry, Some(batch));
-        // A slot that cleaning opened from the reserve is not filled up: the next step would open
-        // another.
-        if own == 0 && space.free() * 2 > space.reserve() {
-            return true;
-        }
-        // Pending frames of the other lanes have been promised their slots already.
-        let slots = self.slots_wanted(geometry, Some((lane, batch)));
-        space.free() >= space.reserve() + slots.max(1)
-    }
-
-    /// How many slots must be opened for what waits in the lanes of data, with a frame more.
-    pub fn slots_wanted(&self, geometry: &Geometry, next: Option<(RetentionClass, &Bytes)>) -> u32 {
+    /// How many slots must be opened for the pending frames of the data lanes and for `next`: the
+    /// lane and the body size of one more frame.
+    pub fn slots_wanted(&self, geometry: &Geometry, next: Option<(RetentionClass, usize)>) -> u32 {
         let data = RetentionClass::ALL.into_iter().filter(|&lane| lane != RetentionClass::Meta);
         let wanted = data.map(|lane| {
-            let more = next.filter(|&(wanted, _)| wanted == lane).map(|(_, body)| body);
+            let more = next.filter(|&(wanted, _)| wanted == lane).map(|(_, bytes)| bytes);
             self.lanes[lane as usize].slots_wanted(geometry, more)
         });
         wanted.sum()
     }
+}
+
+/// The most slots that frames of this total size need. Only half of a slot is certain to be used,
+/// because the next batch may be too large for the rest.
+pub fn slots_for(geometry: &Geometry, frame_bytes: usize) -> u32 {
+    group_bytes(frame_bytes).div_ceil(geometry.slot_bytes as usize / 2) as u32
+}
+
+/// The size of frames on flash, with the header and the padding of each group.
+fn group_bytes(frame_bytes: usize) -> usize {
+    let further_groups = frame_bytes / GROUP_BYTES_MAX;
+    pad(frame_bytes + GROUP_HEADER_BYTES) + further_groups * 2 * BLOCK as usize
 }
 
 #[derive(Debug, Default)]
@@ -148,26 +140,25 @@ impl LaneWriter {
         !self.pending.is_empty() && bytes <= GROUP_BYTES_MAX && pad(bytes) <= left
     }
 
-    /// How many slots must be opened for what waits, and one more batch.
-    fn slots_wanted(&self, geometry: &Geometry, batch: Option<&Bytes>) -> u32 {
-        let frames = self.pending.len() + usize::from(batch.is_some());
-        if frames == 0 {
-            return 0;
-        }
-        let wanted = self.pending_bytes + batch.map_or(0, |b| FRAME_HEADER_BYTES + b.len());
+    /// How many slots must be opened for the pending frames, and one more with a body of this size.
+    pub fn slots_wanted(&self, geometry: &Geometry, body_bytes: Option<usize>) -> u32 {
+        let frames = self.pending.len() + usize::from(body_bytes.is_some());
+        let bytes = self.pending_bytes + body_bytes.map_or(0, |body| FRAME_HEADER_BYTES + body);
         let left = self.open.as_ref().map_or(0, |open| open.left(geometry, frames));
-        // Each further group costs its header and its padding.
-        let groups = 1 + wanted / GROUP_BYTES_MAX;
-        let wanted = pad(wanted + GROUP_HEADER_BYTES) + (groups - 1) * 2 * BLOCK as usize;
-        // A slot that is opened holds half of itself at least: a batch of that size may come next.
-        // One batch never takes more than one. A small log has no more free than that when it has
-        // expired what it may, so it would refuse large batches for ever.
-        let slots = wanted.div_ceil(geometry.slot_bytes as usize / 2) as u32;
         match frames {
-            _ if wanted <= left => 0,
+            0 => 0,
+            _ if group_bytes(bytes) <= left => 0,
+            // One batch never takes more than one slot. A small log has no more free than that when
+            // it has expired what it may, so it would reject large batches forever.
             1 => 1,
-            _ => slots,
+            _ => slots_for(geometry, bytes),
         }
+    }
+
+    /// Bytes of the open slot that pending frames leave.
+    pub fn spare_bytes(&self, geometry: &Geometry) -> usize {
+        let left = self.open.as_ref().map_or(0, |open| open.left(geometry, self.pending.len() + 1));
+        left.saturating_sub(group_bytes(self.pending_bytes))
     }
 }
 

@@ -63,6 +63,8 @@ pub struct Job {
     settings: Compaction,
     /// The largest batch that is written, in bytes.
     pub batch_bytes_max: usize,
+    /// Replacements are written when they reach this size, in bytes.
+    pub part_bytes: usize,
     /// Retention's clock as a date; `None` while that is not known.
     clock: Option<i64>,
     /// The first offset that `min.compaction.lag.ms` leaves alone, and that of the first tombstone
@@ -108,6 +110,7 @@ impl Job {
             number,
             settings,
             batch_bytes_max: MESSAGE_BYTES_MAX as usize,
+            part_bytes: TURN_BYTES,
             clock,
             young: partition.young_from(&settings, open_ms),
             young_tombstone: partition.arrivals.before(tombstones_go),
@@ -150,9 +153,8 @@ impl Job {
     /// Goes on until something is needed; nothing is when it is over.
     pub fn next(&mut self, partition: &Partition) -> Want {
         loop {
-            if self.out_bytes >= TURN_BYTES {
-                self.out_bytes = 0;
-                return Want::Replace(self.number, core::mem::take(&mut self.out));
+            if self.out_bytes >= self.part_bytes {
+                return Want::Replace(self.number, self.take_part());
             }
             if self.worked >= TURN_BYTES {
                 self.worked = 0;
@@ -187,6 +189,19 @@ impl Job {
                 return want;
             }
         }
+    }
+
+    /// Takes the next replacements to write. A large batch is a part of its own, so that a part
+    /// never needs more than the one slot that a full log can spare.
+    fn take_part(&mut self) -> Vec<Replacement> {
+        let is_large = self.out.len() > 1 && self.out_bytes > 2 * self.part_bytes;
+        let last = self.out.pop_if(|last| is_large && matches!(last, Replacement::Batch(_)));
+        let part = core::mem::take(&mut self.out);
+        self.out_bytes = 0;
+        if let Some(Replacement::Batch(batch)) = last {
+            self.push_batch(batch);
+        }
+        part
     }
 
     /// Opens the next batch that was read; says what has to be read.

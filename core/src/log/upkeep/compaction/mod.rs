@@ -6,6 +6,9 @@
 //! job waits until they are durable. So commits of others are hardly longer, and a power cut leaves
 //! a partition that is compacted up to some offset.
 //!
+//! When slots are short, a lower ratio is enough: see [`Urgency`]. `min.compaction.lag.ms` always
+//! holds.
+//!
 //! Lags and the age of tombstones count from the arrival of a record, by the retention clock.
 //! Tombstones are kept until the wall clock was seen once, because their delete horizon is a date.
 //! How far a partition is compacted is stored in checkpoints only; what a power cut loses of that
@@ -14,11 +17,12 @@
 mod job;
 mod map;
 
-use crate::log::api::FetchError;
+use crate::log::api::{FetchError, ReplaceError};
 use crate::log::policy::Compaction;
 use crate::log::stats::CompactionStats;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
+use crate::log::store::replace::Began;
 use crate::log::upkeep::compaction::job::Job;
 use crate::log::upkeep::compaction::map::OffsetMap;
 use crate::log::upkeep::rewrite::{Got, Task, Want};
@@ -36,6 +40,18 @@ const DIRTY_BYTES_MIN: u64 = 64 << 10;
 /// New bytes in compacted partitions that are worth a look between those of the owner.
 const FRESH_BYTES: u64 = 1 << 20;
 
+/// The dirty ratio, in thousandths, below which compaction is not worth it even in a full log: it
+/// would rewrite a partition again and again for little room.
+const URGENT_RATIO_MIN: u64 = 60;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The topic's configs decide.
+    Usual,
+    /// The log needs room: [`URGENT_RATIO_MIN`] is enough, however small the partition.
+    Urgent,
+}
+
 #[derive(Debug, Default)]
 pub struct Compactor {
     job: Option<Box<Job>>,
@@ -43,14 +59,17 @@ pub struct Compactor {
     is_writing: bool,
     /// The job that has come to its end.
     ended: Option<Box<Job>>,
-    /// The clock at the begin of the job, and the partition's end.
-    began: Option<i64>,
+    began: Began,
+    /// The partition's end when the job began.
     began_end: Offset,
     /// The ends of partitions in which there was nothing to compact: they are skipped until they
     /// grow.
     fruitless: BTreeMap<PartitionNumber, Offset>,
     /// Bytes of batches that compacted partitions got since they were looked at.
     fresh_bytes: u64,
+    /// The free slots and the next `seg_seq` when a job last ended for lack of room. No job begins
+    /// until they change or retention is applied.
+    no_room_at: Option<(u32, u64)>,
     pub stats: CompactionStats,
 }
 
@@ -91,28 +110,56 @@ impl Compactor {
         awaited
     }
 
-    /// Chooses the partition that needs it most; whether there is one.
-    pub fn choose(&mut self, store: &Store) -> bool {
-        self.fresh_bytes = 0;
+    /// Lets a job begin even if the last one found no room.
+    pub fn look_again(&mut self) {
+        self.no_room_at = None;
+    }
+
+    /// The dirty bytes of all partitions that urgent compaction would work on.
+    pub fn backlog_bytes(&self, store: &Store) -> u64 {
+        self.candidates(store, Urgency::Urgent).map(|(dirt, ..)| dirt.bytes).sum()
+    }
+
+    fn candidates(
+        &self,
+        store: &Store,
+        urgency: Urgency,
+    ) -> impl Iterator<Item = (Dirt, PartitionNumber, Compaction)> {
         let (clock, open_ms) = (store.clock().date_ms(), store.clock().open_ms);
-        let need = |(&number, partition): (&PartitionNumber, &Partition)| {
+        store.partitions().iter().filter_map(move |(&number, partition)| {
             let settings = partition.policy.cleanup.compact?;
             let fruitless = self.fruitless.get(&number) == Some(&partition.final_end());
-            if fruitless && settings.min_lag_ms == 0 {
+            if fruitless && (settings.min_lag_ms == 0 || urgency == Urgency::Urgent) {
                 return None;
             }
-            Some((partition.dirty_ratio(&settings, clock, open_ms)?, number, settings))
-        };
-        let dirtiest =
-            store.partitions().iter().filter_map(need).max_by_key(|(dirty_ratio, ..)| *dirty_ratio);
+            let dirt = partition.dirt(&settings, open_ms, urgency)?;
+            let is_urgent = urgency == Urgency::Urgent && dirt.ratio >= URGENT_RATIO_MIN;
+            let is_due = is_urgent || partition.is_due(dirt, &settings, clock);
+            is_due.then_some((dirt, number, settings))
+        })
+    }
+
+    /// Chooses the partition that needs it most; whether there is one.
+    pub fn choose(&mut self, store: &Store, urgency: Urgency) -> bool {
+        self.fresh_bytes = 0;
+        if self.no_room_at == Some((store.space().free(), store.space().next_seg_seq)) {
+            return false;
+        }
+        let (clock, open_ms) = (store.clock().date_ms(), store.clock().open_ms);
+        let dirtiest = self.candidates(store, urgency).max_by_key(|(dirt, ..)| match urgency {
+            Urgency::Usual => dirt.ratio,
+            Urgency::Urgent => dirt.bytes,
+        });
         let Some((_, number, settings)) = dirtiest else { return false };
         let partition = &store.partitions()[&number];
         let map = OffsetMap::new(&store.geometry().store);
         log::debug!("partition {}: compacting from {}", number.0, partition.first_dirty());
         let mut job = Job::new(number, partition, settings, map, (clock, open_ms));
         job.batch_bytes_max = job.batch_bytes_max.min(store.geometry().batch_bytes_max());
+        job.part_bytes = store.move_bytes_max();
         self.job = Some(Box::new(job));
-        (self.began, self.began_end) = (clock, partition.final_end());
+        self.began = Began { date_ms: clock, appended_bytes: partition.appended_bytes };
+        self.began_end = partition.final_end();
         true
     }
 
@@ -150,7 +197,7 @@ impl Task for Compactor {
         want
     }
 
-    fn take(&mut self, _: &Store, got: Got) -> Want {
+    fn take(&mut self, store: &Store, got: Got) -> Want {
         self.is_writing = false;
         let Some(job) = &mut self.job else { return Want::Nothing };
         match got {
@@ -160,6 +207,11 @@ impl Task for Compactor {
             Got::Batches(Err(FetchError::OutOfRange)) => {}
             Got::Batches(Err(FetchError::UnknownPartition | FetchError::Device)) => self.job = None,
             Got::Repacked(batch) => job.repacked(batch),
+            Got::Replaced(Err(ReplaceError::Full)) => {
+                log::debug!("partition {}: compaction waits for room", job.number.0);
+                self.no_room_at = Some((store.space().free(), store.space().next_seg_seq));
+                self.job = None;
+            }
             Got::Replaced(Err(error)) => {
                 log::warn!("partition {}: not compacted: {error:?}", job.number.0);
                 self.job = None;
@@ -168,6 +220,14 @@ impl Task for Compactor {
         }
         Want::Nothing
     }
+}
+
+/// The part of a partition that was never compacted and is old enough for it.
+#[derive(Clone, Copy, Debug)]
+struct Dirt {
+    bytes: u64,
+    /// Its share of the partition's bytes, in thousandths.
+    ratio: u64,
 }
 
 impl Partition {
@@ -183,25 +243,35 @@ impl Partition {
         }
     }
 
-    /// How dirty it is, in thousandths of its bytes, if it is to be compacted.
-    fn dirty_ratio(&self, settings: &Compaction, clock: Option<i64>, open_ms: i64) -> Option<u64> {
+    fn dirt(&self, settings: &Compaction, open_ms: i64, urgency: Urgency) -> Option<Dirt> {
         let dirty = self.first_dirty();
         let young = self.young_from(settings, open_ms);
-        let (mut dirty_bytes, mut bytes) = (0, 0);
+        let (mut dirty_bytes, mut dirty_bytes_max, mut bytes) = (0, 0, 0);
         for (index, run) in self.runs.iter().enumerate() {
             let end = self.run_end(index);
             bytes += u64::from(run.live_bytes(end, self.log_start));
-            if end <= young {
+            if dirty < end && end <= young {
                 dirty_bytes += u64::from(run.live_bytes(end, dirty));
+                dirty_bytes_max += u64::from(run.bytes);
             }
         }
+        // The estimate by offsets is far too low for a run that begins with a large hole, and in a
+        // full log no further run follows.
+        if urgency == Urgency::Urgent {
+            dirty_bytes = dirty_bytes.max(dirty_bytes_max.min(self.appended_bytes));
+        }
         let ratio = (dirty_bytes * 1000).checked_div(bytes)?;
-        let enough =
-            dirty_bytes >= DIRTY_BYTES_MIN && ratio >= u64::from(settings.dirty_ratio_per_mille);
+        (dirty_bytes > 0).then_some(Dirt { bytes: dirty_bytes, ratio })
+    }
+
+    /// Whether the topic's configs ask for compaction.
+    fn is_due(&self, dirt: Dirt, settings: &Compaction, clock: Option<i64>) -> bool {
+        let enough = dirt.bytes >= DIRTY_BYTES_MIN
+            && dirt.ratio >= u64::from(settings.dirty_ratio_per_mille);
         let waited = self
             .dirty_since
             .zip(clock)
             .is_some_and(|(since, clock)| clock.saturating_sub(since) >= settings.max_lag_ms);
-        (dirty_bytes > 0 && (enough || waited)).then_some(ratio)
+        enough || waited
     }
 }

@@ -1,0 +1,119 @@
+//! Makes room when slots are short, by the least harmful means that is left.
+//!
+//! | step | when | what |
+//! |---|---|---|
+//! | 1 | before the first warning | log starts and checkpoints free slots without live records |
+//! | 2 | the same | compaction of partitions that are due, or of all if much is dirty |
+//! | 3 | the same | cleaning, of fuller slots as fewer are free |
+//! | 4 | at `Space::pressure` | the oldest records expire early, where policies allow it |
+//! | 5 | the same | cleaning of slots that are up to 7/8 live |
+//! | 6 | an append was rejected | compaction of all that is dirty, and sealing of open slots |
+//!
+//! A full log has no commits, so no step may depend on the next one: each either requests a commit
+//! or lets the following step run. The steps are tried after each commit, at the end of a job, when
+//! retention is applied, and when an append is rejected.
+//!
+//! While the first three steps work on a log that is mostly empty, no record expires early and no
+//! warning is logged.
+
+use crate::log::store::Store;
+use crate::log::upkeep::compaction::Urgency;
+use crate::log::upkeep::{Jobs, cleaner, pressure};
+use crate::types::{Nanos, Time};
+
+/// How often rejected appends cause a search for room, which visits every run.
+const REJECTED_EVERY: Nanos = Nanos(100_000_000);
+
+#[derive(Debug, Default)]
+pub struct Relief {
+    /// Something has changed that no commit follows.
+    is_wanted: bool,
+    /// The earliest time at which a rejected append causes the next search.
+    quiet_until: Time,
+    survey: Option<Survey>,
+}
+
+/// The contents of the log. They are counted again when slots are taken or freed, or records die.
+#[derive(Clone, Copy, Debug)]
+struct Survey {
+    /// The free slots and the next `seg_seq` at the time.
+    at: (u32, u64),
+    /// Less than a third of the log holds records, apart from those that wait for compaction.
+    is_mostly_empty: bool,
+}
+
+impl Relief {
+    pub fn look_again(&mut self) {
+        self.is_wanted = true;
+        self.survey = None;
+    }
+
+    pub fn is_due(&self, now: Time, store: &Store) -> bool {
+        self.is_wanted || store.has_rejected() && now >= self.quiet_until
+    }
+}
+
+impl Jobs {
+    /// Takes the next step. Records expire one slot at a time, and the next only when the slots of
+    /// expired records are free or cannot be freed.
+    pub(super) fn relieve_pressure(&mut self, now: Time, store: &mut Store) {
+        self.relief.is_wanted = false;
+        if !store.is_running() {
+            return;
+        }
+        if store.has_rejected() {
+            self.relief.quiet_until = now + REJECTED_EVERY;
+        }
+        let is_freeing = store.reclaim(now) || store.is_checkpointing();
+        let starved = store.starved();
+        let is_tight = store.space().available() <= store.space().tight();
+        let is_mostly_empty = is_tight && self.survey(store).is_mostly_empty;
+        let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
+        let is_cleaning = self.clean(now, store, would_warn.then_some(cleaner::HARD));
+        if !is_cleaning {
+            self.gather(now, store);
+        }
+        let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
+        let is_moving = is_rewriting && store.has_room_to_move() && !self.is_paused(store);
+        let is_passing = is_mostly_empty && (is_freeing || is_cleaning || is_moving);
+        pressure::note(&mut self.pressure, store.space(), is_passing);
+
+        let is_short = store.space().available() <= store.space().pressure();
+        if !is_short || is_freeing || is_cleaning || is_passing {
+            return;
+        }
+        if self.retention.expire_oldest(now, store)
+            || self.clean(now, store, Some(cleaner::LAST))
+            || !starved.any()
+            || self.is_paused(store)
+        {
+            return;
+        }
+        if self.compactor.task.backlog_bytes(store) >= u64::from(store.geometry().slot_bytes) / 8 {
+            self.begin_compaction(store, Urgency::Urgent);
+        }
+        match cleaner::worth_sealing(store, starved) {
+            Some(idle) => {
+                store.seal(now, idle);
+                self.cleaner.task.look_again();
+            }
+            None if self.compactor.task.is_idle() => store.forget_rejected(),
+            None => {}
+        }
+    }
+
+    /// Counts the contents of the log unless they are known, and then begins compaction.
+    fn survey(&mut self, store: &mut Store) -> Survey {
+        let at = (store.space().free(), store.space().next_seg_seq);
+        if let Some(survey) = self.relief.survey.filter(|survey| survey.at == at) {
+            return survey;
+        }
+        let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
+        let bytes: u64 = store.partitions().values().map(|partition| partition.bytes).sum();
+        let backlog = self.compactor.task.backlog_bytes(store);
+        let is_mostly_empty = bytes.saturating_sub(backlog) < capacity / 3;
+        let is_urgent = backlog >= capacity / if is_mostly_empty { 32 } else { 8 };
+        self.begin_compaction(store, if is_urgent { Urgency::Urgent } else { Urgency::Usual });
+        *self.relief.survey.insert(Survey { at, is_mostly_empty })
+    }
+}
