@@ -14,6 +14,8 @@ const SLOTS_MIN: u64 = 14;
 /// The superblock and its copy take a slot each.
 const SUPERBLOCK_SLOTS: u64 = 2;
 const SLOT_BYTES_SMALL: u64 = 4 << 20;
+/// The slots of the smallest log, which has 16 MiB.
+const SLOT_BYTES_TINY: u64 = 1 << 20;
 /// The disk budget when nothing is configured.
 const BYTES_DEFAULT: u64 = 8 << 30;
 
@@ -21,7 +23,21 @@ const BYTES_DEFAULT: u64 = 8 << 30;
 pub(super) fn of_new(path: &Path, flash: &config::Flash) -> Result<Start, String> {
     let folder = folder_of(path);
     let stat = statvfs(folder).map_err(|error| advice(&error.into(), "look at", folder))?;
-    choose(free_bytes(&stat), flash).map_err(|sentence| format!("{}: {sentence}", folder.display()))
+    let start = choose(free_bytes(&stat), flash)
+        .map_err(|sentence| format!("{}: {sentence}", folder.display()))?;
+    if let Start::Format { slot_bytes, .. } = start
+        && flash.slot_bytes.is_none()
+        && u64::from(slot_bytes) < SLOT_BYTES_SMALL
+    {
+        log::warn!(
+            "flash.bytes is below {}, so the new log has slots of {}: it cannot store or replicate \
+             a record batch of that size, whatever max.message.bytes allows. Give all gateways of \
+             a site the same slots, or keep max.message.bytes below the smallest",
+            format_bytes(bytes_min(SLOT_BYTES_SMALL)),
+            format_bytes(slot_bytes.into()),
+        );
+    }
+    Ok(start)
 }
 
 /// Free bytes of a file system; unlimited if it does not report them, like some of FUSE.
@@ -41,7 +57,7 @@ pub fn has_room(folder: &Path, bytes: u64) -> Result<(), String> {
 
 /// The geometry of a new log on a file system with this many free bytes.
 fn choose(free: u64, flash: &config::Flash) -> Result<Start, String> {
-    let least = bytes_min(flash.slot_bytes.map_or(SLOT_BYTES_SMALL, u64::from));
+    let least = bytes_min(flash.slot_bytes.map_or(SLOT_BYTES_TINY, u64::from));
     if free < least {
         return Err(format!(
             "{} are free here, and a flash log needs at least {}: free some space, or choose \
@@ -50,12 +66,15 @@ fn choose(free: u64, flash: &config::Flash) -> Result<Start, String> {
             format_bytes(least),
         ));
     }
-    let fits = (free / 4 * 3).max(least);
-    let bytes = flash.bytes.unwrap_or(BYTES_DEFAULT.min(fits));
+    // Smaller slots limit the size of batches for the life of the log, so the user must ask for a
+    // log that needs them.
+    let usual = bytes_min(flash.slot_bytes.map_or(SLOT_BYTES_SMALL, u64::from));
+    let fits = (free / 4 * 3).max(if free >= usual { usual } else { least });
+    let bytes = flash.bytes.unwrap_or(BYTES_DEFAULT.min(fits).max(usual));
     if bytes > free {
         return Err(format!(
-            "flash.bytes is {}, and {} are free here: free some space, or choose a smaller size, \
-             as in --set flash.bytes={}MiB",
+            "the log needs {} (flash.bytes), and {} are free here: free some space, or choose a \
+             smaller size, as in --set flash.bytes={}MiB",
             format_bytes(bytes),
             format_bytes(free),
             fits >> 20,
@@ -85,10 +104,13 @@ pub(super) fn figures(bytes: u64, slot_bytes: Option<u32>) -> Result<Start, Stri
     Ok(Start::Format { store, slot_bytes: slot_bytes as u32, slots })
 }
 
-/// 4 MiB up to 8 GiB, then about 2,048 slots, up to 16 MiB each.
+/// 4 MiB from 64 MiB to 8 GiB, then about 2,048 slots, up to 16 MiB each. A smaller log has the
+/// largest slots of which it holds [`SLOTS_MIN`].
 fn slot_bytes(bytes: u64) -> u64 {
     match bytes {
-        0..=0x2_0000_0000 => SLOT_BYTES_SMALL,
+        0..0x200_0000 => SLOT_BYTES_TINY,
+        0x200_0000..0x400_0000 => 2 * SLOT_BYTES_TINY,
+        0x400_0000..=0x2_0000_0000 => SLOT_BYTES_SMALL,
         0x2_0000_0001..=0x4_0000_0000 => 2 * SLOT_BYTES_SMALL,
         _ => 4 * SLOT_BYTES_SMALL,
     }
@@ -135,6 +157,16 @@ mod tests {
     }
 
     #[test]
+    fn a_small_log_gets_the_largest_slots_that_leave_it_enough() {
+        for (mib, slot_mib, count) in [(16, 1, 14), (31, 1, 29), (32, 2, 14), (64, 4, 14)] {
+            let Ok(Start::Format { slot_bytes, slots, .. }) = figures(mib << 20, None) else {
+                panic!("{mib} MiB are rejected")
+            };
+            assert_eq!((slot_bytes, slots), (slot_mib << 20, count), "{mib} MiB");
+        }
+    }
+
+    #[test]
     fn a_size_that_is_advised_is_taken() {
         let flash = |bytes, slot_bytes| Flash {
             path: None,
@@ -156,7 +188,8 @@ mod tests {
                 };
                 let bytes = crate::units::parse_bytes(advised).unwrap();
                 assert!(choose(free, &flash(Some(bytes), slot_bytes)).is_ok(), "{refused}");
-                assert!(choose(free, &flash(None, slot_bytes)).is_ok(), "{free}");
+                let is_tiny = slot_bytes.is_none() && free < 64 << 20;
+                assert_eq!(choose(free, &flash(None, slot_bytes)).is_err(), is_tiny, "{free}");
             }
         }
     }

@@ -78,7 +78,7 @@ fn a_folder_is_used_by_one_at_a_time_and_keeps_its_log() {
 #[test]
 fn a_log_that_does_not_fit_is_refused_with_advice() {
     let folder = folder("fit");
-    for (bytes, words) in [(1 << 60, "--set flash.bytes="), (32 << 20, "at least 64 MiB")] {
+    for (bytes, words) in [(1 << 60, "--set flash.bytes="), (8 << 20, "at least 16 MiB")] {
         let error = Store::open(&folder, 1, &flash(bytes)).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
