@@ -34,6 +34,7 @@ mod gathering;
 mod harm;
 mod history;
 mod life;
+mod liveness;
 mod log_run;
 mod log_tests;
 mod mutations;
