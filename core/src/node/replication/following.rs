@@ -98,10 +98,7 @@ impl Node {
                 }
                 Step::Append => {
                     if let Err(error) = self.append_fetched(now, number, records.clone()) {
-                        log::warn!(
-                            "partition {}: cannot append what the leader sent: {error:?}",
-                            number.0
-                        );
+                        error.log(number);
                         if let Some(following) = self.replicas.following(number) {
                             following.follower.failed(now);
                         }
@@ -176,9 +173,21 @@ impl Node {
 
 /// Why fetched batches are not appended.
 #[derive(Debug)]
-#[allow(dead_code, reason = "read by Debug, for the log")]
 enum Unfit {
     Malformed,
     NotBehindOurLog,
     Log(AppendError),
+}
+
+impl Unfit {
+    fn log(&self, PartitionNumber(number): PartitionNumber) {
+        match self {
+            Unfit::Log(AppendError::TooLarge) => log::warn!(
+                "partition {number}: the leader sent a batch that does not fit a slot of this log, \
+                 so this replica stays out of sync until the batch expires. Give this gateway a \
+                 new log with the leader's flash.slot_bytes, or lower max.message.bytes"
+            ),
+            _ => log::warn!("partition {number}: cannot append what the leader sent: {self:?}"),
+        }
+    }
 }
