@@ -255,7 +255,7 @@ impl Leader {
         }
         let in_sync = self.isr.contains(&from);
         let owed = if in_sync { self.high_watermark } else { Offset::ZERO };
-        remote.confirm(now, fetch, self.log.end, owed);
+        remote.confirm(now, fetch, &self.log, owed);
         self.raise(now);
         Verdict::Serve { from: fetch.fetch_offset }
     }

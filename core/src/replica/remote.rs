@@ -1,6 +1,6 @@
 //! The leader's state of one follower.
 
-use super::{Fetch, Starts};
+use super::{Fetch, LogState, Starts};
 use crate::types::{Nanos, NodeId, Offset, Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -85,10 +85,13 @@ impl Remote {
     }
 
     /// Takes note of a fetch that matched our log. `owed`: what it has to have on flash already.
-    pub fn confirm(&mut self, now: Time, fetch: &Fetch, log_end: Offset, owed: Offset) {
+    pub fn confirm(&mut self, now: Time, fetch: &Fetch, log: &LogState, owed: Offset) {
+        let log_end = log.end;
         let durable = fetch.durable_offset.min(fetch.fetch_offset);
         let owed = self.durable.map_or(owed, |before| before.max(owed));
-        if durable >= self.owes.unwrap_or(owed).max(owed) {
+        // An empty follower moves its start back to store a batch that straddles ours.
+        let owed_in_all = self.owes.unwrap_or(owed).max(owed);
+        if durable >= owed_in_all || owed_in_all <= log.start {
             self.owes = None;
         } else if self.owes.is_none() {
             log::error!(

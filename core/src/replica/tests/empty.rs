@@ -41,3 +41,12 @@ fn only_the_same_store_can_lose_what_it_confirmed() {
         assert_eq!(site.leader.followers().map(|it| it.lies).sum::<u32>(), lies);
     }
 }
+
+#[test]
+fn a_follower_that_stores_a_partly_deleted_batch_has_lost_nothing() {
+    let mut site = Site::new(&[1, 2]);
+    site.leader.advance(NOW, log(7, 10, 10, 4));
+    site.confirms(NOW, 3, 7, 7);
+    site.confirms(NOW, 3, 10, 3);
+    assert_eq!(site.leader.followers().map(|it| it.lies).sum::<u32>(), 0);
+}
