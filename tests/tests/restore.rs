@@ -17,6 +17,8 @@ use weir_tests::tools::run;
 use weir_tests::{Gateway, wait_for};
 
 const TOPIC: &str = "numbers";
+/// Records in each backup or image. The later ones reuse source offsets.
+const SAVED: usize = 100;
 
 /// A gateway that mirrors to another one.
 struct Station {
@@ -76,7 +78,8 @@ impl Station {
             let is_origin = |name: &str| name == "weir.cluster" || name == "weir.offset";
             record.headers.iter().filter(|(name, _)| is_origin(name)).cloned().collect::<Vec<_>>()
         };
-        assert_eq!(records.iter().map(origin).collect::<BTreeSet<_>>().len(), records.len());
+        let later = &records[SAVED..];
+        assert_eq!(later.iter().map(origin).collect::<BTreeSet<_>>().len(), later.len());
         assert_eq!(markers.len(), markers_count, "{markers:?}");
     }
 
@@ -161,6 +164,22 @@ fn a_backlog_arrives_once_however_often_its_backup_is_restored() {
         station.gateway.weir(&["mirror", "resume", "centre"]).success();
         station.check(new.end, round);
     }
+}
+
+/// The target's position then belongs to a topic that the restored gateway has never had.
+#[test]
+fn a_topic_that_was_replaced_after_the_backup_is_not_sent_again() {
+    let mut station = Station::new("restore-replaced");
+    station.mirror(0..50);
+    // These are confirmed, but too soon after the first ones to be saved.
+    station.mirror(50..100);
+    station.backup();
+    station.gateway.weir(&["topic", "delete", TOPIC]).success();
+    smol::block_on(create(&client(&station.gateway.bootstrap()), TOPIC, 1));
+    station.mirror(100..300);
+    station.restore();
+    station.write_offline(300..320);
+    station.check(320, 2);
 }
 
 #[test]

@@ -42,6 +42,9 @@ pub(super) struct Begin {
     /// The target knows no position, and more may have come there than the site knows of: its
     /// records from this offset on may tell.
     pub search_from: Option<i64>,
+    /// The target's position is that of a later topic of this name, in a history that was rolled
+    /// back. Only its records tell how far this one came.
+    pub is_superseded: bool,
     /// The target's topic is another one than that which was written: all is sent again.
     pub is_anew: bool,
 }
@@ -64,7 +67,7 @@ pub(super) fn begin(known: Known) -> Begin {
             let place = PartitionProgress { position, target_next, ..place };
             Begin { place, pairs: metadata.pairs, epoch: metadata.epoch, ..Begin::default() }
         }
-        Some(_) if is_confirmed => Begin { place, ..Begin::default() },
+        Some(_) if is_confirmed => Begin { place, is_superseded: true, ..Begin::default() },
         Some((position, _)) => Begin { place, gap: Some(recreated(position)), ..Begin::default() },
         None => {
             let gap = of_before.and_then(saved_place).map(|before| recreated(before.position));

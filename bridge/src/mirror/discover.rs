@@ -12,7 +12,7 @@ use super::begin::{Begin, Known, begin};
 use super::gap::Gap;
 use super::position::Metadata;
 use super::reader::{Key, ReadPartition};
-use super::recover::last_mirrored;
+use super::recover::{before_recreation, last_mirrored};
 use super::rollback::last_contact_end;
 use super::session::{Ended, Session};
 use super::store::{PartitionProgress, TopicRecord, is_another};
@@ -226,8 +226,13 @@ impl Session<'_> {
                 begin.place.position
             );
         }
-        if let Some(from) = begin.search_from.filter(|_| !target.is_new) {
-            let key: Key = (topic.name.as_str().into(), index);
+        let key: Key = (topic.name.as_str().into(), index);
+        if begin.is_superseded && self.rollback.is_some() {
+            let (target, origin) = (&self.writer.target, self.reader.origin(&key));
+            let found = before_recreation(target, &target_topic, &origin, place.target_next).await;
+            let found = found.map_err(Ended::Target)?;
+            begin.place.position = found.unwrap_or_default().max(begin.place.position);
+        } else if let Some(from) = begin.search_from.filter(|_| !target.is_new) {
             let found = self.recover(&key, &target_topic, from).await?.unwrap_or_default();
             // The target's records may be those of a history that was rolled back.
             let shared = last_contact_end(self.route, topic, partition).await?;

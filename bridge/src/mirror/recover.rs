@@ -5,6 +5,7 @@
 //! packed here say where they come from. Batches that passed through do not: what came behind the
 //! last packed record is then sent once more, and the log says so.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::client::{
@@ -12,7 +13,7 @@ use crate::client::{
     decode_records,
 };
 
-use super::gap::GAP;
+use super::gap::{GAP, Gap};
 use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 
 /// How far back from its end a partition is searched: so many steps of so many offsets.
@@ -35,7 +36,10 @@ pub(super) async fn last_mirrored(
         if from >= end {
             break;
         }
-        if let Some(position) = search(target, topic, origin, from, end).await? {
+        let mut found = None;
+        let visit = |record: &OwnedRecord| found = told(record, origin).max(found);
+        scan(target, (topic, origin.partition), from..end, visit).await?;
+        if let Some(position) = found {
             log::warn!(
                 "mirror: the target forgot the position of {}-{}; its records say {position}",
                 origin.topic,
@@ -48,24 +52,50 @@ pub(super) async fn last_mirrored(
     Ok(None)
 }
 
-async fn search(
+/// How far a source topic was mirrored before it was deleted and created again, by the target's
+/// records from an offset on. The search is bounded, so the result may be too low, never too high.
+pub(super) async fn before_recreation(
     target: &Client,
     topic: &str,
     origin: &Origin,
     from: i64,
-    end: i64,
 ) -> Result<Option<i64>> {
-    let (mut found, mut offset) = (None, from);
-    while offset < end {
-        let at = [FetchFrom { topic: topic.into(), partition: origin.partition, offset }];
+    let ask = |at| (topic.to_string(), origin.partition, at);
+    let range = target.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
+    if from < range[0].offset {
+        // The marker may be gone, and the records after it are another topic's.
+        return Ok(None);
+    }
+    let (mut found, mut is_over) = (None, false);
+    let visit = |record: &OwnedRecord| {
+        let Some(position) = told(record, origin).filter(|_| !is_over) else { return };
+        let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
+        is_over =
+            record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason));
+        found = found.max(Some(position));
+    };
+    let end = range[1].offset.min(from + STEPS * STEP_OFFSETS);
+    scan(target, (topic, origin.partition), from..end, visit).await?;
+    Ok(found)
+}
+
+/// Visits the committed records of a partition at the target.
+async fn scan(
+    target: &Client,
+    (topic, partition): (&str, i32),
+    offsets: Range<i64>,
+    mut visit: impl FnMut(&OwnedRecord),
+) -> Result<()> {
+    let mut offset = offsets.start;
+    while offset < offsets.end {
+        let at = [FetchFrom { topic: topic.into(), partition, offset }];
         let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
         let before = offset;
         for fetched in target.fetch(&at, limits).await? {
             for batch in Batches::new(&fetched) {
                 offset = match batch? {
                     Batch::Data(header, batch) => {
-                        let records = decode_records(&header, &batch, offset)?;
-                        found = records.iter().filter_map(|r| told(r, origin)).max().max(found);
+                        decode_records(&header, &batch, offset)?.iter().for_each(&mut visit);
                         header.last_offset().0 + 1
                     }
                     Batch::Skipped(header) => header.last_offset().0 + 1,
@@ -76,7 +106,7 @@ async fn search(
             break;
         }
     }
-    Ok(found)
+    Ok(())
 }
 
 /// The source position behind a record, if it is one of this origin.

@@ -130,10 +130,10 @@ impl Rollback {
                 Some((partition.index, self.forks.get(&key)?))
             });
             let mut record = match route.store.topic(&topic.name) {
-                // Its next session writes a marker for the topic that was created again.
-                Some(saved) if is_another(saved.source_id, topic.id) => continue,
-                Some(saved) => saved,
-                None => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
+                Some(saved) if !is_another(saved.source_id, topic.id) => saved,
+                // Nothing was sent of a topic that was created again: its own marker is still due.
+                Some(_) if forks.clone().all(|(_, fork)| fork.place.position == 0) => continue,
+                _ => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
             };
             record.places = forks.clone().map(|(_, fork)| fork.place).collect();
             record.history.epochs.clear();
