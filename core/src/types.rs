@@ -158,6 +158,11 @@ impl Nanos {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub i64);
 
+impl WallTime {
+    /// The start of 2026, before the first release: a clock that shows less is certainly wrong.
+    pub const EARLIEST: WallTime = WallTime(1_767_225_600_000);
+}
+
 /// One client connection of a running node. Never reused while the node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);

@@ -44,7 +44,10 @@ impl Clock {
         self.trusted && self.set_at.is_none_or(|at| now.since(at) >= CLOCKS_DIFFER)
     }
 
-    pub(super) fn trusted(&self, now: Time) -> Option<WallTime> {
-        self.trusted.then(|| WallTime(self.wall_ms(now)))
+    /// The time by which offsets and transactional ids expire. It need not be right: expiry is held
+    /// to how long the log has been open, so a board that never has NTP cleans up, too. But a date
+    /// that is certainly wrong would look long expired to the next coordinator of a site.
+    pub(super) fn for_expiry(&self, now: Time, is_alone: bool) -> Option<WallTime> {
+        self.shown(now).filter(|shown| self.trusted || is_alone || *shown >= WallTime::EARLIEST)
     }
 }

@@ -217,8 +217,8 @@ fn alarms(status: &Value) -> String {
         );
     }
     if status["clock_trusted"] == Value::Bool(false) {
-        out += "the wall clock is not trusted: new records may get a wrong time, and committed \
-                offsets do not expire; set it (NTP)\n";
+        out += "the wall clock is not trusted: no time server or battery clock confirms it, \
+                so new records may get a wrong time; set up NTP\n";
     }
     let jumps = number(&log["clock_jumps"]);
     if jumps > 0 {

@@ -1,10 +1,12 @@
 //! The two clocks: the monotonic one that timers use, and the wall clock with whether it is
 //! trusted.
 
+mod ntp;
+
 use std::cell::Cell;
 use std::fs;
 use std::path::Path;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use weir_core::types::{Time, WallTime};
 
 /// Nanoseconds since the driver started, as the node counts time.
@@ -24,7 +26,7 @@ impl Clock {
 
     /// The moment at which [`Clock::now`] will be `time`.
     pub fn instant(&self, time: Time) -> Instant {
-        self.start + std::time::Duration::from_nanos(time.0)
+        self.start + Duration::from_nanos(time.0)
     }
 }
 
@@ -33,17 +35,22 @@ impl Clock {
 const TELL_EVERY_MS: u64 = 1_000;
 const STEP_MS: u64 = 100;
 
+/// How long it is remembered whether the clock is trusted: a battery clock is read over a slow bus.
+const TRUST_KEPT: Duration = Duration::from_secs(10);
+
 /// What the node is told of the wall clock.
 #[derive(Debug)]
 pub struct WallClock {
     /// When the log was written last.
     floor_ms: Option<i64>,
     told: Cell<Option<(Time, WallTime)>>,
+    /// When it was last checked, what the clock showed then, and whether it was trusted.
+    trust: Cell<Option<(Instant, WallTime, bool)>>,
 }
 
 impl WallClock {
     pub fn new(floor_ms: Option<i64>) -> WallClock {
-        WallClock { floor_ms, told: Cell::new(None) }
+        WallClock { floor_ms, told: Cell::new(None), trust: Cell::new(None) }
     }
 
     /// What the wall clock shows and whether it is trusted, if the node has to hear of it.
@@ -53,7 +60,7 @@ impl WallClock {
             return None;
         }
         self.told.set(Some((now, wall)));
-        Some((wall, is_trusted(wall, self.floor_ms)))
+        Some((wall, self.is_trusted(wall)))
     }
 
     fn is_news(&self, now: Time, wall: WallTime) -> bool {
@@ -66,7 +73,19 @@ impl WallClock {
     /// What it shows, if it is trusted.
     pub fn trusted_ms(&self) -> Option<i64> {
         let now = wall_time();
-        is_trusted(now, self.floor_ms).then_some(now.0)
+        self.is_trusted(now).then_some(now.0)
+    }
+
+    fn is_trusted(&self, now: WallTime) -> bool {
+        if let Some((at, shown, is_trusted)) = self.trust.get() {
+            let due = shown.0.saturating_add_unsigned(at.elapsed().as_millis() as u64);
+            if at.elapsed() < TRUST_KEPT && now.0.abs_diff(due) < STEP_MS {
+                return is_trusted;
+            }
+        }
+        let is_trusted = Witnesses::ask().vouch_for(now, self.floor_ms);
+        self.trust.set(Some((Instant::now(), now, is_trusted)));
+        is_trusted
     }
 }
 
@@ -75,36 +94,44 @@ fn wall_time() -> WallTime {
     WallTime(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// The begin of 2026: a clock before the day of this program is wrong for certain.
-const EPOCH_OF_WEIR_MS: i64 = 1_767_225_600_000;
-
 /// systemd-timesyncd makes this file when it has set the clock since the boot.
 const SYNCHRONIZED: &str = "/run/systemd/timesync/synchronized";
 
 /// What the battery clock shows, in seconds since 1970.
 const BATTERY_CLOCK: &str = "/sys/class/rtc/rtc0/since_epoch";
 
-/// What a battery clock may be away from the wall clock that was set by it.
-const BATTERY_CLOCK_DIFFERS_MS: u64 = 600_000;
+/// How far the wall clock may be from a clock that vouches for it, in seconds.
+const DIFFERS_SECONDS_MAX: u64 = 600;
 
-/// Whether what the wall clock shows is taken for the time. Either something vouches for it:
-/// systemd-timesyncd, or a battery clock that shows the same. That there is one says nothing: a
-/// Raspberry Pi 5 has a clock and mostly no battery, so it begins in 1970 with the power. Or it is
-/// later than the last write to the log, `floor_ms`: a clock that stood still while the power was
-/// off is not. Asking the kernel (`adjtimex`) would need a system call that no kept crate wraps.
-fn is_trusted(now: WallTime, floor_ms: Option<i64>) -> bool {
-    if now.0 < EPOCH_OF_WEIR_MS {
-        return false;
-    }
-    now.0 > floor_ms.unwrap_or(0)
-        || Path::new(SYNCHRONIZED).exists()
-        || fs::read_to_string(BATTERY_CLOCK).is_ok_and(|shown| agrees(now, &shown))
+/// Everything that can vouch for the wall clock. A plausible date cannot: a board without a battery
+/// continues from where it was switched off, and is behind by the time it had no power.
+#[derive(Clone, Copy, Debug, Default)]
+struct Witnesses {
+    /// systemd-timesyncd has set the clock since the boot.
+    timesyncd: bool,
+    /// The kernel's time, if an NTP daemon keeps it synchronized.
+    ntp_seconds: Option<i64>,
+    battery_seconds: Option<i64>,
 }
 
-fn agrees(now: WallTime, battery_clock: &str) -> bool {
-    let seconds: Option<i64> = battery_clock.trim().parse().ok();
-    let shown_ms = seconds.and_then(|seconds| seconds.checked_mul(1_000));
-    shown_ms.is_some_and(|shown| shown.abs_diff(now.0) <= BATTERY_CLOCK_DIFFERS_MS)
+impl Witnesses {
+    fn ask() -> Witnesses {
+        let timesyncd = Path::new(SYNCHRONIZED).exists();
+        let ntp_seconds = ntp::synchronized_seconds();
+        let is_needed = !timesyncd && ntp_seconds.is_none();
+        let battery = is_needed.then(|| fs::read_to_string(BATTERY_CLOCK).ok()).flatten();
+        let battery_seconds = battery.and_then(|shown| shown.trim().parse().ok());
+        Witnesses { timesyncd, ntp_seconds, battery_seconds }
+    }
+
+    /// A battery clock counts only if it shows the same time, and that is after the last write to
+    /// the log (`floor_ms`). A Raspberry Pi 5 has such a clock and mostly no battery.
+    fn vouch_for(self, now: WallTime, floor_ms: Option<i64>) -> bool {
+        let agrees = |seconds: i64| seconds.abs_diff(now.0 / 1_000) <= DIFFERS_SECONDS_MAX;
+        let by_battery = self.battery_seconds.is_some_and(agrees) && Some(now.0) > floor_ms;
+        now >= WallTime::EARLIEST
+            && (self.timesyncd || self.ntp_seconds.is_some_and(agrees) || by_battery)
+    }
 }
 
 #[cfg(test)]
@@ -112,21 +139,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_before_the_last_write_or_before_this_program_is_not_trusted() {
-        let now = wall_time();
-        assert!(is_trusted(now, None));
-        assert!(is_trusted(now, Some(now.0 - 1)));
-        assert!(!is_trusted(WallTime(0), None));
-    }
-
-    #[test]
-    fn a_clock_without_a_battery_vouches_for_nothing() {
-        let now = WallTime(EPOCH_OF_WEIR_MS + 400);
-        for (shown, expected) in
-            [("1767225600\n", true), ("1767225001\n", true), ("97\n", false), ("", false)]
-        {
-            assert_eq!(agrees(now, shown), expected, "{shown:?}");
+    fn only_a_clock_that_something_vouches_for_is_trusted() {
+        let (seconds, now, nobody) =
+            (1_800_000_000, WallTime(1_800_000_000_400), Witnesses::default());
+        let battery = |seconds| Witnesses { battery_seconds: Some(seconds), ..nobody };
+        for (witnesses, floor_ms, expected) in [
+            (nobody, None, false),
+            (nobody, Some(now.0 - 1), false),
+            (Witnesses { timesyncd: true, ..nobody }, Some(now.0 + 1), true),
+            (Witnesses { ntp_seconds: Some(seconds), ..nobody }, Some(now.0 + 1), true),
+            (battery(seconds - 599), Some(now.0 - 1), true),
+            (battery(seconds), Some(now.0 + 1), false),
+            (battery(97), None, false),
+        ] {
+            assert_eq!(witnesses.vouch_for(now, floor_ms), expected, "{witnesses:?} {floor_ms:?}");
         }
+        assert!(!battery(97).vouch_for(WallTime(97_000), None));
     }
 
     #[test]

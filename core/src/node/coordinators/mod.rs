@@ -434,7 +434,7 @@ impl Node {
     /// The time for new records. If the wall clock is behind the log's date, it was set back, and
     /// offsets committed now would expire too early once it is right again.
     fn coordinators_clock(&self, now: Time) -> Option<WallTime> {
-        let wall = self.clock.trusted(now)?;
+        let wall = self.clock.for_expiry(now, self.image.brokers().count() == 1)?;
         Some(wall.max(WallTime(self.log.date_ms().unwrap_or(i64::MIN))))
     }
 

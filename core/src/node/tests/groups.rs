@@ -294,3 +294,17 @@ fn a_consumer_group_needs_gateways_that_know_it_and_is_configured() {
     let mut world = world.restarted();
     assert_eq!(world.ask(1, request).heartbeat_interval_ms, 1_000);
 }
+
+#[test]
+fn offsets_expire_on_a_gateway_that_never_has_a_time_server() {
+    let mut world = World::new();
+    world.input(Input::WallClock { now: WallTime(1_000_000), trusted: false });
+    world.create_topic("t", 1, &[]);
+    find(&mut world);
+    assert_eq!(commit(&mut world, "g", 5), ErrorCode::NONE);
+    for (days, expected) in [(6, 5), (2, -1)] {
+        world.now = world.now.plus_ms(days * 86_400_000);
+        world.pass_ms(20_000);
+        assert_eq!(committed(&mut world, "g"), expected);
+    }
+}
