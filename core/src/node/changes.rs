@@ -10,6 +10,7 @@ use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 use crate::wire::acls::{CreateAclsRequest, DeleteAclsRequest};
 use crate::wire::configs::{AlterConfigsRequest, IncrementalAlterConfigsRequest};
 use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
+use crate::wire::features::UpdateFeaturesRequest;
 use crate::wire::group::FindCoordinatorRequest;
 use crate::wire::metadata::MetadataRequest;
 use crate::wire::quotas::{AlterClientQuotasRequest, AlterUserScramCredentialsRequest};
@@ -158,6 +159,7 @@ pub(super) enum Then {
     ConsumerGroup(Caller, Box<ConsumerGroupHeartbeatRequest>),
     ShareGroup(Caller, Box<AnyRequest>),
     StreamsGroup(Caller, Box<StreamsGroupHeartbeatRequest>),
+    Features(Caller, UpdateFeaturesRequest),
     Tell(Asker, Told),
     /// Tells that it is done.
     Done(Asker),
@@ -176,6 +178,7 @@ impl Then {
             | Then::Coordinator(caller, _)
             | Then::ConsumerGroup(caller, _)
             | Then::ShareGroup(caller, _)
+            | Then::Features(caller, _)
             | Then::StreamsGroup(caller, _) => Some(*caller),
             Then::Nothing | Then::Tell(..) | Then::Done(_) => None,
         }

@@ -193,6 +193,7 @@ impl Node {
             Then::StreamsGroup(caller, request) => {
                 self.answer_streams_group(now, caller, *request);
             }
+            Then::Features(caller, request) => self.answer_update_features(caller, &request),
             Then::Tell(asker, told) => self.tell(now, asker, told),
             Then::Done(asker) => self.tell(now, asker, Told::Done(0)),
         }

@@ -193,6 +193,7 @@ impl Node {
             }
             ListPartitionReassignments(request) => self.on_list_reassignments(caller, &request),
             DescribeQuorum(request) => self.on_describe_quorum(now, caller, &request),
+            UpdateFeatures(request) => self.on_update_features(now, caller, request),
             AddRaftVoter(request) => self.on_add_voter(now, caller, &request),
             RemoveRaftVoter(request) => self.on_remove_voter(now, caller, &request),
             // Only our client speaks the rest; `served_api` lets none of it in.

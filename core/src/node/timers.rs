@@ -4,7 +4,7 @@ use super::{Node, Phase};
 use crate::types::{Nanos, Time};
 
 /// How often retention is looked at. Kafka looks each five minutes; a gateway's disk is small.
-const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);
+pub(super) const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);
 
 #[derive(Debug)]
 pub(super) struct Timers {

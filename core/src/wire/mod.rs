@@ -20,6 +20,7 @@ pub mod configs;
 pub mod consumer_group;
 pub mod consumer_offsets;
 pub mod consumer_protocol;
+pub mod features;
 pub mod fetch;
 pub mod group;
 pub mod list_offsets;

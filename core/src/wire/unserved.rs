@@ -14,7 +14,6 @@ pub struct Unserved {
 
 const TOKENS: &str = "delegation tokens are not supported";
 const SHARE_STATE: &str = "coordinators of share groups keep their offsets themselves";
-const FEATURES: &str = "gateways agree on their features by themselves";
 
 macro_rules! unserved {
     ($($key:literal $name:ident $why:expr;)*) => {
@@ -28,7 +27,6 @@ pub const UNSERVED: &[Unserved] = unserved! {
     39 RenewDelegationToken TOKENS;
     40 ExpireDelegationToken TOKENS;
     41 DescribeDelegationToken TOKENS;
-    57 UpdateFeatures FEATURES;
     83 InitializeShareGroupState SHARE_STATE;
     86 DeleteShareGroupState SHARE_STATE;
     87 ReadShareGroupStateSummary SHARE_STATE;

@@ -28,7 +28,7 @@ use super::streams_group::{
     StreamsGroupHeartbeatResponse,
 };
 use super::{Request, Writer};
-use super::{acls::*, api_versions::*, cluster::*, configs::*, fetch::*, group::*};
+use super::{acls::*, api_versions::*, cluster::*, configs::*, features::*, fetch::*, group::*};
 use super::{list_offsets::*, log_dirs::*, metadata::*, offsets::*, produce::*, producers::*};
 use super::{quorum::*, quotas::*, replicas::*, sasl::*, topics::*, txn::*};
 use crate::bytes::{Malformed, Reader, Result};
@@ -239,6 +239,7 @@ apis! {
     AlterUserScramCredentials = 51: 0..=0, flexible 0,
         AlterUserScramCredentialsRequest => AlterUserScramCredentialsResponse;
     DescribeQuorum = 55: 0..=2, flexible 0, DescribeQuorumRequest => DescribeQuorumResponse;
+    UpdateFeatures = 57: 0..=2, flexible 0, UpdateFeaturesRequest => UpdateFeaturesResponse;
     DescribeCluster = 60: 0..=2, flexible 0, DescribeClusterRequest => DescribeClusterResponse;
     DescribeProducers = 61: 0..=0, flexible 0,
         DescribeProducersRequest => DescribeProducersResponse;

@@ -276,6 +276,7 @@ fn three_implementations_agree_on_every_message_and_version() {
         AlterUserScramCredentials
             AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse
         DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse
+        UpdateFeatures UpdateFeaturesRequest UpdateFeaturesResponse
         DescribeCluster DescribeClusterRequest DescribeClusterResponse
         DescribeProducers DescribeProducersRequest DescribeProducersResponse
         UnregisterBroker UnregisterBrokerRequest UnregisterBrokerResponse

@@ -4,6 +4,7 @@
 
 use super::super::admin::{DRAINING, draining};
 use super::super::connections::Caller;
+use super::super::timers::EXPIRE_EVERY;
 use super::super::{Node, Settings};
 use super::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, Source, TOPIC, default_source, is_wanted,
@@ -146,6 +147,7 @@ fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourc
         ("delete.topic.enable", "true".into()),
         ("fetch.max.bytes", limits::FETCH_BYTES_MAX.to_string()),
         ("group.initial.rebalance.delay.ms", rebalance_delay_ms.to_string()),
+        ("log.cleaner.backoff.ms", (EXPIRE_EVERY.0 / 1_000_000).to_string()),
         ("node.id", settings.node.0.to_string()),
         ("num.partitions", settings.num_partitions.to_string()),
         ("offset.metadata.max.bytes", limits::OFFSET_METADATA_MAX.to_string()),
@@ -183,6 +185,9 @@ fn about(name: &str) -> (i8, &'static str) {
         }
         "group.initial.rebalance.delay.ms" => {
             (INT, "How long the first member of a classic group waits for others.")
+        }
+        "log.cleaner.backoff.ms" => {
+            (LONG, "How often the gateway looks for partitions to compact.")
         }
         "num.partitions" => (INT, "Partitions of a topic that does not say how many it wants."),
         "offset.metadata.max.bytes" => {

@@ -13,6 +13,7 @@
 
 mod asks;
 mod entry;
+mod features;
 mod forward;
 mod known_access;
 mod lease;

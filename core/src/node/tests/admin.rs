@@ -6,6 +6,7 @@ use crate::wire::configs::{
     DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
+use crate::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use crate::wire::quorum::{
     AddRaftVoterRequest, DescribeQuorumRequest, DescribedPartition, PartitionData,
     RemoveRaftVoterRequest, TopicData,
@@ -181,4 +182,40 @@ fn a_gateway_that_lives_or_votes_is_not_removed() {
     let mut remove = |broker_id| world.ask(0, UnregisterBrokerRequest { broker_id }).error_code;
     assert_eq!(remove(1), ErrorCode::INVALID_REQUEST);
     assert_eq!(remove(2), ErrorCode::BROKER_ID_NOT_REGISTERED);
+}
+
+#[test]
+fn a_feature_is_upgraded_with_the_cluster_level_and_never_downgraded() {
+    let update = |feature: &str, max_version_level, upgrade_type| {
+        let feature = feature.into();
+        let update =
+            FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() };
+        UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }
+    };
+    let mut world = World::new();
+    let dry_run = UpdateFeaturesRequest { validate_only: true, ..update("group.version", 1, 1) };
+    assert_eq!(world.ask(1, dry_run).results[0].error_code, ErrorCode::NONE);
+    assert_eq!(world.node.image.level(), 1);
+    for _ in 0..2 {
+        assert_eq!(world.ask(2, update("group.version", 1, 1)).error_code, ErrorCode::NONE);
+        assert_eq!(world.node.image.level(), crate::peer::VERSION);
+    }
+    for (request, why) in [
+        (update("unknown", 1, 1), "does not support this feature"),
+        (update("group.version", 2, 1), "only supports versions 0-1"),
+        (update("group.version", -1, 2), "cannot be less than 0"),
+        (update("group.version", 0, 1), "without setting the upgrade type"),
+        (update("weir.level", 2, 3), "Can't downgrade the version of this feature."),
+    ] {
+        let response = world.ask(1, request);
+        assert_eq!(response.error_code, ErrorCode::INVALID_UPDATE_VERSION);
+        assert!(response.error_message.unwrap().contains(why), "{why}");
+    }
+    assert_eq!(world.add_users(&["root"]), [ErrorCode::NONE]);
+    assert_eq!(world.allow(&[super::access::ADMINISTRATOR]), [ErrorCode::NONE]);
+    let anonymous = ConnId(8);
+    world.open(anonymous, "10.0.0.9", false);
+    world.send(anonymous, 2, &update("group.version", 1, 1));
+    let response = world.answer::<UpdateFeaturesRequest>(anonymous, 2);
+    assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
 }

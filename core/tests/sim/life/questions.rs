@@ -11,6 +11,7 @@ use weir_core::wire::configs::ListConfigResourcesRequest;
 use weir_core::wire::consumer_group::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
 };
+use weir_core::wire::features::UpdateFeaturesRequest;
 use weir_core::wire::group::*;
 use weir_core::wire::list_offsets::*;
 use weir_core::wire::log_dirs::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest};
@@ -53,6 +54,7 @@ const PLAIN: &[fn(&mut Context<'_>)] = &[
     plain::<RemoveRaftVoterRequest, 0>,
     plain::<TxnOffsetCommitRequest, 4>,
     plain::<UnregisterBrokerRequest, 0>,
+    plain::<UpdateFeaturesRequest, 2>,
     plain::<WriteTxnMarkersRequest, 2>,
 ];
 

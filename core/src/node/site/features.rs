@@ -1,0 +1,192 @@
+//! Kafka's features (KIP-584), as `kafka-features` shows and changes them.
+//!
+//! Each feature follows from the cluster level (see `level`). So an upgrade raises the cluster to
+//! the newest level that all gateways support, without the usual wait, and there is no downgrade.
+//! The checks and their messages are those of Apache Kafka 4.3.1 (`FeatureControlManager`).
+
+use super::super::Node;
+use super::super::changes::{After, Ask, Then};
+use super::super::connections::Caller;
+use super::{GROUPS_LEVEL, SECOND_PROTOCOL_LEVEL, SHARES_LEVEL, STREAMS_LEVEL};
+use crate::auth::Operation;
+use crate::error::ErrorCode;
+use crate::metadata::Refusal;
+use crate::peer;
+use crate::types::Time;
+use crate::wire::api_versions::{ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
+use crate::wire::features::{
+    FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The cluster level itself.
+const LEVEL_FEATURE: &str = "weir.level";
+
+/// Kafka's features: name, version, and the cluster level from which that version is on.
+const KAFKA_FEATURES: [(&str, i16, u16); 4] = [
+    ("transaction.version", 2, SECOND_PROTOCOL_LEVEL), // KIP-890
+    ("group.version", 1, GROUPS_LEVEL),                // KIP-848
+    ("share.version", 1, SHARES_LEVEL),                // KIP-932
+    ("streams.version", 1, STREAMS_LEVEL),             // KIP-1071
+];
+
+/// `FeatureUpdate.UpgradeType`.
+const UPGRADE: i8 = 1;
+const SAFE_DOWNGRADE: i8 = 2;
+const UNSAFE_DOWNGRADE: i8 = 3;
+
+#[derive(Default)]
+struct Feature {
+    name: &'static str,
+    min: i16,
+    max: i16,
+    current: i16,
+    /// The cluster level that turns it on; `None` for the level itself.
+    level: Option<u16>,
+}
+
+impl Node {
+    pub(in crate::node) fn tell_features(&self, response: &mut ApiVersionsResponse) {
+        for Feature { name, min, max, current, .. } in self.features() {
+            let supported =
+                SupportedFeatureKey { name: name.into(), min_version: min, max_version: max };
+            response.supported_features.push(supported);
+            // Like Kafka, does not list a feature that is off.
+            if current > 0 {
+                response.finalized_features.push(FinalizedFeatureKey {
+                    name: name.into(),
+                    max_version_level: current,
+                    min_version_level: current,
+                });
+            }
+        }
+        response.finalized_features_epoch = self.site.applied as i64;
+    }
+
+    pub(in crate::node) fn on_update_features(
+        &mut self,
+        now: Time,
+        caller: Caller,
+        request: UpdateFeaturesRequest,
+    ) {
+        match self.level_needed(caller, &request) {
+            // A controller below level 7 cannot be asked for a level.
+            Ok(Some(level))
+                if !request.validate_only && self.controller_knows(level.max(GROUPS_LEVEL)) =>
+            {
+                self.ask(now, Ask::Level(level), After::Then(Then::Features(caller, request)));
+            }
+            _ => self.answer_update_features(caller, &request),
+        }
+    }
+
+    /// Responds once the controller has raised the cluster level, or could not.
+    pub(in crate::node) fn answer_update_features(
+        &mut self,
+        caller: Caller,
+        request: &UpdateFeaturesRequest,
+    ) {
+        let outcome = match self.level_needed(caller, request) {
+            Ok(Some(level)) if !request.validate_only || self.level_of_those_here() < level => {
+                Err(failed(&format!(
+                    "It needs cluster level {level}: every gateway must be connected and run a \
+                     release that supports it."
+                )))
+            }
+            outcome => outcome,
+        };
+        let mut response = UpdateFeaturesResponse::default();
+        match outcome {
+            Ok(_) => {
+                let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
+                    feature: update.feature.clone(),
+                    error_code: ErrorCode::NONE,
+                    error_message: Some("NONE".into()),
+                };
+                response.results = request.feature_updates.iter().map(result).collect();
+            }
+            Err(refusal) => {
+                (response.error_code, response.error_message) =
+                    (refusal.code, Some(refusal.message));
+            }
+        }
+        self.counts.error(caller.api, response.error_code);
+        self.reply(caller, &response);
+    }
+
+    /// Checks a request; returns the cluster level that it needs, unless the cluster is there.
+    fn level_needed(
+        &self,
+        caller: Caller,
+        request: &UpdateFeaturesRequest,
+    ) -> Result<Option<u16>, Refusal> {
+        if !self.asking(caller).may_cluster(Operation::Alter) {
+            let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+            return Err(Refusal::new(code, "Cluster authorization failed."));
+        }
+        let mut needed = None;
+        for update in &request.feature_updates {
+            let (name, version) = (&update.feature, update.max_version_level);
+            let level = self.check_update(update).map_err(|why| {
+                failed(&format!("Invalid update version {version} for feature {name}. {why}"))
+            })?;
+            needed = needed.max(level);
+        }
+        Ok(needed)
+    }
+
+    fn check_update(&self, update: &FeatureUpdateKey) -> Result<Option<u16>, String> {
+        let known = self.features().into_iter().find(|feature| feature.name == update.feature);
+        let Feature { min, max, current, level, .. } = known.unwrap_or_default();
+        let (version, node) = (update.max_version_level, self.settings.node.0);
+        let kind = if update.allow_downgrade { SAFE_DOWNGRADE } else { update.upgrade_type };
+        Err(if !(UPGRADE..=UNSAFE_DOWNGRADE).contains(&kind) {
+            "The controller does not support the given upgrade type.".into()
+        } else if version < 0 {
+            "A feature version cannot be less than 0.".into()
+        } else if max == 0 && version == 0 {
+            format!("Feature {} not found.", update.feature)
+        } else if version == current {
+            return Ok(None);
+        } else if max == 0 {
+            format!("Local controller {node} does not support this feature.")
+        } else if !(min..=max).contains(&version) {
+            format!("Local controller {node} only supports versions {min}-{max}")
+        } else if version < current && kind == UPGRADE {
+            "Can't downgrade the version of this feature without setting the upgrade type to \
+             either safe or unsafe downgrade."
+                .into()
+        } else if version < current {
+            "Can't downgrade the version of this feature.".into()
+        } else if kind != UPGRADE {
+            "Can't downgrade to a newer version.".into()
+        } else {
+            return Ok(Some(level.unwrap_or(version.unsigned_abs())));
+        })
+    }
+
+    fn features(&self) -> Vec<Feature> {
+        let short = |level: u16| i16::try_from(level).unwrap_or(i16::MAX);
+        let own = Feature {
+            name: LEVEL_FEATURE,
+            min: short(peer::VERSION_MIN),
+            max: short(self.settings.release.level),
+            current: short(self.image.level()),
+            level: None,
+        };
+        let kafka = KAFKA_FEATURES.map(|(name, max, level)| {
+            let current = if self.image.level() >= level { max } else { 0 };
+            Feature { name, min: 0, max, current, level: Some(level) }
+        });
+        [own].into_iter().chain(kafka).collect()
+    }
+}
+
+fn failed(why: &str) -> Refusal {
+    let message = format!(
+        "The update failed for all features since the following feature had an error: {why}"
+    );
+    Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, message)
+}
