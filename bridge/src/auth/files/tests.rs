@@ -95,7 +95,13 @@ fn a_password_of_every_form_is_renewed_for_scram_when_it_was_right_once() {
     }
     assert!(!check("eve", b"s3cret"));
     // It is kept, and bound to the line.
-    drop((files, authority));
+    drop(authority);
+    // The last renewal's thread may still hold the files, which are written when they are dropped.
+    let give_up_at = Instant::now() + Duration::from_secs(60);
+    while Arc::strong_count(&files) > 1 && Instant::now() < give_up_at {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    drop(files);
     let mode = fs::metadata(folder.0.join("logins")).unwrap().mode();
     assert_eq!(mode & 0o777, 0o600);
     let line = PASSWORDS.lines().find(|line| line.starts_with("bob")).unwrap();

@@ -29,9 +29,12 @@ fn dies(world: &mut World, user: &str, address: [u8; 4], topic: &str) {
     world.hub.connections.get_mut(device.key).unwrap().peer.address = Some(address.into());
     assert_eq!(packets(&world.send(&mut device, &packet(0x10, &all))), [(CONNACK, vec![0, 0])]);
     leaves(world, &device);
-    world.passes(1);
-    let mut other = world.connection();
-    world.run(&mut other);
+    // The first round may only open the will's topics.
+    for _ in 0..2 {
+        world.passes(1);
+        let mut other = world.connection();
+        world.run(&mut other);
+    }
 }
 
 /// The payloads that a new subscription brings.

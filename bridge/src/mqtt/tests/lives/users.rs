@@ -175,8 +175,10 @@ impl Life {
 
     fn subscribe(&mut self, at: usize) {
         let filter = self.pick(FILTERS);
+        // A filter that matches only a closed topic is refused.
+        let is_granted = self.may(self.members[at].user, "read", filter);
         let member = &mut self.members[at];
-        member.filters.insert(filter);
+        member.filters.extend(is_granted.then_some(filter));
         let retained = self.retained.iter().filter(|(topic, _)| matches(filter, topic));
         member.owed.extend(retained.map(|(topic, payload)| (payload.clone(), *topic)));
         self.number += 1;
