@@ -13,8 +13,8 @@
 //! The last row ends too: each round adds this site's name, and [`VISITS_MAX`] of them make a gap
 //! marker. A marker that comes back is skipped.
 //!
-//! A client that imitates the first row exactly cannot be told from a route, which is a Kafka client
-//! like any other. Only the topic's ACLs prevent that. Its records are counted as loops.
+//! A client that imitates the first row exactly cannot be told from a route, which is a Kafka
+//! client too. Only the topic's ACLs prevent that. Its records are counted as loops.
 
 use super::Origin;
 use super::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};

@@ -20,7 +20,7 @@ pub(super) fn marked(mut id: TopicId) -> TopicId {
 }
 
 impl Topic {
-    /// Whether the MQTT listener created the topic for a rule, and it has not been configured since.
+    /// Whether the MQTT listener created the topic for a rule, and it still has no configs.
     /// Every new topic may be given `min.insync.replicas`.
     pub fn is_placeholder(&self) -> bool {
         self.id.0[VERSION_AT] >> 4 == VERSION_CUSTOM
