@@ -14,6 +14,8 @@
 //! 3 each producer's coordinator epoch comes before its number of batches, and the transactions
 //! follow ([`Transactions`]).
 
+mod total;
+
 use super::header::Header;
 use super::marker::Marker;
 use super::transactions::Transactions;
@@ -24,6 +26,7 @@ use crate::limits::{
     PRODUCERS_PER_PARTITION_MAX,
 };
 use crate::types::Offset;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use heapless::Deque;
@@ -34,8 +37,10 @@ const WITH_TRANSACTIONS: i64 = 3;
 /// The sequences of one partition's idempotent producers (KIP-98, KIP-360), and its transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    by_id: BTreeMap<i64, Producer>,
+    by_id: BTreeMap<i64, Box<Producer>>,
     pub(crate) transactions: Transactions,
+    /// Whether this partition exceeds its share of the gateway's aborted transactions.
+    has_too_many_aborted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,9 +136,21 @@ impl Producers {
             false if is_open => Err(ErrorCode::INVALID_TXN_STATE),
             // Clients retry after both errors.
             true if !is_open && transactions.open_count() >= PRODUCERS_PER_PARTITION_MAX => {
+                crate::limit_reached!(
+                    "a partition has reached its limit of {PRODUCERS_PER_PARTITION_MAX} open \
+                     transactions: further ones wait until some end"
+                );
                 Err(ErrorCode::CONCURRENT_TRANSACTIONS)
             }
-            true if !is_open && transactions.aborted_count() >= ABORTED_TRANSACTIONS_MAX => {
+            true if !is_open
+                && (self.has_too_many_aborted
+                    || transactions.aborted_count() >= ABORTED_TRANSACTIONS_MAX) =>
+            {
+                crate::limit_reached!(
+                    "a partition with {} aborted transactions has reached its limit and rejects \
+                     new transactions. Shorten its retention, and fix the producer that aborts",
+                    transactions.aborted_count()
+                );
                 Err(ErrorCode::KAFKA_STORAGE_ERROR)
             }
             _ => Ok(()),
@@ -153,12 +170,14 @@ impl Producers {
         {
             self.forget_idlest();
         }
-        let producer = self.by_id.entry(header.producer_id).or_insert(Producer {
-            epoch: header.producer_epoch,
-            last_timestamp: header.max_timestamp,
-            last_offset,
-            coordinator_epoch: -1,
-            batches: Deque::new(),
+        let producer = self.by_id.entry(header.producer_id).or_insert_with(|| {
+            Box::new(Producer {
+                epoch: header.producer_epoch,
+                last_timestamp: header.max_timestamp,
+                last_offset,
+                coordinator_epoch: -1,
+                batches: Deque::new(),
+            })
         });
         producer.epoch = header.producer_epoch;
         producer.last_timestamp = header.max_timestamp;
@@ -359,7 +378,7 @@ impl Producers {
                 return Err(Malformed);
             }
             id_before = id;
-            by_id.insert(id, Producer::decode(&mut reader, with_transactions)?);
+            by_id.insert(id, Box::new(Producer::decode(&mut reader, with_transactions)?));
         }
         let transactions = match with_transactions {
             true => Transactions::decode(&mut reader)?,
@@ -368,7 +387,7 @@ impl Producers {
         if !reader.rest().is_empty() {
             return Err(Malformed);
         }
-        Ok(Producers { by_id, transactions })
+        Ok(Producers { by_id, transactions, has_too_many_aborted: false })
     }
 }
 

@@ -239,6 +239,11 @@ impl Log {
         self.dispatch(now);
     }
 
+    /// Bounds the producers and aborted transactions of all partitions together.
+    pub fn limit_producers(&mut self, memory: crate::limits::Memory) {
+        self.store.limit_producers(memory);
+    }
+
     /// Determines which offsets are lost around a failed read; [`Event::Probed`] reports the end.
     /// Does nothing if that is under way, or if no read failed.
     pub fn probe(&mut self, number: PartitionNumber) {

@@ -6,14 +6,19 @@ use crate::types::{Nanos, Time};
 /// How often retention is looked at. Kafka looks each five minutes; a gateway's disk is small.
 pub(super) const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);
 
+/// How often the producers of all partitions are counted.
+const LIMIT_PRODUCERS_EVERY: Nanos = Nanos(500_000_000);
+
 #[derive(Debug)]
 pub(super) struct Timers {
     expire: Time,
+    /// Has no deadline: producers are only added while requests keep the node running.
+    limit_producers: Time,
 }
 
 impl Timers {
     pub fn new(now: Time) -> Timers {
-        Timers { expire: now + EXPIRE_EVERY }
+        Timers { expire: now + EXPIRE_EVERY, limit_producers: now }
     }
 
     pub fn deadline(&self) -> Option<Time> {
@@ -32,6 +37,10 @@ impl Node {
         self.tick_site(now);
         self.tick_replicas(now);
         self.repair(now);
+        if now >= self.timers.limit_producers && matches!(self.phase, Phase::Serving) {
+            self.timers.limit_producers = now + LIMIT_PRODUCERS_EVERY;
+            self.log.limit_producers(self.coordinators.memory);
+        }
         if now < self.timers.expire {
             return;
         }

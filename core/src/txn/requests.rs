@@ -116,6 +116,10 @@ impl Transactions {
             return self.outbox.answer(ticket, enrolment.response);
         }
         if self.partitions_count + added > TRANSACTION_PARTITIONS_MAX {
+            crate::limit_reached!(
+                "open transactions have reached their limit of {TRANSACTION_PARTITIONS_MAX} \
+                 partitions: producers wait until other transactions end"
+            );
             let code = ErrorCode::COORDINATOR_NOT_AVAILABLE;
             return self.outbox.answer(ticket, enrolment.refused(code));
         }

@@ -1,10 +1,12 @@
 //! Which partitions have to be read again because their transactions are not fully known.
 
-use crate::batch::Header;
+use crate::batch::{Header, Producers};
+use crate::limits::Memory;
 use crate::log::api::Event;
 use crate::log::store::Store;
 use crate::log::store::writer::pending::Pending;
 use crate::types::{Offset, PartitionNumber};
+use alloc::vec::Vec;
 use core::ops::Range;
 
 impl Store {
@@ -41,6 +43,11 @@ impl Store {
             log::info!("partition {}: rebuilt the state of its transactions", number.0);
             self.emit(Event::Stable { partition: number });
         }
+    }
+
+    pub fn limit_producers(&mut self, memory: Memory) {
+        let mut all: Vec<_> = self.partitions.values_mut().map(|one| &mut one.producers).collect();
+        Producers::limit_total(&mut all, memory);
     }
 
     pub fn end_transaction_reading(&mut self) {

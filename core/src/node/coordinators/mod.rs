@@ -70,7 +70,7 @@ enum Asked {
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
     by_number: BTreeMap<PartitionNumber, Coordinator>,
-    memory: Memory,
+    pub memory: Memory,
     reading: Option<Reading>,
     /// Damaged partitions, up to which offset. Removed with the coordinator.
     lost: BTreeMap<PartitionNumber, Offset>,
