@@ -2,6 +2,7 @@
 
 use crate::tls::client::ClientTls;
 use serde::Deserialize;
+use weir_core::limits::Memory;
 
 /// `[mqtt]`: the listener, its limits, and how topics are mapped.
 #[derive(Clone, Debug, Deserialize)]
@@ -30,6 +31,11 @@ pub struct Mqtt {
     pub session_expiry_max: u32,
     /// Sessions that outlive their connection, connected or not.
     pub sessions_max: usize,
+    /// MQTT topics with a retained message. Existing ones can always be updated and cleared.
+    pub retained_max: usize,
+    /// Determines the limits that scale with the machine.
+    #[serde(skip)]
+    pub memory: Memory,
     /// Topics that rules with captures in `topic` may bring into being. What would be one more
     /// goes to the default topic: a device that invents names cannot fill the gateway with
     /// topics.
@@ -67,6 +73,8 @@ impl Default for Mqtt {
             topic_alias_maximum: 64,
             session_expiry_max: 7 * 24 * 3_600,
             sessions_max: 10_000,
+            retained_max: 1_000_000,
+            memory: Memory::default(),
             topics_max: 100,
             default_topic: "sensors".into(),
             default_partitions: 4,

@@ -13,6 +13,7 @@ use weir_bridge::mirror::{self, Route};
 use weir_bridge::mqtt::{self, Mqtt};
 use weir_bridge::settings;
 use weir_bridge::tls::Acceptor;
+use weir_core::limits::Memory;
 
 /// The parts beside the node, which end before it. Each has a thread of its own.
 pub struct Bridge {
@@ -62,6 +63,8 @@ impl Bridge {
 
     fn start_mqtt(&self, settings: &settings::Mqtt, guard: mqtt::Guard) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
+        let memory = Memory::new(crate::memory::available());
+        let settings = &settings::Mqtt { memory, ..settings.clone() };
         let started = Mqtt::start(settings, guard, port, authority, self.acceptor.clone());
         started.map_err(|error| error.0)
     }

@@ -63,6 +63,8 @@ pub(crate) struct Connection {
     pub was_slowed: bool,
     /// Bytes that are to be written.
     pub out: Vec<u8>,
+    /// How many of them count towards the limit of all subscribers.
+    pub counted_bytes: u32,
     pub tls: MaybeTls,
     /// It is a WebSocket.
     pub frames: Option<Box<Frames>>,
@@ -190,6 +192,7 @@ impl Connection {
             blocked: None,
             was_slowed: false,
             out: Vec::new(),
+            counted_bytes: 0,
             tls: MaybeTls::default(),
             frames: None,
             dirty: false,

@@ -36,7 +36,12 @@ impl Delivery {
             let Some(subscriber) = self.subscribers.get_mut(key) else { continue };
             let Some(link) = subscriber.link else { continue };
             let output = outputs.waiting(link.connection);
-            let room = Room { output, large: self.large_bytes, message: message.payload.len() };
+            let room = Room {
+                output,
+                large: self.large_bytes,
+                message: message.payload.len(),
+                limits: self.capacity.limits(),
+            };
             let has_room = subscriber.has_room(&room);
             let Subscriber { cursors, window, .. } = subscriber;
             let cursor = cursors.iter_mut().find(|cursor| cursor.place == place);

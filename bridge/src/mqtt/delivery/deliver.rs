@@ -3,7 +3,7 @@
 use super::filters::{Options, Subscription};
 use super::message::{Copy, Message, SUBSCRIPTIONS_MAX};
 use super::retained::Job;
-use super::subscriber::{OUTPUT_BYTES_MAX, REST, Room};
+use super::subscriber::{REST, Room};
 use super::{Delivery, Guard};
 use crate::ingest::PartitionHandle;
 use crate::mqtt::connection::Outputs;
@@ -113,7 +113,12 @@ impl Delivery {
         let Some(link) = subscriber.link else { return };
         let qos = requested.options.qos.min(message.qos);
         let output = outputs.waiting(link.connection);
-        let room = Room { output, large: self.large_bytes, message: message.payload.len() };
+        let room = Room {
+            output,
+            large: self.large_bytes,
+            message: message.payload.len(),
+            limits: self.capacity.limits(),
+        };
         let mut copy = Copy {
             version: link.version,
             qos,
@@ -138,8 +143,14 @@ impl Delivery {
             // What has QoS 0 is for those who listen when it comes.
             At::Missed(..) if qos == 0 => return,
             At::Now | At::New(..) if qos == 0 => {
-                let is_slow = room.output >= OUTPUT_BYTES_MAX;
+                let is_slow = room.output >= room.limits.each;
                 if is_slow || !subscriber.has_room_for_large(&room) {
+                    weir_core::limit_reached!(
+                        "mqtt: QoS 0 messages for client \"{}\" are dropped: unread messages have \
+                         reached their limit ({} bytes for each client). Use QoS 1 to get all",
+                        subscriber.client_id,
+                        room.limits.each
+                    );
                     self.dropped += 1;
                     self.overtaken(key, message.topic, None);
                     return;
@@ -218,15 +229,16 @@ impl Delivery {
             subscriber.held_bytes += packet.len();
             self.after_record.push((subscriber.session, packet.into()));
         } else if let Some(connection) = outputs.connection(link.connection) {
-            let room = Room { message: message.payload.len(), ..Room::default() };
-            if room.is_large() {
-                connection.extras.large_bytes += room.message;
-                self.large_bytes += room.message;
+            if message.payload.len() >= self.capacity.limits().each {
+                connection.extras.large_bytes += message.payload.len();
+                self.large_bytes += message.payload.len();
             }
             match connection.alias(message.topic) {
                 Some(alias) => message.write_with(copy, alias, &mut connection.out),
                 None => message.write(copy, &mut connection.out),
             }
+            self.capacity.set_subscribers(self.subscribers.len());
+            self.capacity.count_output(connection);
         }
     }
 
@@ -258,7 +270,12 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return true };
         let Some(link) = subscriber.link else { return false };
         let output = outputs.waiting(link.connection);
-        let room = Room { output, large: self.large_bytes, message: message.payload.len() };
+        let room = Room {
+            output,
+            large: self.large_bytes,
+            message: message.payload.len(),
+            limits: self.capacity.limits(),
+        };
         if !subscriber.has_room(&room) {
             return false;
         }

@@ -51,13 +51,68 @@ pub(crate) struct Filters {
 
 #[derive(Debug, Default)]
 struct Node {
-    levels: HashMap<Box<str>, Node>,
+    levels: Levels,
     /// Behind a `+`.
     any: Option<Box<Node>>,
     /// Filters that end here.
     here: Vec<Subscription>,
     /// Filters that end here with a `#`.
     rest: Vec<Subscription>,
+}
+
+/// The children of a node. Most nodes have none or one, and a hash map starts with room for four.
+#[derive(Debug, Default)]
+enum Levels {
+    #[default]
+    None,
+    One(Box<(Box<str>, Node)>),
+    #[allow(clippy::box_collection)]
+    Many(Box<HashMap<Box<str>, Node>>),
+}
+
+impl Levels {
+    fn get(&self, level: &str) -> Option<&Node> {
+        match self {
+            Levels::None => None,
+            Levels::One(one) => (*one.0 == *level).then_some(&one.1),
+            Levels::Many(all) => all.get(level),
+        }
+    }
+
+    fn get_mut(&mut self, level: &str) -> Option<&mut Node> {
+        match self {
+            Levels::None => None,
+            Levels::One(one) => (*one.0 == *level).then_some(&mut one.1),
+            Levels::Many(all) => all.get_mut(level),
+        }
+    }
+
+    fn get_or_insert(&mut self, level: &str) -> &mut Node {
+        if self.get(level).is_none() {
+            let new = (Box::from(level), Node::default());
+            *self = match std::mem::take(self) {
+                Levels::None => Levels::One(Box::new(new)),
+                Levels::One(one) => Levels::Many(Box::new(HashMap::from([*one, new]))),
+                Levels::Many(mut all) => {
+                    all.insert(new.0, new.1);
+                    Levels::Many(all)
+                }
+            };
+        }
+        self.get_mut(level).expect("it exists or was just inserted")
+    }
+
+    /// Removes a child that exists.
+    fn remove(&mut self, level: &str) {
+        match self {
+            Levels::Many(all) if all.len() > 1 => _ = all.remove(level),
+            _ => *self = Levels::None,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Levels::None)
+    }
 }
 
 impl Filters {
@@ -71,10 +126,7 @@ impl Filters {
             }
             node = match level {
                 "+" => node.any.get_or_insert_default(),
-                _ if node.levels.contains_key(level) => {
-                    node.levels.get_mut(level).expect("it was there just now")
-                }
-                _ => node.levels.entry(level.into()).or_default(),
+                _ => node.levels.get_or_insert(level),
             };
         }
         put(&mut node.here, subscription);
@@ -94,6 +146,8 @@ impl Filters {
 }
 
 fn put(subscriptions: &mut Vec<Subscription>, new: Subscription) {
+    // Most filters have one subscriber, and a vector starts with room for four.
+    subscriptions.reserve_exact(usize::from(subscriptions.is_empty()));
     match subscriptions.iter_mut().find(|old| old.id() == new.id()) {
         Some(old) => *old = new,
         None => subscriptions.push(new),

@@ -76,6 +76,8 @@ pub(super) struct Group {
     pub members: VecDeque<(Key, Options)>,
     /// From where on its messages are new is known and committed.
     is_placed: bool,
+    /// Its coordinator has reached a limit.
+    is_rejected: bool,
     /// It has had members.
     is_begun: bool,
     /// Its messages are being divided again: nothing more is handed out.
@@ -179,7 +181,23 @@ impl Group {
 impl Groups {
     /// Whether there may be a group with this name.
     pub fn has_place_for(&self, name: &str) -> bool {
-        self.by_name.len() < GROUPS_MAX || self.by_name.contains_key(name)
+        if let Some(group) = self.by_name.get(name) {
+            return group.is_placed || !group.is_rejected;
+        }
+        if self.by_name.len() >= GROUPS_MAX {
+            weir_core::limit_reached!(
+                "mqtt: {name:.100} is rejected: this gateway has reached its limit of {GROUPS_MAX} \
+                 shared subscriptions in use"
+            );
+        }
+        self.by_name.len() < GROUPS_MAX
+    }
+
+    /// The coordinator has no room for a group, so its subscribers are rejected.
+    pub fn reject(&mut self, name: &str) {
+        if let Some(group) = self.by_name.get_mut(name) {
+            group.is_rejected = true;
+        }
     }
 
     /// Somebody wants to become a member: whether its place is known. `None`: there are too many
@@ -199,9 +217,7 @@ impl Groups {
 
     /// A connected client is a member from now on.
     pub fn join(&mut self, name: &str, member: Key, options: Options) {
-        if self.begin(name).is_none() {
-            return log::warn!("mqtt: {GROUPS_MAX} shared subscriptions are in use: {name} is not");
-        }
+        self.begin(name);
         let Some(group) = self.by_name.get_mut(name) else { return };
         (group.is_begun, group.held_up) = (true, None);
         group.retry_withheld();
@@ -373,7 +389,12 @@ impl Delivery {
             }
             fits = true;
             let output = outputs.waiting(link.connection);
-            let room = Room { output, large: self.large_bytes, message: message.payload.len() };
+            let room = Room {
+                output,
+                large: self.large_bytes,
+                message: message.payload.len(),
+                limits: self.capacity.limits(),
+            };
             if !subscriber.has_room(&room) {
                 continue;
             }

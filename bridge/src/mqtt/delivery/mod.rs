@@ -23,6 +23,7 @@
 //! that.
 
 mod again;
+mod capacity;
 mod deliver;
 mod downlink;
 mod figures;
@@ -74,9 +75,7 @@ use subscriber::Subscriber;
 use unread::Unread;
 use weir_core::types::NodeId;
 
-/// Memory for the filters of one client, which is enough for ten thousand usual ones, and of all.
-const CLIENT_FILTERS_BYTES_MAX: usize = 16 << 20;
-const FILTERS_BYTES_MAX: usize = 64 << 20;
+pub(crate) use capacity::{Capacity, Granted};
 
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
@@ -97,6 +96,7 @@ pub(crate) struct Delivery {
     filters_bytes: usize,
     /// Of large messages that clients have not taken yet.
     pub large_bytes: usize,
+    pub capacity: Capacity,
     pub downlink: Downlink,
     pub groups: Groups,
     pub access: Access,
@@ -173,20 +173,8 @@ impl Delivery {
         })
     }
 
-    /// Whether there is memory for another filter of a client.
-    pub fn has_memory_for(&self, key: Option<Key>, filter: &str) -> bool {
-        let own = key.and_then(|key| self.subscribers.get(key)).map_or(0, |one| one.filters_bytes);
-        let bytes = memory_bytes(filter);
-        own + bytes <= CLIENT_FILTERS_BYTES_MAX && self.filters_bytes + bytes <= FILTERS_BYTES_MAX
-    }
-
     pub fn session_of(&self, key: Key) -> Option<Key> {
         self.subscribers.get(key).map(|subscriber| subscriber.session)
-    }
-
-    /// How many subscriptions a client has.
-    pub fn subscriptions_count(&self, key: Key) -> usize {
-        self.subscribers.get(key).map_or(0, |subscriber| subscriber.subscriptions.len())
     }
 
     /// A client's messages may be in these topics, too. Whether it is known from where on they are

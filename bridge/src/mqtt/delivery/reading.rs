@@ -93,11 +93,12 @@ impl Delivery {
             && self.readers.is_ready(place, now)
         {
             let (subscribers, large) = (&self.subscribers, self.large_bytes);
+            let limits = self.capacity.limits();
             let ready = |key: Key| {
                 let Some(subscriber) = subscribers.get(key) else { return false };
                 let output = subscriber.link.map(|link| outputs.waiting(link.connection));
                 output.is_some_and(|output| {
-                    subscriber.has_room_again(&Room { output, large, message: 0 }, now)
+                    subscriber.has_room_again(&Room { output, large, message: 0, limits }, now)
                 })
             };
             from.extend(self.retained.read_from(ready).map(|first| (place, first)));
@@ -115,12 +116,14 @@ impl Delivery {
         let reader = self.readers.by_place.get_mut(&place)?;
         let end = reader.next?;
         let (subscribers, large) = (&mut self.subscribers, self.large_bytes);
+        let limits = self.capacity.limits();
         let mut first = self.groups.first_missed(place, Some(end));
         reader.behind.retain(|key| {
             let Some(subscriber) = subscribers.get_mut(*key) else { return false };
             let Some(link) = subscriber.link else { return false };
             let output = outputs.waiting(link.connection);
-            let has_room = subscriber.has_room_again(&Room { output, large, message: 0 }, now);
+            let has_room =
+                subscriber.has_room_again(&Room { output, large, message: 0, limits }, now);
             let Some(cursor) = subscriber.cursor(place) else { return false };
             if cursor.next >= end {
                 subscriber.cursors.retain(|cursor| cursor.place != place);

@@ -84,6 +84,11 @@ impl SubscriberRecord {
         [(self.subscriptions.len() - shared) as u32, shared as u32]
     }
 
+    /// The memory that its filters take once its client is connected.
+    pub fn filters_bytes(&self) -> usize {
+        self.subscriptions.iter().map(|one| memory_bytes(&one.filter)).sum()
+    }
+
     /// Whether one of its subscriptions is for a filter like that.
     pub fn has_filter(&self, is_it: impl Fn(&str) -> bool) -> bool {
         self.subscriptions.iter().any(|one| is_it(replay::filter(&one.filter)))

@@ -5,17 +5,29 @@
 use super::filters::{Options, is_match};
 use crate::ingest::{Ingest, PartitionHandle};
 use crate::slab::Key;
-use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::{Bound, Range};
 
 /// Where retained messages are kept: key is the MQTT topic, value the payload.
 pub(crate) const TOPIC: &str = "__mqtt_retained";
+
+/// Memory for a topic besides its name: its allocation, and its entry in a half-full tree.
+const TOPIC_BYTES: usize = 72;
+
+/// Offsets that all jobs list together, above which further jobs list theirs in [`PARTS`] parts.
+const LISTED_MAX: usize = 1 << 18;
+const PARTS: usize = 64;
+const PART_MIN: usize = 128;
 
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
     /// The partition; `None` before anybody subscribes.
     pub place: Option<PartitionHandle>,
     newest: BTreeMap<Box<str>, i64>,
+    /// New topics whose message has been accepted but not read back yet.
+    reserved: HashSet<Box<str>>,
+    /// Memory for the topics of both.
+    bytes: usize,
     /// Subscriptions that wait until everything is known that was published before.
     waiting: Vec<Waiting>,
     pub jobs: Vec<Job>,
@@ -73,6 +85,8 @@ pub(crate) struct Job {
     pub want: Want,
     /// Falling.
     offsets: Vec<i64>,
+    /// Where the messages are that `offsets` does not list yet.
+    unlisted: Range<i64>,
     /// It takes part in what is being read.
     pub reads: bool,
 }
@@ -80,6 +94,25 @@ pub(crate) struct Job {
 impl Retained {
     pub fn len(&self) -> usize {
         self.newest.len()
+    }
+
+    /// Whether a topic has a retained message, or one is in flight.
+    pub fn has(&self, topic: &str) -> bool {
+        self.newest.contains_key(topic) || self.reserved.contains(topic)
+    }
+
+    /// The number of such topics.
+    pub fn reserved_count(&self) -> usize {
+        self.newest.len() + self.reserved.len()
+    }
+
+    /// Reserves memory for a new topic, if all topics then take no more than `bytes_max`.
+    pub fn reserve(&mut self, topic: &str, bytes_max: usize) -> bool {
+        let fits = self.bytes + TOPIC_BYTES + topic.len() <= bytes_max;
+        if fits && self.reserved.insert(topic.into()) {
+            self.bytes += TOPIC_BYTES + topic.len();
+        }
+        fits
     }
 
     /// Somebody subscribes and wants them. `is_alone`: no other gateway writes any.
@@ -152,13 +185,19 @@ impl Retained {
     }
 
     /// A record of the topic: the newest message of an MQTT topic, or that there is none any more.
+    /// No limit applies here, since the message is stored already.
     pub fn learn(&mut self, topic: &str, offset: i64, is_there: bool) {
+        let bytes = TOPIC_BYTES + topic.len();
+        if self.reserved.remove(topic) {
+            self.bytes -= bytes;
+        }
         if !is_there {
-            self.newest.remove(topic);
+            self.bytes -= self.newest.remove(topic).map_or(0, |_| bytes);
         } else if let Some(newest) = self.newest.get_mut(topic) {
             *newest = offset;
         } else {
             self.newest.insert(topic.into(), offset);
+            self.bytes += bytes;
         }
     }
 
@@ -169,22 +208,35 @@ impl Retained {
     /// The topic was read up to `next`: looks for what those who wait are to be sent.
     pub fn known_to(&mut self, next: i64, ingest: &Ingest) {
         let Some(place) = self.place else { return };
-        if self.waiting.is_empty() || next < ingest.end(place) {
+        if next < ingest.end(place) {
             return;
         }
         let done = ingest.done(place);
+        if done == ingest.pushed(place) {
+            // Everything has been read back, so the log has rejected what is still reserved.
+            let reserved = std::mem::take(&mut self.reserved);
+            self.bytes -= reserved.iter().map(|topic| TOPIC_BYTES + topic.len()).sum::<usize>();
+        }
         let is_ready = |waiting: &mut Waiting| {
             waiting.after <= done && matches!(waiting.end, End::At(end) if end <= next)
         };
         let ready = self.waiting.extract_if(.., is_ready);
         for Waiting { mut job, .. } in ready.collect::<Vec<_>>() {
-            job.offsets = self.found(&job.filter);
-            job.offsets.retain(|offset| *offset >= job.want.from);
-            match job.offsets.is_empty() {
-                true => self.done.push(job.subscriber),
-                false => self.jobs.push(job),
-            }
+            job.unlisted = job.want.from..i64::MAX;
+            self.list_more(job);
         }
+    }
+
+    /// Lists the next messages of a job, or ends it if there are none.
+    fn list_more(&mut self, mut job: Job) {
+        let mut offsets = self.found(&job.filter);
+        offsets.retain(|offset| job.unlisted.contains(offset));
+        let Some(last) = offsets.first().copied() else { return self.done.push(job.subscriber) };
+        let listed: usize = self.jobs.iter().map(|job| job.offsets.capacity()).sum();
+        let count = LISTED_MAX.saturating_sub(listed).max(self.len() / PARTS).max(PART_MIN);
+        job.offsets = offsets[offsets.len().saturating_sub(count)..].to_vec();
+        job.unlisted = job.offsets[0] + 1..last + 1;
+        self.jobs.push(job);
     }
 
     /// Where those stand that match a filter, the last one first.
@@ -228,8 +280,13 @@ impl Retained {
         for job in self.jobs.iter_mut().filter(|job| job.reads) {
             while job.offsets.pop_if(|offset| *offset < next).is_some() {}
         }
-        let done = self.jobs.extract_if(.., |job| job.offsets.is_empty());
-        self.done.extend(done.filter(|job| !job.is_again()).map(|job| job.subscriber));
+        let sent: Vec<Job> = self.jobs.extract_if(.., |job| job.offsets.is_empty()).collect();
+        for job in sent.into_iter().filter(|job| !job.is_again()) {
+            match job.unlisted.is_empty() {
+                true => self.done.push(job.subscriber),
+                false => self.list_more(Job { reads: false, ..job }),
+            }
+        }
     }
 
     /// For which filters a subscriber is still to be sent messages, and from which offset on.
@@ -251,7 +308,7 @@ impl End {
 
 impl Job {
     fn new(subscriber: Key, filter: Box<str>, want: Want, offsets: Vec<i64>) -> Job {
-        Job { subscriber, filter, want, offsets, reads: false }
+        Job { subscriber, filter, want, offsets, unlisted: 0..0, reads: false }
     }
 
     /// Whether its subscriber was sent a message of the topic that is newer than one of this time.

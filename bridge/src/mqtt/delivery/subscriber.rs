@@ -20,11 +20,6 @@ use std::time::{Duration, Instant};
 /// Messages that wait for acknowledgements, whatever a client allows.
 const WINDOW_MAX: u16 = 100;
 
-/// Messages of this size and more go out one at a time, and as many to all clients together as
-/// there is memory for, but one at any rate.
-const LARGE_BYTES: usize = OUTPUT_BYTES_MAX;
-const LARGE_BYTES_MAX: usize = 32 << 20;
-
 /// Output that a client does not take: with more it falls behind, and what has QoS 0 is dropped.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
@@ -70,7 +65,7 @@ pub(crate) struct Since {
 }
 
 /// What there is room for.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
     /// Bytes that wait for the client's socket.
     pub output: usize,
@@ -78,11 +73,21 @@ pub(crate) struct Room {
     pub large: usize,
     /// Bytes of the message.
     pub message: usize,
+    pub limits: OutputLimits,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OutputLimits {
+    /// Bytes that one client may have unread. Messages of this size and more are large: they go out
+    /// one at a time.
+    pub each: usize,
+    /// Bytes of large messages that all clients may have unread. One message may exceed it.
+    pub large: usize,
 }
 
 impl Room {
     pub fn is_large(&self) -> bool {
-        self.message >= LARGE_BYTES
+        self.message >= self.limits.each
     }
 }
 
@@ -172,7 +177,7 @@ impl Subscriber {
 
     /// Whether one more message may be sent that has to be acknowledged.
     pub fn has_room(&mut self, room: &Room) -> bool {
-        room.output.saturating_add(self.held_bytes) < OUTPUT_BYTES_MAX
+        room.output.saturating_add(self.held_bytes) < room.limits.each
             && self.window.in_flight() < self.window_max()
             && self.has_room_for_large(room)
     }
@@ -181,7 +186,7 @@ impl Subscriber {
     pub fn has_room_for_large(&mut self, room: &Room) -> bool {
         let is_alone = room.output == 0 && self.held_bytes == 0;
         let all = room.large.saturating_add(room.message);
-        let has_room = is_alone && (room.large == 0 || all <= LARGE_BYTES_MAX);
+        let has_room = is_alone && (room.large == 0 || all <= room.limits.large);
         self.wants_large = room.is_large() && !has_room;
         !self.wants_large
     }
@@ -191,12 +196,12 @@ impl Subscriber {
     pub fn has_room_again(&self, room: &Room, now: Instant) -> bool {
         let window = self.window_max();
         let output = room.output.saturating_add(self.held_bytes);
-        let large = !self.wants_large || output == 0 && room.large <= LARGE_BYTES_MAX / 2;
+        let large = !self.wants_large || output == 0 && room.large <= room.limits.large / 2;
         let in_flight = self.window.in_flight();
         let rests =
             self.acknowledged_at.is_some_and(|at| now.saturating_duration_since(at) >= REST);
         window > 0
-            && output < OUTPUT_BYTES_MAX / 2
+            && output < room.limits.each / 2
             && (in_flight <= window / 2 || in_flight < window && rests)
             && large
     }

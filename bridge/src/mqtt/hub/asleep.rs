@@ -165,6 +165,8 @@ impl Hub {
         for (all, count) in self.asleep_subscriptions.iter_mut().zip(one.subscriptions_counts()) {
             *all = change(*all, count.into());
         }
+        let bytes = &mut self.delivery.capacity.offline_filters_bytes;
+        *bytes = change(*bytes, one.filters_bytes() as u64);
     }
 
     /// Wakes those whose subscribers are like that.

@@ -11,6 +11,7 @@ use crate::slab::Key;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use weir_core::limit_reached;
 
 /// Client identifiers stand in every record. The protocol asks for 23 bytes at least.
 const CLIENT_ID_BYTES_MAX: usize = 256;
@@ -30,6 +31,11 @@ impl Hub {
         connection.version = Some(version);
         connection.is_bridge = connect.is_bridge;
         if connection.surplus {
+            limit_reached!(
+                "mqtt: {} connections are open, which is mqtt.connections_max: further clients are \
+                 rejected",
+                self.settings.connections_max
+            );
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
         }
         if let Some(auth) = connect.auth.take() {
@@ -43,6 +49,7 @@ impl Hub {
             let why = "its client identifier belongs to another user";
             return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
+        self.check_will(&client_id, &connect)?;
         if let Some(why) = self.older_ends(key, &client_id, &connect, now) {
             return Ok(self.comes_again(key, why, Some(client_id)));
         }
@@ -224,6 +231,11 @@ impl Hub {
         let oldest = left.min_by_key(|(_, session)| session.ended);
         let (ended, oldest) = oldest.map(|(key, session)| (session.ended, key)).unzip();
         let oldest = self.wake_oldest(ended.flatten()).or(oldest);
+        limit_reached!(
+            "mqtt: there are {} persistent sessions, which is mqtt.sessions_max: a new one replaces \
+             the one that has been offline longest, or is rejected if all are in use",
+            self.settings.sessions_max
+        );
         if let Some(oldest) = oldest {
             self.forget(oldest);
         }
@@ -395,6 +407,7 @@ impl Hub {
         self.end(key, now);
         self.release_room(key);
         let Some(connection) = self.connections.remove(key) else { return };
+        self.delivery.capacity.release_output(connection.counted_bytes);
         self.delivery.large_bytes -= connection.extras.large_bytes;
         if let Some(source) = connection.extras.source {
             self.sources[source].is_served = None;

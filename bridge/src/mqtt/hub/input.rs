@@ -11,10 +11,6 @@ use crate::mqtt::connection::{Blocked, OUTPUT_BYTES_MAX, Phase};
 use crate::mqtt::packet::{Framed, Publish, Refusal, Version, frame, reason};
 use crate::slab::Key;
 
-/// Packets that have come only in part, of all connections together, in bytes. More than the
-/// largest packet is taken at any rate.
-const PARTIAL_BYTES_MAX: usize = 16 << 20;
-
 /// A packet up to this size gathers without asking.
 const SMALL_BYTES: usize = 16 << 10;
 
@@ -147,7 +143,13 @@ impl Hub {
         if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
             return true;
         }
-        if others > 0 && others + whole > PARTIAL_BYTES_MAX {
+        let max = self.settings.memory.mqtt_input_bytes();
+        if others > 0 && others + whole > max {
+            weir_core::limit_reached!(
+                "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
+                 large ones wait until these have arrived",
+                max >> 20
+            );
             return false;
         }
         connection.extras.partial_bytes = whole;
@@ -163,7 +165,8 @@ impl Hub {
             return max.saturating_sub(kept).max(1);
         }
         let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
-        if begun || self.partial_bytes < PARTIAL_BYTES_MAX / 2 { usize::MAX } else { FEW }
+        let max = self.settings.memory.mqtt_input_bytes();
+        if begun || self.partial_bytes < max / 2 { usize::MAX } else { FEW }
     }
 
     /// The packet is complete, or never will be.
@@ -188,7 +191,7 @@ impl Hub {
     /// Lets those go on whose reason to wait is gone.
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
-        let has_memory = self.partial_bytes < PARTIAL_BYTES_MAX;
+        let has_memory = self.partial_bytes < self.settings.memory.mqtt_input_bytes();
         let Hub { blocked, connections, awake, ingest, wills, wills_sent, delivery, .. } = self;
         blocked.retain(|key| {
             let Some(connection) = connections.get_mut(*key) else { return false };

@@ -11,13 +11,14 @@
 //! outcomes   durable record to PUBACK     subscribe  SUBSCRIBE, UNSUBSCRIBE, acknowledgements
 //! wills      when a client vanishes       timers     time-outs, and sessions that expire
 //! asleep     sessions of absent clients   restore    sessions after a start
-//! sys        messages below `$SYS`
+//! sys        messages below `$SYS`        capacity   limits of retained messages and wills
 //! takeover   sessions that move between the gateways of a site
 //! source     subscriptions at existing brokers
 //! republish  what is published to existing brokers
 //! ```
 
 pub(super) mod asleep;
+mod capacity;
 pub(super) mod connect;
 pub(super) mod input;
 pub(super) mod login;
@@ -42,7 +43,7 @@ use self::takeover::Elsewhere;
 use self::wills::DueWill;
 use super::clock::Clock;
 use super::connection::{Awake, Blocked, Connection, Phase};
-use super::delivery::{Delivery, Guard};
+use super::delivery::{Capacity, Delivery, Guard};
 use super::packet::{
     self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
 };
@@ -175,6 +176,7 @@ impl Hub {
         let default_topic = default_topic.expect("the default rule has a topic of its own");
         ingest.set_default(default_topic);
         let mut delivery = Delivery::default();
+        delivery.capacity = Capacity::new(settings.memory);
         delivery.downlink.rules =
             Downlinks::new(&settings.downlink).expect("settings are checked before");
         Hub {

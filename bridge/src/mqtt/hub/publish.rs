@@ -53,6 +53,15 @@ impl Hub {
         if self.delivery.has(Guard::Publish) && !self.may_publish(key, topic, publish) {
             return Ok(self.deny(key, version, publish));
         }
+        let unretained = Publish { retain: false, ..*publish };
+        let publish = if self.may_retain(topic, publish) {
+            publish
+        } else if version == Version::V5 && publish.qos > 0 && source.is_none() {
+            self.reject_over_quota(key, publish);
+            return Ok(Step::Taken);
+        } else {
+            &unretained
+        };
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
         if !self.wills.is_empty() {
             let client_id = connection.client_id.clone();

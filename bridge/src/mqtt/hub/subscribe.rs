@@ -7,7 +7,7 @@ use crate::mqtt::clock::{Clock, earlier};
 use crate::mqtt::connection::{Blocked, Outputs};
 use crate::mqtt::delivery::filters::{LEVELS_MAX, Options};
 use crate::mqtt::delivery::groups::{is_shared, shared_filter};
-use crate::mqtt::delivery::{Guard, Link, RETAINED, replay};
+use crate::mqtt::delivery::{Granted, Guard, Link, RETAINED, replay};
 use crate::mqtt::packet::{
     Acknowledged, Acknowledgement, Filter, Incoming, RetainHandling, Version, is_sys, pubrel,
     reason, suback, unsuback,
@@ -15,9 +15,6 @@ use crate::mqtt::packet::{
 use crate::mqtt::session::{Release, Session};
 use crate::slab::Key;
 use std::time::{Duration, Instant};
-
-/// Subscriptions of one client. Home automation has one for each device.
-const SUBSCRIPTIONS_MAX: usize = 10_000;
 
 /// How much a session's record may lag behind what its client has acknowledged: after a cut it is
 /// sent that once more.
@@ -117,19 +114,17 @@ impl Hub {
             connection.is_some_and(|one| self.delivery.access.allows_filter(one, filter))
         };
         let subscriber = self.sessions.get(session_key).and_then(|session| session.subscriber);
-        let count = subscriber.map_or(0, |key| self.delivery.subscriptions_count(key));
+        let mut granted = Granted::default();
         let refused =
             |reason| if version == Version::V5 { reason } else { reason::UNSPECIFIED_ERROR };
-        let grant = |(number, filter): (usize, &Filter)| match filter {
+        let grant = |filter: &Filter| match filter {
             _ if replay::split(&filter.path, 0).is_none()
                 || filter.path.split('/').count() > LEVELS_MAX =>
             {
                 refused(reason::TOPIC_FILTER_INVALID)
             }
             _ if !may(&filter.path) => refused(reason::NOT_AUTHORIZED),
-            _ if count + number >= SUBSCRIPTIONS_MAX
-                || !self.delivery.has_memory_for(subscriber, &filter.path) =>
-            {
+            _ if !self.delivery.grant_filter(subscriber, &filter.path, &mut granted) => {
                 refused(reason::QUOTA_EXCEEDED)
             }
             Filter { path, qos, .. } if is_shared(path) => match shared_filter(path) {
@@ -141,7 +136,7 @@ impl Hub {
             },
             _ => filter.qos,
         };
-        filters.iter().enumerate().map(grant).collect()
+        filters.iter().map(grant).collect()
     }
 
     /// The subscriber of a session; a new one, if it has none.

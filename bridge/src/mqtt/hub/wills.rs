@@ -129,6 +129,9 @@ impl Hub {
             (0..records(&publish)).for_each(|_| self.will_durable(will.session));
             return true;
         }
+        let is_unretained = !self.may_retain(publish.topic, &publish);
+        let stored = Publish { retain: publish.retain && !is_unretained, ..publish };
+        let message = Incoming { publish: &stored, ..message };
         let Ok(target) = self.target(&message, clock.now) else { return false };
         if let Some(topic) = self.diverted_to(target).map(String::from)
             && !self.delivery.access.allows_will(sender, &message, Some(&topic))
@@ -143,6 +146,10 @@ impl Hub {
                 return false;
             }
             identity = self.sessions.get_mut(will.session).map(Session::publishes_will);
+        }
+        if is_unretained {
+            // There is no retained copy to wait for.
+            self.will_durable(will.session);
         }
         let ticket = Ticket::Will { session: will.session };
         self.push(target, &message, identity.as_deref(), [ticket; 2], clock);

@@ -108,6 +108,9 @@ impl Hub {
             payload: message.payload,
             left_out: (!is_whole).then_some(message.payload.len()),
         };
+        if !self.may_retain(message.topic, &publish) {
+            return;
+        }
         let incoming =
             Incoming { client_id: "", user: None, topic: message.topic, publish: &publish };
         let place = self.ingest.place(self.retained_topic, message.topic.as_bytes());

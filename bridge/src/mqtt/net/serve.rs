@@ -327,6 +327,7 @@ pub(super) fn write(hub: &mut Hub, key: Key) {
             return;
         }
     }
+    delivery.capacity.count_output(connection);
     if connection.out.is_empty() && connection.extras.large_bytes > 0 {
         delivery.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
     }

@@ -30,6 +30,8 @@ use crate::mqtt::hub::Hub;
 use smol::Timer;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_core::error::ErrorCode;
+use weir_core::limit_reached;
 
 /// How often offsets are committed at most while messages are done: each time is a write to the
 /// flash.
@@ -95,7 +97,14 @@ impl Net {
         let begun = Instant::now();
         loop {
             if let Err(error) = self.read_as_member(&name, begun).await {
-                log::warn!("mqtt: shared subscription {name}: {error}; trying again");
+                if error.code() == Some(ErrorCode::GROUP_MAX_SIZE_REACHED) {
+                    limit_reached!("mqtt: {name:.100} is rejected: its coordinator is at a limit");
+                    self.hub.borrow_mut().delivery.groups.reject(&name);
+                    self.hub.borrow_mut().unblock();
+                    self.settle();
+                } else {
+                    log::warn!("mqtt: shared subscription {name}: {error}; trying again");
+                }
                 Timer::after(PAUSE_MAX).await;
             }
             let mut hub = self.hub.borrow_mut();

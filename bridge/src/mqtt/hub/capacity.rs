@@ -1,0 +1,83 @@
+//! The limits on what MQTT clients make the gateway keep: retained messages and wills.
+
+use super::Hub;
+use crate::mqtt::packet::{Connect, Publish, Refusal, reason, response};
+use crate::slab::Key;
+use std::sync::atomic::Ordering::Relaxed;
+use weir_core::limit_reached;
+
+/// Wills up to this size are bounded by the number of sessions.
+const SMALL_WILL_BYTES: usize = 512;
+
+impl Hub {
+    /// Whether a publish may keep its retain flag; if so, there is room for it from now on.
+    ///
+    /// At the limit only new topics are affected, as with EMQX's `max_retained_messages`. An MQTT 5
+    /// publisher gets "quota exceeded" (MQTT 5, 3.4.2.1). Other publishers cannot be told, and
+    /// would resend forever if they were disconnected: their message is stored and delivered, but
+    /// not retained.
+    pub(crate) fn may_retain(&mut self, topic: &str, publish: &Publish) -> bool {
+        if !publish.retain || publish.payload.is_empty() {
+            return true;
+        }
+        // Retained messages are counted by reading their topic.
+        if self.ingest.is_open(self.retained_topic) {
+            self.delivery.read_retained(self.ingest.place(self.retained_topic, b""));
+        }
+        let (max, bytes_max) = (self.settings.retained_max, self.settings.memory.retained_bytes());
+        let retained = &mut self.delivery.retained;
+        if retained.has(topic) {
+            return true;
+        }
+        if retained.reserved_count() >= max {
+            limit_reached!(
+                "mqtt: the message for \"{topic:.100}\" is not retained: {max} topics have a \
+                 retained message, which is mqtt.retained_max. Clear unused ones with an empty \
+                 retained message, or raise the limit"
+            );
+            return false;
+        }
+        if !retained.reserve(topic, bytes_max) {
+            limit_reached!(
+                "mqtt: the message for \"{topic:.100}\" is not retained: the names of {} retained \
+                 topics have reached their limit of {} MiB of memory. Clear unused ones with an \
+                 empty retained message",
+                retained.reserved_count(),
+                bytes_max >> 20
+            );
+            return false;
+        }
+        true
+    }
+
+    /// Answers an MQTT 5 publish of QoS 1 or 2 with "quota exceeded".
+    pub(super) fn reject_over_quota(&mut self, key: Key, publish: &Publish) {
+        self.counters.publishes_refused.fetch_add(1, Relaxed);
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let answer = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
+        let number =
+            connection.owe_at_once(answer, publish.packet_identifier, reason::QUOTA_EXCEEDED);
+        self.answer(key, number);
+    }
+
+    /// Checks that there is memory for a client's will, which replaces the one that it has.
+    pub(super) fn check_will(&mut self, client_id: &str, connect: &Connect) -> Result<(), Refusal> {
+        let bytes = connect.will.as_ref().map_or(0, |will| will.packet.len());
+        if bytes <= SMALL_WILL_BYTES {
+            return Ok(());
+        }
+        let others = self.sessions.iter_mut().filter(|(_, one)| *one.client_id != *client_id);
+        let sizes = others.filter_map(|(_, one)| Some(one.will.as_ref()?.will.packet.len()));
+        let held: usize = sizes.filter(|bytes| *bytes > SMALL_WILL_BYTES).sum();
+        let max = self.settings.memory.wills_bytes();
+        if held + bytes <= max {
+            return Ok(());
+        }
+        limit_reached!(
+            "mqtt: client \"{client_id}\" is rejected: wills have reached their limit of {} MiB of \
+             memory. Use wills of at most {SMALL_WILL_BYTES} bytes, which always fit",
+            max >> 20
+        );
+        Err(Refusal::new(reason::QUOTA_EXCEEDED, "there is no memory for its will"))
+    }
+}
