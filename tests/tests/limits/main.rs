@@ -1,0 +1,176 @@
+//! The promise Bounded on the smallest board: a gateway with 128 MiB is driven to its limits.
+//!
+//! The cap is `RLIMIT_DATA`, which needs no privileges: the gateway scales its limits to it, and
+//! an allocation beyond it ends the process. It counts reserved memory and thread stacks, but not
+//! the kernel's socket buffers. Each test prints the peak of resident memory.
+
+#![allow(clippy::unwrap_used)]
+
+mod kafka;
+mod mqtt;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+use weir_tests::{Gateway, long, release_binary, say, skipped, wait_for};
+
+const CAP_MIB: u64 = 128;
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Drives a gateway to a limit. Returns the connections that keep it there.
+type Load = fn(&Gateway) -> Vec<TcpStream>;
+
+fn small_gateway(name: &str) -> Gateway {
+    let cap = format!("--data={}", CAP_MIB << 20);
+    Gateway::new(name).emulated(vec!["prlimit".into(), cap.into(), release_binary().into()])
+}
+
+fn peak_mib(gateway: &Gateway) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", gateway.pid())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak = peak.expect("the gateway is alive");
+    peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+}
+
+/// Applies the loads to one gateway, whose peak may grow by `growth_mib`, and which has to keep
+/// serving and to start again with what it has stored.
+fn check(name: &str, loads: &[Load], growth_mib: u64) {
+    let mut gateway = small_gateway(name);
+    gateway.start();
+    let before = peak_mib(&gateway);
+    let held: Vec<_> = loads.iter().map(|load| load(&gateway)).collect();
+    mqtt::still_serves(&gateway);
+    let peak = peak_mib(&gateway);
+    say(&format!("{name}: peak of {peak} MiB, {before} MiB after the start"));
+    assert!(peak <= CAP_MIB && peak - before <= growth_mib, "from {before} to {peak} MiB");
+    gateway.kill();
+    drop(held);
+    gateway.start();
+    mqtt::still_serves(&gateway);
+}
+
+/// Checks that the log names a limit, and does not repeat it for every client.
+fn logged(gateway: &Gateway, text: &str) {
+    let count = || gateway.log().lines().filter(|line| line.contains(text)).count();
+    wait_for(text, PATIENCE, || (count() > 0).then_some(()));
+    assert!(count() < 10, "{} lines with {text}", count());
+}
+
+/// The size of a response; it is not kept.
+fn download(gateway: &Gateway, path: &str) -> u64 {
+    let mut stream = TcpStream::connect(("127.0.0.1", gateway.http_port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: weir\r\nConnection: close\r\n\r\n").unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200", "{path}");
+    std::io::copy(&mut stream, &mut std::io::sink()).unwrap()
+}
+
+/// Every view of records, over pictures and over batches that are compressed a hundredfold.
+fn console(gateway: &Gateway) -> Vec<TcpStream> {
+    let count = if long() { 1_000 } else { 200 };
+    mqtt::pictures(gateway, count);
+    kafka::compressed(gateway, "packed");
+    let last = wait_for("the readings", PATIENCE, || {
+        let last: serde_json::Value =
+            serde_json::from_str(&gateway.http("/api/v1/last")?.1).ok()?;
+        (last["complete"] == true).then_some(last)
+    });
+    let sensors = last["sensors"].as_array().unwrap();
+    let cameras = sensors.iter().filter(|one| one[0].as_str().unwrap().starts_with("camera/"));
+    assert_eq!(
+        cameras.filter(|one| one[1].as_str().unwrap().chars().count() == 200).count(),
+        count
+    );
+    let paths = [
+        "/readings",
+        "/topic?name=sensors&since=earliest",
+        "/topic?name=packed&since=earliest&search=nothing",
+        "/api/v1/topics/sensors/records?since=earliest",
+        "/api/v1/topics/packed/records?since=earliest",
+    ];
+    std::thread::scope(|scope| {
+        for path in paths.iter().cycle().take(15) {
+            scope.spawn(move || download(gateway, path));
+        }
+    });
+    let export = download(gateway, "/api/v1/topics/sensors/records?since=earliest&format=csv");
+    assert!(export > (count * mqtt::PICTURE_BYTES) as u64, "{export} bytes");
+    Vec::new()
+}
+
+#[test]
+fn the_console_keeps_no_complete_payloads() {
+    check("limits-console", &[console], 48);
+}
+
+#[test]
+fn retained_messages_stay_within_their_memory() {
+    check("limits-retained", &[mqtt::retained], 48);
+}
+
+#[test]
+fn subscriptions_and_wills_stay_within_their_memory() {
+    check("limits-subscriptions", &[mqtt::subscriptions, mqtt::wills], 48);
+}
+
+#[test]
+fn subscribers_that_do_not_read_stay_within_their_memory() {
+    check("limits-flood", &[mqtt::flood], 48);
+}
+
+#[test]
+fn large_mqtt_packets_take_turns() {
+    check("limits-packets", &[mqtt::large_packets], 80);
+}
+
+#[test]
+fn groups_and_offsets_beyond_their_limits_are_rejected_and_logged() {
+    check(
+        "limits-groups",
+        &[kafka::groups, mqtt::shared_subscriptions, kafka::offsets_with_metadata],
+        48,
+    );
+}
+
+#[test]
+fn large_kafka_requests_and_fetches_take_turns() {
+    check("limits-requests", &[kafka::large_requests], 80);
+}
+
+#[test]
+fn short_lived_producers_stay_within_their_memory() {
+    check("limits-producers", &[kafka::producers], 48);
+}
+
+#[test]
+fn all_limits_together_fit_the_smallest_board() {
+    if !long() {
+        return skipped("all limits on one gateway: tests/run --long");
+    }
+    let loads: [Load; 10] = [
+        kafka::groups,
+        kafka::offsets_with_metadata,
+        kafka::producers,
+        mqtt::retained,
+        mqtt::wills,
+        mqtt::flood,
+        mqtt::subscriptions,
+        console,
+        mqtt::large_packets,
+        kafka::large_requests,
+    ];
+    check("limits-all", &loads, CAP_MIB);
+}
+
+#[test]
+fn a_lower_limit_of_retained_messages_keeps_those_that_are_stored() {
+    let mut gateway = small_gateway("limits-retained-max").config("mqtt.retained_max = 3");
+    gateway.start();
+    mqtt::fill_three_retained(&gateway);
+    logged(&gateway, "mqtt.retained_max");
+    gateway.reconfigure(|_| "mqtt.retained_max = 1".into());
+    gateway.restart();
+    mqtt::find_three_retained(&gateway);
+}
