@@ -1,8 +1,9 @@
 //! One bound for the bytes of all requests that are being received or handled.
 //!
 //! Unfinished frames count too, and a budget that is full of unfinished frames would let none of
-//! them finish. So one connection at a time may go beyond it to finish its frame: memory is bounded
-//! by the budget plus one frame, and somebody always makes progress.
+//! them finish. So one connection at a time may go beyond it to finish its frame, and the next one
+//! only when finished frames are within the budget again. Memory is bounded by twice the budget
+//! plus one frame, and some connection always makes progress.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,6 +14,8 @@ use weir_core::types::ConnId;
 pub struct Budget {
     bytes_max: usize,
     used: Cell<usize>,
+    /// The part of `used` that is in unfinished frames.
+    partial: Cell<usize>,
     overdraft: Cell<Option<ConnId>>,
     waiting: RefCell<BTreeMap<ConnId, Waker>>,
 }
@@ -22,6 +25,7 @@ impl Budget {
         Budget {
             bytes_max,
             used: Cell::new(0),
+            partial: Cell::new(0),
             overdraft: Cell::new(None),
             waiting: RefCell::default(),
         }
@@ -35,12 +39,18 @@ impl Budget {
         self.used.get() >= self.bytes_max
     }
 
+    /// Whether finished frames alone fill the budget: clients wait for the node, not for each other.
+    pub fn is_backlogged(&self) -> bool {
+        self.used.get() - self.partial.get() >= self.bytes_max
+    }
+
     /// Whether `conn` may read on. If not, its task is woken when that may have changed.
     pub fn may_read(&self, conn: ConnId, has_partial_frame: bool, cx: &Context<'_>) -> bool {
         if self.used.get() < self.bytes_max {
             return true;
         }
-        if has_partial_frame && self.overdraft.get().is_none_or(|holder| holder == conn) {
+        let has_turn = self.overdraft.get().map_or(!self.is_backlogged(), |holder| holder == conn);
+        if has_partial_frame && has_turn {
             self.overdraft.set(Some(conn));
             return true;
         }
@@ -53,17 +63,28 @@ impl Budget {
         false
     }
 
-    /// Counts bytes that have arrived.
+    /// Counts a connection's unfinished frame, which had `before` bytes and now has `after`.
+    pub fn resize_partial(&self, before: usize, after: usize) {
+        let was_full = self.is_full();
+        self.partial.set(self.partial.get() + after - before);
+        self.used.set(self.used.get() + after - before);
+        if was_full && !self.is_full() {
+            self.wake_all();
+        }
+    }
+
+    /// Counts the bytes of finished frames.
     pub fn take(&self, bytes: usize) {
         self.used.set(self.used.get() + bytes);
     }
 
     /// Gives bytes back: their request is answered, or their connection is gone.
     pub fn release(&self, bytes: usize) {
-        let used = self.used.get();
-        assert!(bytes <= used, "bytes are given back once");
+        let (used, was_full, was_backlogged) =
+            (self.used.get(), self.is_full(), self.is_backlogged());
+        assert!(bytes <= used - self.partial.get(), "bytes are given back once");
         self.used.set(used - bytes);
-        if used >= self.bytes_max && used - bytes < self.bytes_max {
+        if was_full && !self.is_full() || was_backlogged && !self.is_backlogged() {
             self.wake_all();
         }
     }
@@ -91,14 +112,26 @@ mod tests {
     fn a_full_budget_lets_one_unfinished_frame_finish() {
         let cx = Context::from_waker(Waker::noop());
         let budget = Budget::new(100);
-        budget.take(100);
+        budget.resize_partial(0, 100);
         assert!(!budget.may_read(ConnId(1), false, &cx));
         assert!(budget.may_read(ConnId(2), true, &cx));
         assert!(!budget.may_read(ConnId(3), true, &cx));
         assert!(budget.may_read(ConnId(2), true, &cx));
         budget.end_overdraft(ConnId(2));
         assert!(budget.may_read(ConnId(3), true, &cx));
-        budget.release(1);
+        budget.resize_partial(100, 99);
         assert!(budget.may_read(ConnId(1), false, &cx));
+    }
+
+    #[test]
+    fn no_frame_exceeds_the_budget_while_finished_ones_fill_it() {
+        let cx = Context::from_waker(Waker::noop());
+        let budget = Budget::new(100);
+        budget.resize_partial(0, 100);
+        budget.take(200);
+        assert!(!budget.may_read(ConnId(1), true, &cx));
+        budget.release(200);
+        assert!(budget.waiting.borrow().is_empty(), "it is woken");
+        assert!(budget.may_read(ConnId(1), true, &cx));
     }
 }

@@ -176,7 +176,8 @@ impl Socket {
         self.stream.end();
         self.place.take();
         let held: u32 = self.in_flight.take().iter().sum();
-        shared.budget.release(held as usize + reader.partial_bytes());
+        shared.budget.release(held as usize);
+        shared.budget.resize_partial(reader.partial_bytes(), 0);
         shared.budget.end_overdraft(self.id);
         shared.sent(self.unsent_bytes.get());
         shared.sockets.set(shared.sockets.get() - 1);
@@ -266,8 +267,14 @@ impl Socket {
                 || self.in_flight.borrow().len() >= in_flight_max
                 || self.unsent_bytes.get() >= UNSENT_BYTES_MAX
                 || self.unsent_bytes.get() > 0 && shared.room() == 0
-                || !shared.budget.may_read(self.id, self.has_partial_frame.get(), cx)
             {
+                return Poll::Pending;
+            }
+            if !shared.budget.may_read(self.id, self.has_partial_frame.get(), cx) {
+                // A client that waits for the node has not stalled.
+                if self.has_partial_frame.get() && shared.budget.is_backlogged() {
+                    self.moved_at.set(shared.seconds.get());
+                }
                 return Poll::Pending;
             }
             let mut scratch = shared.scratch.borrow_mut();
@@ -304,13 +311,14 @@ impl Socket {
         let mut taken = 0;
         let awaits_login = self.awaits_login();
         let max = if awaits_login { BEFORE_LOGIN_BYTES_MAX } else { FRAME_BYTES_MAX };
-        reader.feed(bytes, max, |frame| {
+        let fed = reader.feed(bytes, max, |frame| {
             in_flight.push_back(frame.len() as u32);
             taken += frame.len();
             shared.inbox.push(Input::Request { conn: self.id, frame });
-        })?;
-        shared.budget.take(taken + reader.partial_bytes());
-        shared.budget.release(partial_before);
+        });
+        shared.budget.take(taken);
+        shared.budget.resize_partial(partial_before, reader.partial_bytes());
+        fed?;
         self.has_partial_frame.set(reader.partial_bytes() > 0);
         if partial_before > 0 && (taken > 0 || reader.partial_bytes() == 0) {
             shared.budget.end_overdraft(self.id);
