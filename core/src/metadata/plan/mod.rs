@@ -358,6 +358,11 @@ impl<'a> Plan<'a> {
     fn take_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, Refusal> {
         let count = usize::try_from(count).unwrap_or(0);
         if self.partitions_count.saturating_add(count) > limits::PARTITIONS_MAX {
+            crate::limit_reached!(
+                "new partitions are rejected: they would exceed the limit of {}. Delete unused \
+                 topics, or use fewer partitions",
+                limits::PARTITIONS_MAX
+            );
             let message = format!(
                 "A gateway has at most {} partitions; {} exist already.",
                 limits::PARTITIONS_MAX,

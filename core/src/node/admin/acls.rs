@@ -61,6 +61,7 @@ pub(super) fn create(
             let placeholder =
                 placeholder.filter(|it| access.acls.contains(it) && !replaced.contains(it));
             if placeholder.is_none() && access.acls.len() + new.len() - replaced.len() >= ACLS_MAX {
+                crate::limit_reached!("a new ACL is rejected: the limit is {ACLS_MAX} ACLs");
                 let why = format!("A site has at most {ACLS_MAX} ACLs, placeholders included.");
                 return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why));
             }

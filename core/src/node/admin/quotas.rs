@@ -46,6 +46,7 @@ pub(in crate::node) fn alter_quotas(
             let is_new = image.quotas().iter().all(|(known, _)| *known != entity);
             count += usize::from(is_new);
             if is_new && count > QUOTA_ENTITIES_MAX {
+                crate::limit_reached!("a quota is rejected: the limit is {QUOTA_ENTITIES_MAX}");
                 return invalid(format!("A site has quotas of {QUOTA_ENTITIES_MAX} entities."));
             }
             let planned = plan(image, &entity, &altered)?;

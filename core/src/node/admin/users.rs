@@ -96,6 +96,7 @@ fn plan(
         }
     }
     let refusal = if after.users.len() > USERS_MAX {
+        crate::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
         let why = format!("A site has at most {USERS_MAX} users.");
         Refusal::new(ErrorCode::POLICY_VIOLATION, why)
     } else if after.users.contains_key(user) || !is_only_administrator(after, user) {
