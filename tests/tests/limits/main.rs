@@ -2,7 +2,7 @@
 //!
 //! The cap is `RLIMIT_DATA`, which needs no privileges: the gateway scales its limits to it, and
 //! an allocation beyond it ends the process. It counts reserved memory and thread stacks, but not
-//! the kernel's socket buffers. Each test prints the peak of resident memory.
+//! the kernel's socket buffers. Each test prints the peak of anonymous memory.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,24 +25,26 @@ fn small_gateway(name: &str) -> Gateway {
     Gateway::new(name).emulated(vec!["prlimit".into(), cap.into(), release_binary().into()])
 }
 
+/// The peak of resident memory without the program's pages, which depend on the build.
 fn peak_mib(gateway: &Gateway) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", gateway.pid())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let peak = peak.expect("the gateway is alive");
-    peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+    let kib = |name| {
+        let value = status.lines().find_map(|line| line.strip_prefix(name));
+        value.expect("the gateway is alive").trim().trim_end_matches(" kB").parse::<u64>().unwrap()
+    };
+    kib("VmHWM:").saturating_sub(kib("RssFile:")) >> 10
 }
 
-/// Applies the loads to one gateway, whose peak may grow by `growth_mib`, and which has to keep
+/// Applies the loads to one gateway, whose peak may reach `max_mib`, and which has to keep
 /// serving and to start again with what it has stored.
-fn check(name: &str, loads: &[Load], growth_mib: u64) {
+fn check(name: &str, loads: &[Load], max_mib: u64) {
     let mut gateway = small_gateway(name);
     gateway.start();
-    let before = peak_mib(&gateway);
     let held: Vec<_> = loads.iter().map(|load| load(&gateway)).collect();
     mqtt::still_serves(&gateway);
     let peak = peak_mib(&gateway);
-    say(&format!("{name}: peak of {peak} MiB, {before} MiB after the start"));
-    assert!(peak <= CAP_MIB && peak - before <= growth_mib, "from {before} to {peak} MiB");
+    say(&format!("{name}: peak of {peak} MiB"));
+    assert!(peak <= max_mib, "{peak} MiB");
     gateway.kill();
     drop(held);
     gateway.start();
@@ -122,7 +124,7 @@ fn subscribers_that_do_not_read_stay_within_their_memory() {
 
 #[test]
 fn large_mqtt_packets_take_turns() {
-    check("limits-packets", &[mqtt::large_packets], 80);
+    check("limits-packets", &[mqtt::large_packets], 64);
 }
 
 #[test]
@@ -136,7 +138,7 @@ fn groups_and_offsets_beyond_their_limits_are_rejected_and_logged() {
 
 #[test]
 fn large_kafka_requests_and_fetches_take_turns() {
-    check("limits-requests", &[kafka::large_requests], 80);
+    check("limits-requests", &[kafka::large_requests], 64);
 }
 
 #[test]
