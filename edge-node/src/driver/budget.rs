@@ -39,7 +39,7 @@ impl Budget {
         self.used.get() >= self.bytes_max
     }
 
-    /// Whether finished frames alone fill the budget: clients wait for the node, not for each other.
+    /// Whether finished frames alone fill the budget, so that clients wait for the node.
     pub fn is_backlogged(&self) -> bool {
         self.used.get() - self.partial.get() >= self.bytes_max
     }

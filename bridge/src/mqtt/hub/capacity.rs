@@ -1,4 +1,4 @@
-//! The limits on what MQTT clients make the gateway keep: retained messages and wills.
+//! The limits on what MQTT clients make the gateway keep: sessions, retained messages and wills.
 
 use super::Hub;
 use crate::mqtt::packet::{Connect, Publish, Refusal, reason, response};
@@ -58,6 +58,37 @@ impl Hub {
         let number =
             connection.owe_at_once(answer, publish.packet_identifier, reason::QUOTA_EXCEEDED);
         self.answer(key, number);
+    }
+
+    pub(super) fn log_connections_limit(&self) {
+        limit_reached!(
+            "mqtt: {} connections are open, which is mqtt.connections_max: further clients are \
+             rejected",
+            self.settings.connections_max
+        );
+    }
+
+    /// Whether one more session may be kept. Where there are too many, the one that was left
+    /// longest makes room, if nothing is lost with it: its client finds a new one.
+    pub(super) fn has_place_for_session(&mut self) -> bool {
+        if self.lasting_count < self.settings.sessions_max {
+            return true;
+        }
+        limit_reached!(
+            "mqtt: there are {} persistent sessions, which is mqtt.sessions_max: a new one \
+             replaces the one that has been offline longest, or is rejected if all are in use",
+            self.settings.sessions_max
+        );
+        let left = self.sessions.iter_mut().filter(|(_, session)| {
+            session.lasts() && session.connection.is_none() && session.holds_nothing()
+        });
+        let oldest = left.min_by_key(|(_, session)| session.ended);
+        let (ended, oldest) = oldest.map(|(key, session)| (session.ended, key)).unzip();
+        let oldest = self.wake_oldest(ended.flatten()).or(oldest);
+        if let Some(oldest) = oldest {
+            self.forget(oldest);
+        }
+        oldest.is_some()
     }
 
     /// Checks that there is memory for a client's will, which replaces the one that it has.

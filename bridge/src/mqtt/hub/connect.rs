@@ -11,7 +11,6 @@ use crate::slab::Key;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-use weir_core::limit_reached;
 
 /// Client identifiers stand in every record. The protocol asks for 23 bytes at least.
 const CLIENT_ID_BYTES_MAX: usize = 256;
@@ -31,11 +30,7 @@ impl Hub {
         connection.version = Some(version);
         connection.is_bridge = connect.is_bridge;
         if connection.surplus {
-            limit_reached!(
-                "mqtt: {} connections are open, which is mqtt.connections_max: further clients are \
-                 rejected",
-                self.settings.connections_max
-            );
+            self.log_connections_limit();
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
         }
         if let Some(auth) = connect.auth.take() {
@@ -217,29 +212,6 @@ impl Hub {
         let key = self.sessions.insert(session);
         self.by_client.insert(client_id.clone(), key);
         key
-    }
-
-    /// Whether one more session may be kept. Where there are too many, the one that was left
-    /// longest makes room, if nothing is lost with it: its client finds a new one.
-    fn has_place_for_session(&mut self) -> bool {
-        if self.lasting_count < self.settings.sessions_max {
-            return true;
-        }
-        let left = self.sessions.iter_mut().filter(|(_, session)| {
-            session.lasts() && session.connection.is_none() && session.holds_nothing()
-        });
-        let oldest = left.min_by_key(|(_, session)| session.ended);
-        let (ended, oldest) = oldest.map(|(key, session)| (session.ended, key)).unzip();
-        let oldest = self.wake_oldest(ended.flatten()).or(oldest);
-        limit_reached!(
-            "mqtt: there are {} persistent sessions, which is mqtt.sessions_max: a new one replaces \
-             the one that has been offline longest, or is rejected if all are in use",
-            self.settings.sessions_max
-        );
-        if let Some(oldest) = oldest {
-            self.forget(oldest);
-        }
-        oldest.is_some()
     }
 
     /// Gives a session its connection; whether the session needs no record that is not durable yet.
