@@ -96,7 +96,7 @@ def spawn(options, seed, directory):
         return pid
     passed = False
     try:
-        os.setpgid(0, 0)
+        os.setsid()
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         # librdkafka logs to standard error.
         os.dup2(os.open(directory / "clients.log", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())

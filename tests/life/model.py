@@ -29,12 +29,20 @@ class Record:
     acked: bool = False
     # A QoS 1 publish that was in flight during a fault may be stored twice.
     may_repeat: bool = False
+    # On a site, a retained publish is stored only after its retained copy is durable, so later
+    # publishes of its connection may precede it.
+    may_be_overtaken: bool = False
     # The headers that the gateway must add to an MQTT publish.
     provenance: dict = field(default_factory=dict)
 
     @property
     def headers(self):
         return [(SERIAL_HEADER, b"%d" % self.serial)] if self.value is None else []
+
+    @property
+    def is_ordered(self):
+        """Only acknowledged records have an order, and a repeat may outlive its first copy."""
+        return self.acked and not self.may_repeat and not self.may_be_overtaken
 
     def __deepcopy__(self, memo):
         return self

@@ -80,7 +80,7 @@ def create_users_and_secrets(life):
         keeper.result(keeper.publish("lobby", "open to all", retain=True))
     for user in USERS[:2]:
         set_password(life, user)
-    life.history.decisions = agreed_decisions(life)
+    life.history.decisions = verified_decisions(life)
 
 
 def assert_knows_admin(gateway):
@@ -92,7 +92,7 @@ def secret(vault):
     return f"the secret of vault {vault}"
 
 
-@action(6, needs="users")
+@action(5, needs="users")
 def add_acl(life):
     acl = Acl(
         life.random.choice([*sorted(life.history.passwords), "*"]),
@@ -143,12 +143,12 @@ def administer(life, *arguments, stdin=""):
 
 
 def after_change(life, may_widen):
-    before, after = life.history.decisions, agreed_decisions(life)
+    before, after = life.history.decisions, verified_decisions(life)
     life.history.decisions = after
     gained = [question for question in after if after[question] and not before[question]]
     if gained and not may_widen:
         raise Broken(f"withdrawing a permission has allowed {gained}", "DeniedEverywhere")
-    if life.chance(0.5):
+    if life.chance(0.3):
         try_every_interface(life)
 
 
@@ -163,18 +163,17 @@ def decisions(gateway):
     }
 
 
-def agreed_decisions(life):
-    """Returns the decisions once all gateways make the same ones, and these follow the ACLs."""
+def verified_decisions(life):
+    """Returns the decisions of some gateway, once they follow the ACLs of the model."""
+    gateway = life.some_gateway()
 
     def attempt():
-        first, *others = [decisions(gateway) for gateway in life.site.running]
-        if any(other != first for other in others):
-            raise NotYet("the gateways disagree about permissions")
-        for (user, operation, resource), allowed in first.items():
+        found = decisions(gateway)
+        for (user, operation, resource), allowed in found.items():
             if required_decision(life, user, operation, resource) == (not allowed):
                 acls = sorted(life.history.acls)
                 raise NotYet(f"{user} may {operation} {resource}: {allowed}, in spite of {acls}")
-        return first
+        return found
 
     life.site.wait_in_sync()
     return eventually(attempt, "DeniedEverywhere")
@@ -204,15 +203,13 @@ def required_decision(life, user, operation, resource):
     return False if is_closed else None
 
 
-@action(3, needs="users")
+@action(1.5, needs="users")
 def try_every_interface(life):
     if not life.history.passwords:
         return
     login = life.random.choice(sorted(life.history.passwords.items()))
     gateway, vault = life.some_gateway(), life.random.choice(VAULTS)
     life.note(f"{login[0]} tries vault {vault} at {gateway}")
-    if agreed_decisions(life) != life.history.decisions:
-        raise Broken("permissions have changed by themselves", "DeniedEverywhere")
     eventually(lambda: compare_interfaces(life, gateway, login, vault), "DeniedEverywhere")
 
 

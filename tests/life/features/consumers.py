@@ -23,6 +23,9 @@ SETTINGS = {
     "fetch.wait.max.ms": 200,
     "fetch.error.backoff.ms": 50,
 }
+# A member that closes while it joins stays in the group until its session times out.
+MEMBER_TIMING = {"heartbeat.interval.ms": 200, "session.timeout.ms": 6000}
+GROUP_RESOURCE = 32
 
 
 @hook(Event.CONFIGURE)
@@ -78,7 +81,11 @@ def read_with_cli(life, group):
     # A committed offset must lead to the surviving records even if its own record is deleted.
     if any((group, JOURNAL, number) not in life.history.offsets for number in (0, 1)):
         arguments.append("--from-beginning")
-    lines = life.some_gateway().cli(*arguments, login=life.site.admin).stdout.splitlines()
+    done = life.some_gateway().cli(*arguments, login=life.site.admin, check=False)
+    # The coordinator may move just as the command, having committed, leaves the group.
+    if done.returncode and "leaving group" not in done.stderr:
+        raise Broken(f"`weir consume` failed: {done.stderr}")
+    lines = done.stdout.splitlines()
     received = {
         (line["partition"], line["offset"]): life.ledger.identify(line["value"].encode())
         for line in map(json.loads, lines)
@@ -91,7 +98,9 @@ def read_with_members(life, group, protocol, count):
     settings = SETTINGS | {"group.id": group, "group.protocol": protocol}
     if protocol == "classic":
         strategy = life.random.choice(["range", "cooperative-sticky"])
-        settings |= {"heartbeat.interval.ms": 100, "partition.assignment.strategy": strategy}
+        settings |= MEMBER_TIMING | {"partition.assignment.strategy": strategy}
+    else:
+        configure_group(life, group)
     members, received, committed = [], {}, {}
     second_joins_at = count // 2 if life.chance(0.4) else None
 
@@ -116,6 +125,14 @@ def read_with_members(life, group, protocol, count):
     for member in members:
         member.close()
     return received, committed
+
+
+def configure_group(life, group):
+    """With the consumer protocol, the coordinator sets the timing of the members."""
+    configs = [{"name": f"consumer.{k}", "value": str(v)} for k, v in MEMBER_TIMING.items()]
+    resources = [{"resource_type": GROUP_RESOURCE, "resource_name": group, "configs": configs}]
+    api = "IncrementalAlterConfigs"
+    life.kafka.call(None, api, 1, lambda response: response.responses[0], resources=resources)
 
 
 def identify(life, message):

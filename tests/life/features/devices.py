@@ -74,6 +74,7 @@ def send(life, device, line, qos):
         record.provenance["mqtt.user"] = life.site.admin[0]
     life.history.unplaced[record.serial] = record
     if retain:
+        record.may_be_overtaken = "site" in life.features and "subscribers" not in life.features
         life.history.retained_messages[names["topic"]] = record
     properties = draw_user_properties(life) if device.version == 5 else []
     return record, qos, device.publish(names["topic"], record.value, qos, retain, properties)

@@ -17,15 +17,10 @@ def records_are_stored_once_and_in_order(life):
                 raise Broken(
                     f"{view} has {record} at {offset}: a duplicate, or from a lost history"
                 )
-        serials = [r.serial for r in dict.fromkeys(view.records.values()) if is_ordered(r)]
+        serials = [r.serial for r in dict.fromkeys(view.records.values()) if r.is_ordered]
         for earlier, later in zip(serials, serials[1:]):
             if earlier > later:
                 raise Broken(f"{view} has #{earlier} before #{later}")
-
-
-def is_ordered(record):
-    """Only acknowledged records have an order, and a repeated one may outlive its first copy."""
-    return record.acked and not record.may_repeat
 
 
 @checker("AckedIsDurable")

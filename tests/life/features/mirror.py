@@ -107,7 +107,7 @@ def assert_once_and_in_order(life, name, arrived):
             raise Broken(f"{record} of {name} is at the centre, but was never committed")
         if count > 1 and not record.may_repeat:
             raise Broken(f"{record} of {name} is at the centre {count} times")
-    serials = [record.serial for record in dict.fromkeys(arrived) if record.acked]
+    serials = [record.serial for record in dict.fromkeys(arrived) if record.is_ordered]
     for earlier, later in zip(serials, serials[1:]):
         if earlier > later:
             raise Broken(f"#{earlier} of {name} arrived at the centre before #{later}")
@@ -122,7 +122,9 @@ def assert_complete(life, topic, partition, arrived, markers):
         if not (is_marked and life.ledger.may_be_deleted(topic, record)):
             raise NotYet(f"{record} at offset {offset} of {name} is missing; markers: {markers}")
     lost = [record for record in arrived & life.ledger.lost if record.serial > topic.uid]
-    if lost and partition.log and not any("restor" in marker["reason"] for marker in markers):
+    # A topic that was recreated just before the backup starts again behind a marker of its own.
+    reasons = ["restor", "created again"] if life.topic_changes[topic.name] else ["restor"]
+    if lost and partition.log and not any(r in m["reason"] for m in markers for r in reasons):
         raise NotYet(f"a restore took {lost[0]} from {name}, but the markers are {markers}")
 
 
