@@ -354,7 +354,10 @@ pub(super) fn refused_by_log(error: AppendError) -> Refused {
     let (code, message) = match error {
         AppendError::UnknownPartition => return ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into(),
         AppendError::TooLarge => {
-            (ErrorCode::MESSAGE_TOO_LARGE, "A slot of this log (flash.slot_bytes) is smaller.")
+            let message = "The record batch does not fit a slot of this gateway's log \
+                           (flash.slot_bytes; 1 or 2 MiB if flash.bytes was below 64 MiB when the \
+                           log was created). Send smaller batches.";
+            (ErrorCode::MESSAGE_TOO_LARGE, message)
         }
         AppendError::Full => {
             let message = "The disk budget of this gateway is used up, or its disk is full.";
