@@ -90,6 +90,7 @@ impl Readings {
         until: Option<Instant>,
         mut progress: impl FnMut(u64),
     ) -> Result<bool, Error> {
+        let started = Instant::now();
         let positions = self.positions.iter();
         let partitions: Vec<_> = positions.map(|at| (at.topic.clone(), at.partition)).collect();
         let ends = at_time(&self.client, &partitions, LATEST).await?;
@@ -97,6 +98,8 @@ impl Readings {
             ends.get(&(at.topic.clone(), at.partition)).is_some_and(|end| at.offset < *end)
         };
         let client = self.client.clone();
+        // The time spent listing the offsets of many partitions must not use up the time to read.
+        let until = until.map(|until| until + started.elapsed());
         while self.positions.iter().any(is_behind) {
             if until.is_some_and(|until| Instant::now() >= until) {
                 return Ok(false);

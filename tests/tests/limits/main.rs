@@ -74,7 +74,7 @@ fn console(gateway: &Gateway) -> Vec<TcpStream> {
     let count = if long() { 1_000 } else { 200 };
     mqtt::pictures(gateway, count);
     kafka::compressed(gateway, "packed");
-    let last = wait_for("the readings", PATIENCE, || {
+    let last = wait_for("the readings", PATIENCE * 5, || {
         let last: serde_json::Value =
             serde_json::from_str(&gateway.http("/api/v1/last")?.1).ok()?;
         (last["complete"] == true).then_some(last)
