@@ -9,6 +9,20 @@ from paho.mqtt.properties import Properties
 from ..waiting import wait_until
 
 
+class _Paho(paho.Client):
+    def _messages_reconnect_reset_out(self):
+        """Keeps QoS 2 exchanges intact over several attempts to reconnect.
+
+        From the second attempt on, paho 2.1 would resend the PUBLISH instead of the PUBREL, which
+        MQTT 5.0 forbids (4.3.3) and which makes any broker store a duplicate.
+        """
+        with self._out_message_mutex:
+            for message in self._out_messages.values():
+                if message.state == paho.mqtt_ms_resend_pubrel:
+                    message.state = paho.mqtt_ms_wait_for_pubcomp
+        super()._messages_reconnect_reset_out()
+
+
 class MqttClient:
     def __init__(self, gateway, client_id, login, version=5, persistent=False):
         self.gateway = gateway
@@ -23,7 +37,7 @@ class MqttClient:
             properties = Properties(PacketTypes.CONNECT)
             properties.SessionExpiryInterval = 3600 if persistent else 0
             options = {"clean_start": not persistent, "properties": properties}
-        client = self._client = paho.Client(
+        client = self._client = _Paho(
             paho.CallbackAPIVersion.VERSION2,
             client_id,
             clean_session=None if version == 5 else not persistent,

@@ -10,6 +10,7 @@ from ..gateways import Site, host_port
 from ..link import Link
 from ..registry import Event, Moment, action, checker, feature, hook
 from ..waiting import Broken, NotYet, eventually
+from .topics import NAMES
 
 feature("mirror", 0.6)
 
@@ -37,6 +38,17 @@ def start_centre(life):
     life.prefix = f"life-{os.getpid()}-{int(time.time())}."
     route = {"name": ROUTE, "bootstrap": [host_port(link)], "topics": ["t-.*"], "linger_ms": 20}
     life.site.config["mirror"] = [route | {"prefix": life.prefix}]
+
+
+@hook(Event.SET_UP, needs="mirror")
+def wait_for_first_contact(life):
+    """Records that are deleted before a route first runs are not owed to the centre."""
+
+    def assert_topic_exists():
+        if life.prefix + NAMES[0] not in [t.name for t in life.centre.metadata(None).topics]:
+            raise NotYet(f"the mirror has not created {NAMES[0]} at the centre")
+
+    eventually(assert_topic_exists, "UpstreamExactlyOnce")
 
 
 @action(3, needs="mirror")
