@@ -6,10 +6,10 @@ import json
 import confluent_kafka
 
 from ..clients.producers import WireProducer, librdkafka_config
-from ..clients.wire import OFFSET_OUT_OF_RANGE, Rejected, first_partition
+from ..clients.wire import GROUP, OFFSET_OUT_OF_RANGE, Rejected, first_partition
 from ..model import JOURNAL
 from ..registry import Event, Moment, action, checker, feature, hook
-from ..waiting import Broken, NotYet, eventually
+from ..waiting import Broken, NotYet, eventually, wait_until
 from .producers import write
 from .topics import trim
 
@@ -41,6 +41,8 @@ def read_as_group(life, group=None):
     group = group or life.random.choice(["dashboards", "alarms"])
     life.note(f"group {group} reads with {client}")
     life.groups.add(group)
+    # A member that was left behind could make the group reject another protocol or assignor.
+    wait_until(lambda: is_empty(life, group), f"group {group} keeps a member", "Bounded")
     expected = {
         (partition.number, offset): record
         for partition in life.history.topics[JOURNAL].partitions
@@ -73,6 +75,11 @@ def overtake_group(life, group):
         write(life, WireProducer(life), (journal, partition), count=4)
         trim(life, journal, partition, max(partition.log) - 1)
     read_as_group(life, group)
+
+
+def is_empty(life, group):
+    listed = life.kafka.call((GROUP, group), "ListGroups", 4).groups
+    return all(each.group_state == "Empty" for each in listed if each.group_id == group)
 
 
 def read_with_cli(life, group):
