@@ -34,11 +34,17 @@ def prepare_groups(life):
 
 
 @action(3, needs="groups")
-def read_as_group(life, group=None):
-    """A group reads the journal from its committed offsets to the end."""
-    life.check()
+def read_as_group(life):
     client = life.random.choice(["classic", "consumer", "weir consume"])
-    group = group or life.random.choice(["dashboards", "alarms"])
+    group = life.random.choice(["dashboards", "alarms"])
+    read_to_the_end(life, group, client)
+    if life.chance(0.3):
+        overtake_group(life, group, client)
+
+
+def read_to_the_end(life, group, client):
+    """Reads the journal from the group's committed offsets on."""
+    life.check()
     life.note(f"group {group} reads with {client}")
     life.groups.add(group)
     # A member that was left behind could make the group reject another protocol or assignor.
@@ -64,17 +70,18 @@ def read_as_group(life, group=None):
                 f"{group} committed {least} for {key}, but has {offsets}", "CommittedStays"
             )
     life.history.offsets.update(offsets)
-    if life.chance(0.3):
-        overtake_group(life, group)
 
 
-def overtake_group(life, group):
+def overtake_group(life, group, client):
     """Deletes records that the group has not read, so that its offset is out of range."""
     journal = life.history.topics[JOURNAL]
     for partition in journal.partitions:
+        write(life, WireProducer(life), (journal, partition), count=1)
+    read_to_the_end(life, group, client)
+    for partition in journal.partitions:
         write(life, WireProducer(life), (journal, partition), count=4)
         trim(life, journal, partition, max(partition.log) - 1)
-    read_as_group(life, group)
+    read_to_the_end(life, group, client)
 
 
 def is_empty(life, group):

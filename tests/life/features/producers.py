@@ -1,9 +1,11 @@
 """Idempotent producers, which live through restarts and restores."""
 
+from collections import Counter
+
 from ..clients.producers import LibrdkafkaProducer, WireProducer
 from ..clients.wire import Rejected
 from ..model import JOURNAL
-from ..registry import Event, action, hook
+from ..registry import Event, action, checker, hook
 from ..waiting import Broken
 
 KINDS = [WireProducer, LibrdkafkaProducer]
@@ -12,7 +14,7 @@ KINDS = [WireProducer, LibrdkafkaProducer]
 @hook(Event.CONFIGURE)
 def prepare_producers(life):
     life.producers = {}
-    life.producer_ids = set()
+    life.producer_ids = Counter()
 
 
 @action(14, during_outage=True)
@@ -31,12 +33,17 @@ def produce(life, slot=None, target=None):
         del life.producers[slot]
 
 
+@checker("OrderKept")
+def producer_ids_are_unique(life):
+    for producer_id, count in life.producer_ids.items():
+        if count > 1:
+            raise Broken(f"producer id {producer_id} was given out {count} times")
+
+
 def new_producer(life, kind):
     producer = kind(life)
     if kind is WireProducer:
-        if producer.producer_id in life.producer_ids:
-            raise Broken(f"producer id {producer.producer_id} was given out twice", "OrderKept")
-        life.producer_ids.add(producer.producer_id)
+        life.producer_ids[producer.producer_id] += 1
     return producer
 
 

@@ -36,7 +36,12 @@ def create_first_topics(life):
 
 @hook(Event.SET_UP, needs="provisioning")
 def create_the_default_topic(life):
-    """A provisioning script may create `sensors` before the first reading arrives."""
+    """A provisioning script may create `sensors` before the first reading arrives.
+
+    Only a standalone gateway allows this; a site keeps the topic that it has created itself.
+    """
+    if "site" in life.features:
+        return
     life.note("create sensors")
     life.some_gateway().cli("topic", "create", "sensors", "-p", 2, login=life.site.admin)
 
