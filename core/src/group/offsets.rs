@@ -154,15 +154,17 @@ impl Group {
         old.map(|(topic, partition, _)| self.offset_tombstone(topic, partition)).collect()
     }
 
-    /// Tombstones of the offsets of deleted topics.
+    /// Tombstones of the offsets of deleted topics, also of those in open transactions.
     pub fn orphaned(&self, topics: &impl Topics) -> Vec<Record> {
         let is_there = |topic: &str, committed: &Committed| {
             topics.by_name(topic).is_some_and(|known| {
                 committed.topic_id == TopicId::NONE || committed.topic_id == known.id
             })
         };
-        let orphans =
-            self.all_offsets().filter(|(topic, _, committed)| !is_there(topic, committed));
+        let uncommitted = self.uncommitted.values().flatten();
+        let uncommitted = uncommitted.map(|((topic, index), it)| (topic.as_str(), *index, it));
+        let offsets = self.all_offsets().chain(uncommitted);
+        let orphans = offsets.filter(|(topic, _, committed)| !is_there(topic, committed));
         orphans.map(|(topic, partition, _)| self.offset_tombstone(topic, partition)).collect()
     }
 

@@ -166,3 +166,15 @@ fn the_next_coordinator_restores_open_transactions_and_their_outcome() {
     world.groups = next.machine().clone();
     assert_eq!(world.fetched(true), Ok(10));
 }
+
+#[test]
+fn an_offset_is_not_committed_if_its_topic_was_deleted_during_the_transaction() {
+    let mut world = World::new();
+    assert_eq!(world.transactional(PRODUCER, 10), NONE);
+    world.topics.0[0].1 = TopicId([6; 16]);
+    let topics = world.topics.clone();
+    world.groups.forget_deleted_topics(&topics);
+    world.pump();
+    world.end(PRODUCER, true);
+    assert_eq!(world.fetched(true), Ok(-1));
+}
