@@ -200,11 +200,15 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
 
     gateway.restart();
     serves_readers(&gateway, &client, acked, 8);
+    // The start may have freed a slot.
+    smol::block_on(numbered::create_with(&client, "rest", 1, &[("retention.ms", "-1")]));
+    fill(&gateway, &client, "rest");
+    let refusals = gateway.status()["log"]["full_refusals"].as_u64();
     // A client that waits, as its error tells it to, goes on once there is room.
     let waits = move || run_with_input(&mut command(&kcat), format!("{acked}:late\n").as_bytes());
     let waiting = std::thread::spawn(waits);
     wait_for("another batch is refused", Duration::from_secs(20), || {
-        (gateway.status()["log"]["full_refusals"].as_u64() > Some(0)).then_some(())
+        (gateway.status()["log"]["full_refusals"].as_u64() > refusals).then_some(())
     });
     let room = ["topic", "alter", "kept", "--config", "retention.bytes=1048576"];
     gateway.weir(&room).success();

@@ -1,10 +1,10 @@
 //! The newest checkpoint is damaged: recovery takes the one before, and nothing is missing.
 
-use crate::checks::{CommittedStays, DamageIsNamed, Violation};
+use crate::checks::{CommittedStays, DamageIsNamed, OrderKept, Violation};
 use crate::runner::{Tally, must_find, seeds};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::{Builder, Header};
+use weir_core::batch::{Builder, Header, ProducerStamp};
 use weir_core::log::inspect::{Item, walk};
 use weir_core::log::{
     Append, FLUSH_WINDOW, Fault, Faults, Io, IoResult, Log, Policy, RetentionClass, Settings, Start,
@@ -74,14 +74,24 @@ impl Run {
     fn append(&mut self, number: PartitionNumber, value_bytes: usize) {
         let mut builder = Builder::new();
         builder.push(0, None, Some(&vec![1; value_bytes]), &[]);
-        let batch = Bytes::from(builder.build(None));
-        let header = Header::parse(&batch).expect("the builder makes whole batches");
         let base_offset = self.log.partition(number).expect("it is known").log_end;
+        let (producer_id, base_sequence) = (number.0.into(), base_offset.0 as i32);
+        let stamp =
+            ProducerStamp { producer_id, producer_epoch: 0, base_sequence, transactional: false };
+        let batch = Bytes::from(builder.build(Some(stamp)));
+        let header = Header::parse(&batch).expect("the builder makes whole batches");
         let leader_epoch = LeaderEpoch(0);
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
         // A full log may refuse it.
         self.log.append(self.now, append).ok();
         self.settle();
+    }
+
+    /// The last sequence of each partition's producer. Footers do not have these.
+    fn sequences(&self, numbers: &[PartitionNumber]) -> Vec<(i64, i32)> {
+        let views = numbers.iter().filter_map(|number| self.log.partition(*number));
+        let producers = views.flat_map(|view| view.producers.active());
+        producers.map(|producer| (producer.producer_id, producer.last_sequence)).collect()
     }
 
     /// Of each partition that has or had records, the durable log start and the end.
@@ -150,7 +160,7 @@ fn damaged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
             run.settle();
         }
     }
-    let before = run.bounds();
+    let (before, sequences) = (run.bounds(), run.sequences(&numbers));
     let Some(at) = newest_checkpoint(&run.flash) else { return Ok(Tally::default()) };
     run.flash[at] ^= 1;
     let run = Run::open(run.flash, faults);
@@ -161,6 +171,9 @@ fn damaged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
     }
     if before != run.bounds() {
         CommittedStays::fails(format!("{before:?} became {:?}", run.bounds()))?;
+    }
+    if sequences != run.sequences(&numbers) {
+        OrderKept::fails(format!("{sequences:?} became {:?}", run.sequences(&numbers)))?;
     }
     Ok(Tally { harms: 1, ..Tally::default() })
 }
@@ -174,7 +187,7 @@ fn a_start_from_the_checkpoint_before_the_newest_loses_nothing() {
 #[test]
 fn a_start_that_knows_the_newest_checkpoint_only_is_found() {
     let faults = Faults::default().and(Fault::NoOlderCheckpoint);
-    must_find("NoOlderCheckpoint", &["DamageIsNamed", "CommittedStays"], |seed| {
+    must_find("NoOlderCheckpoint", &["DamageIsNamed", "CommittedStays", "OrderKept"], |seed| {
         damaged(seed, faults)
     });
 }

@@ -98,7 +98,6 @@ const KNOWN: &[(&str, u64)] = &[
     ("VoteNotFlushed of a quorum", 76),
     ("WipedVoterVotes of a quorum", 166),
     ("TruncateFromReserve", 49),
-    ("NoOlderCheckpoint", 13),
     ("DropsUnknown of a site", 2),
     ("TellUncommitted of a site", 2),
     ("RangesTooEarly of a site", 2),

@@ -18,23 +18,10 @@ use crate::log::api::Append;
 use crate::log::faults::Fault;
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
-use crate::log::store::index::space::Sweep;
+use crate::log::store::index::space::{Rejected, Sweep};
 use crate::log::store::layout::frame::FRAME_HEADER_BYTES;
 use crate::log::store::writer::lanes::{GROUP_BYTES_MAX, slots_for};
 use crate::types::Time;
-
-/// The kinds of appends that were rejected for lack of slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rejected {
-    pub user_data: bool,
-    pub internal: bool,
-}
-
-impl Rejected {
-    pub fn any(self) -> bool {
-        self.user_data || self.internal
-    }
-}
 
 /// An open slot to which nothing is about to be written.
 #[derive(Clone, Copy, Debug)]

@@ -85,7 +85,7 @@ fn a_checkpoint_of_another_release_is_ignored_without_loss() {
         change_roots(&mut world, body);
         start(&mut world);
         for round in 0..3 {
-            assert_eq!(world.log.store.checkpointed(), 0, "{what}: by footers");
+            assert_eq!(world.log.store.checkpointed(), 0, "{what}, round {round}: by footers");
             let view = world.log.partition(trimmed).unwrap();
             assert_eq!((view.log_start, view.log_end), (Offset(begin), Offset(600)), "{what}");
             for (number, expected) in [(kept, 60 + round), (own, 60 + round)] {
@@ -93,11 +93,12 @@ fn a_checkpoint_of_another_release_is_ignored_without_loss() {
             }
             let stats = world.log.stats();
             assert_eq!((stats.damaged_groups, stats.damaged_ranges), (0, 0), "{what}");
-            // All lanes go on; the power goes before there is a checkpoint again.
+            // All lanes go on; a checkpoint that is written meanwhile is of no use either.
             for partition in [kept, own] {
                 world.append(partition, &["goes on"]).unwrap();
             }
             until(&mut world, |event| matches!(event, Event::Durable { .. }));
+            change_roots(&mut world, body);
             start(&mut world);
         }
         world.run();

@@ -29,11 +29,11 @@
 use crate::batch::Header as BatchHeader;
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
-use crate::log::store::index::space::SlotState;
+use crate::log::store::index::space::{Rejected, SlotState};
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::log::store::layout::frame_seed;
-use crate::log::store::room::{IdleSlot, Rejected};
+use crate::log::store::room::IdleSlot;
 use crate::log::store::writer::pending::Pending;
 use crate::log::upkeep::rewrite::{Got, Task, Want};
 use crate::types::{Offset, PartitionNumber};

@@ -18,51 +18,17 @@
 
 use crate::log::store::Store;
 use crate::log::upkeep::compaction::Urgency;
+use crate::log::upkeep::shortage::Survey;
 use crate::log::upkeep::{Jobs, cleaner, pressure};
-use crate::types::{Nanos, Time};
-
-/// How often rejected appends cause a search for room, which visits every run.
-const REJECTED_EVERY: Nanos = Nanos(100_000_000);
-
-#[derive(Debug, Default)]
-pub struct Relief {
-    /// Something has changed that no commit follows.
-    is_wanted: bool,
-    /// The earliest time at which a rejected append causes the next search.
-    quiet_until: Time,
-    survey: Option<Survey>,
-}
-
-/// The contents of the log. They are counted again when slots are taken or freed, or records die.
-#[derive(Clone, Copy, Debug)]
-struct Survey {
-    /// The free slots and the next `seg_seq` at the time.
-    at: (u32, u64),
-    /// Less than a third of the log holds records, apart from those that wait for compaction.
-    is_mostly_empty: bool,
-}
-
-impl Relief {
-    pub fn look_again(&mut self) {
-        self.is_wanted = true;
-        self.survey = None;
-    }
-
-    pub fn is_due(&self, now: Time, store: &Store) -> bool {
-        self.is_wanted || store.has_rejected() && now >= self.quiet_until
-    }
-}
+use crate::types::Time;
 
 impl Jobs {
     /// Takes the next step. Records expire one slot at a time, and the next only when the slots of
     /// expired records are free or cannot be freed.
     pub(super) fn relieve_pressure(&mut self, now: Time, store: &mut Store) {
-        self.relief.is_wanted = false;
+        self.relief.begin(now, store);
         if !store.is_running() {
             return;
-        }
-        if store.has_rejected() {
-            self.relief.quiet_until = now + REJECTED_EVERY;
         }
         let is_freeing = store.reclaim(now) || store.is_checkpointing();
         let starved = store.starved();
@@ -105,7 +71,7 @@ impl Jobs {
     /// Counts the contents of the log unless they are known, and then begins compaction.
     fn survey(&mut self, store: &mut Store) -> Survey {
         let at = (store.space().free(), store.space().next_seg_seq);
-        if let Some(survey) = self.relief.survey.filter(|survey| survey.at == at) {
+        if let Some(survey) = self.relief.survey(at) {
             return survey;
         }
         let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
@@ -114,6 +80,6 @@ impl Jobs {
         let is_mostly_empty = bytes.saturating_sub(backlog) < capacity / 3;
         let is_urgent = backlog >= capacity / if is_mostly_empty { 32 } else { 8 };
         self.begin_compaction(store, if is_urgent { Urgency::Urgent } else { Urgency::Usual });
-        *self.relief.survey.insert(Survey { at, is_mostly_empty })
+        self.relief.remember(Survey { at, is_mostly_empty })
     }
 }

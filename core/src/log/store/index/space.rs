@@ -54,6 +54,19 @@ pub struct Sweep {
     pub without_footer: Vec<u32>,
 }
 
+/// The kinds of appends that were rejected for lack of slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rejected {
+    pub user_data: bool,
+    pub internal: bool,
+}
+
+impl Rejected {
+    pub fn any(self) -> bool {
+        self.user_data || self.internal
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Space {
     slots: Vec<Slot>,

@@ -38,6 +38,9 @@ impl Recovery {
         if let Some(refused) = self.is_too_short() {
             return Some(refused);
         }
+        if self.faults.has(Fault::NoOlderCheckpoint) && !self.tried.is_empty() {
+            self.roots.clear();
+        }
         while let Some(place) = self.roots.pop() {
             let inside = place.slot < self.geometry.slots && place.at < self.geometry.slot_bytes;
             if inside && self.tried.insert(place) && !self.faults.has(Fault::NoCheckpoints) {
@@ -86,7 +89,6 @@ impl Recovery {
     /// The checkpoint before is tried next if this one is damaged.
     fn remember(&mut self, header: Option<GroupHeader>) {
         let before = header.and_then(|header| header.checkpoint);
-        let before = before.filter(|_| !self.faults.has(Fault::NoOlderCheckpoint));
         let present = self.geometry.slots_on(self.settings.medium_bytes);
         self.roots.extend(before.filter(|root| root.slot < present));
     }

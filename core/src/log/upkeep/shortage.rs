@@ -1,0 +1,53 @@
+//! Remembers when `relief` has to look for room again, and what it found the last time.
+
+use crate::log::store::Store;
+use crate::types::{Nanos, Time};
+
+/// How often rejected appends cause a search for room, which visits every run.
+const REJECTED_EVERY: Nanos = Nanos(100_000_000);
+
+#[derive(Debug, Default)]
+pub struct Relief {
+    /// Something has changed that no commit follows.
+    is_wanted: bool,
+    /// The earliest time at which a rejected append causes the next search.
+    quiet_until: Time,
+    survey: Option<Survey>,
+}
+
+/// The contents of the log. They are counted again when slots are taken or freed, or records die.
+#[derive(Clone, Copy, Debug)]
+pub struct Survey {
+    /// The free slots and the next `seg_seq` at the time.
+    pub at: (u32, u64),
+    /// Less than a third of the log holds records, apart from those that wait for compaction.
+    pub is_mostly_empty: bool,
+}
+
+impl Relief {
+    pub fn look_again(&mut self) {
+        self.is_wanted = true;
+        self.survey = None;
+    }
+
+    /// Notes that a search for room begins.
+    pub fn begin(&mut self, now: Time, store: &Store) {
+        self.is_wanted = false;
+        if store.is_running() && store.has_rejected() {
+            self.quiet_until = now + REJECTED_EVERY;
+        }
+    }
+
+    /// The last survey, if it was made with these free slots and this next `seg_seq`.
+    pub fn survey(&self, at: (u32, u64)) -> Option<Survey> {
+        self.survey.filter(|survey| survey.at == at)
+    }
+
+    pub fn remember(&mut self, survey: Survey) -> Survey {
+        *self.survey.insert(survey)
+    }
+
+    pub fn is_due(&self, now: Time, store: &Store) -> bool {
+        self.is_wanted || store.has_rejected() && now >= self.quiet_until
+    }
+}
