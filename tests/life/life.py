@@ -39,6 +39,8 @@ class Life:
         self.survey = []
         # Counts restores, and faults of any kind, so that a client can tell what it has survived.
         self.restores = 0
+        # The highest leader epoch so far, as a time: each start takes the next second at least.
+        self.epoch_second = 0
         self.faults = 0
         # True while an action runs concurrently with a kill or a freeze.
         self.is_amid_fault = False
@@ -121,6 +123,7 @@ class Life:
     def start(self, gateways):
         self.note(f"start {gateways}")
         self.site.start(gateways, lambda gateway: self.run_checkers(Moment.STARTING, gateway))
+        self.epoch_second = max(self.epoch_second + 1, int(time.time()))
 
     def some_gateway(self):
         return self.random.choice(self.site.running)

@@ -166,6 +166,25 @@ fn a_backlog_arrives_once_however_often_its_backup_is_restored() {
     }
 }
 
+#[test]
+fn a_backup_from_between_a_restore_and_the_next_contact_repeats_nothing() {
+    let mut station = Station::new("restore-chain");
+    station.mirror(0..100);
+    station.backup();
+    station.restore();
+    let centre = station.centre.bootstrap();
+    let online = station.gateway.reconfigure(|it| it.replace(&centre, "127.0.0.1:1"));
+    station.gateway.start();
+    station.write(100..150);
+    station.backup();
+    station.gateway.reconfigure(|_| online.clone());
+    station.gateway.restart();
+    station.mirror(150..200);
+    station.restore();
+    station.write_offline(200..300);
+    station.check(300, 2);
+}
+
 /// The target's position then belongs to a topic that the restored gateway has never had.
 #[test]
 fn a_topic_that_was_replaced_after_the_backup_is_not_sent_again() {

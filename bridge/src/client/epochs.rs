@@ -1,6 +1,6 @@
 //! Queries about a log's history: where leader epochs end, and whether the site was restored.
 
-use weir_core::metadata::{RESTORE_POINT, RestorePoint};
+use weir_core::metadata::{RESTORE_POINT, restore_epochs};
 use weir_core::wire::offsets::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -45,11 +45,10 @@ impl Client {
         .await
     }
 
-    /// The first leader epoch after the site's last restore, as one of its gateways records it.
-    /// Zero if there was none.
-    pub async fn restore_epoch(&self, gateway: i32) -> Result<i32> {
-        let point = self.config(RESOURCE_BROKER, &gateway.to_string(), RESTORE_POINT).await?;
-        let point = point.and_then(|value| RestorePoint::parse(&value));
-        Ok(point.unwrap_or_default().leader_epoch)
+    /// The first leader epoch after each restore of the site, the oldest first, as one of its
+    /// gateways records them.
+    pub async fn restore_epochs(&self, gateway: i32) -> Result<Vec<i32>> {
+        let value = self.config(RESOURCE_BROKER, &gateway.to_string(), RESTORE_POINT).await?;
+        Ok(restore_epochs(&value.unwrap_or_default()).collect())
     }
 }

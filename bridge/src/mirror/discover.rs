@@ -13,7 +13,7 @@ use super::gap::Gap;
 use super::position::Metadata;
 use super::reader::{Key, ReadPartition};
 use super::recover::{before_recreation, last_mirrored};
-use super::rollback::last_contact_end;
+use super::rollback::saved_end;
 use super::session::{Ended, Session};
 use super::store::{PartitionProgress, TopicRecord, is_another};
 use super::writer::Written;
@@ -149,7 +149,7 @@ impl Session<'_> {
         let policy = policy.ok().flatten();
         let compacted = policy.is_none_or(|policy| policy.contains("compact"));
         let saved = self.route.store.topic(&topic.name).filter(|it| it.source_id == topic.id);
-        let TopicRecord { is_older, history, .. } = saved.unwrap_or_default();
+        let TopicRecord { is_older, mut history, .. } = saved.unwrap_or_default();
         let mut places = Vec::new();
         for partition in &topic.partitions {
             let key: Key = (name.clone(), partition.index);
@@ -163,7 +163,7 @@ impl Session<'_> {
             let mut begin = self.begin(topic, partition, &target).await?;
             begin.place.position = begin.place.position.min(end);
             let position = begin.place.position;
-            if is_first && history.unmarked.contains(&key.1) && self.rollback.is_none() {
+            if is_first && history.unmarked.contains(&key.1) {
                 let reason = Gap::RESTORED.into();
                 begin.gap.get_or_insert(Gap { from: position, to: position, reason });
             }
@@ -187,6 +187,7 @@ impl Session<'_> {
             self.writer.written.insert(key, written);
             places.push(begin.place);
         }
+        history.sending_epochs = topic.partitions.iter().map(|it| it.leader_epoch).collect();
         let (source_id, target_id) = (topic.id, target.id);
         let record = TopicRecord { source_id, target_id, is_older, places, history };
         self.route.store.set_topic(&name, record);
@@ -235,7 +236,7 @@ impl Session<'_> {
         } else if let Some(from) = begin.search_from.filter(|_| !target.is_new) {
             let found = self.recover(&key, &target_topic, from).await?.unwrap_or_default();
             // The target's records may be those of a history that was rolled back.
-            let shared = last_contact_end(self.route, topic, partition).await?;
+            let shared = saved_end(self.route, topic, partition, |it| &it.sending_epochs).await?;
             begin.place.position = found.min(shared.unwrap_or(found)).max(begin.place.position);
         }
         Ok(begin)

@@ -121,6 +121,6 @@ fn told(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
         && header(HEADER_PARTITION)?.parse() == Ok(origin.partition);
     let offset: i64 = header(HEADER_OFFSET)?.parse().ok()?;
     // A gap marker stands for all offsets of its gap: whoever is behind it finds its end again.
-    let marker = record.key.as_deref() == Some(GAP.as_bytes());
+    let marker = record.key.as_deref() == Some(GAP.as_bytes()) && header(GAP).is_some();
     ours.then_some(if marker { offset } else { offset + 1 })
 }

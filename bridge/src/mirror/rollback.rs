@@ -21,7 +21,7 @@ use super::position::Metadata;
 use super::reader::Key;
 use super::route::Running;
 use super::session::Ended;
-use super::store::{PartitionProgress, TopicRecord, is_another};
+use super::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
 use crate::client::{CommittedOffset, EpochEnd, ErrorKind, Partition, Topic};
 
 /// How the source's history differs from the one that the target has.
@@ -82,7 +82,7 @@ impl Rollback {
             }
         };
         let is_foreign = is_foreign || positions.values().any(|it| it.is_from_the_future);
-        let restore_epoch = record.history.pending_restore;
+        let restore_epoch = record.history.pending_restores.first().copied();
         let is_behind =
             has_lost_partitions || positions.values().any(Position::is_beyond_its_epoch);
         if restore_epoch.is_none() && !is_foreign && !is_behind {
@@ -99,7 +99,9 @@ impl Rollback {
                     }
                     // Without transactions nothing stops two clones from committing in turn.
                     None if is_foreign && !route.settings.transactional => None,
-                    None if is_foreign => last_contact_end(route, topic, partition).await?,
+                    None if is_foreign => {
+                        saved_end(route, topic, partition, |it| &it.epochs).await?
+                    }
                     None => Some(i64::MAX),
                 };
                 let saved = route.store.place(&topic.name, topic.id, partition.index);
@@ -205,14 +207,15 @@ async fn positions(
     Ok((positions, has_lost_partitions))
 }
 
-/// The end of the epoch in which this site last held its identity at the target.
-pub(super) async fn last_contact_end(
+/// The end of one of the epochs that the site has saved for a partition.
+pub(super) async fn saved_end(
     route: &Running,
     topic: &Topic,
     partition: &Partition,
+    epochs: fn(&TopicHistory) -> &Vec<i32>,
 ) -> Result<Option<i64>, Ended> {
     let saved = route.store.topic(&topic.name).filter(|it| !is_another(it.source_id, topic.id));
-    let epoch = saved.and_then(|it| it.history.epochs.get(partition.index as usize).copied());
+    let epoch = saved.and_then(|it| epochs(&it.history).get(partition.index as usize).copied());
     let Some(epoch) = epoch else { return Ok(None) };
     Ok(end_of(route, topic, partition, epoch).await?.map(|end| end.offset))
 }

@@ -214,17 +214,18 @@ impl Running {
         Ok(())
     }
 
-    /// Notes a restore of the site, even while the link is down: another one may follow.
+    /// Notes the restores of the site that the route has not heard of.
     async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), Ended> {
         let Some(gateway) = cluster.brokers.keys().next() else { return Ok(()) };
-        let epoch = match self.source.restore_epoch(*gateway).await {
+        let mut epochs = match self.source.restore_epochs(*gateway).await {
             Err(error) if error.handling(None).repeats() => return Err(Ended::Source(error)),
             answer => answer.unwrap_or_default(),
         };
         let mut record = self.store.route().unwrap_or_default();
-        if epoch > record.history.last_restore && self.store_failures == 0 {
-            record.history.last_restore = epoch;
-            record.history.pending_restore.get_or_insert(epoch);
+        epochs.retain(|epoch| *epoch > record.history.last_restore);
+        if let Some(last) = epochs.last().filter(|_| self.store_failures == 0) {
+            record.history.last_restore = *last;
+            record.history.pending_restores.extend(epochs);
             self.store.set_route(record);
             self.save().await;
         }
@@ -301,12 +302,14 @@ impl Running {
         self.token
     }
 
-    /// Takes an identity that the target has never seen, and so has no positions of.
+    /// Takes a new identity. After a restore it is named by that restore's epoch: a backup that was
+    /// made before this moment then leads to the same identity, and finds its positions.
     pub async fn renew_identity(&mut self, cause: &str) {
         let old = self.identity();
         let mut record = self.store.route().unwrap_or_default();
-        record.suffix = format!(".{:08x}", random() as u32);
-        record.history.pending_restore = None;
+        let pending = &mut record.history.pending_restores;
+        let restore = (!pending.is_empty()).then(|| pending.remove(0));
+        record.suffix = format!(".{:08x}", restore.map_or(random() as u32, |epoch| epoch as u32));
         self.store.set_route(record);
         self.save().await;
         log::warn!(

@@ -64,11 +64,11 @@ pub(super) struct RouteRecord {
 }
 
 /// The restores that a route knows of, each by the first leader epoch after it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RouteHistory {
     pub last_restore: i32,
-    /// The earliest restore for which the route has not taken a new identity yet.
-    pub pending_restore: Option<i32>,
+    /// The restores for which the route has not taken a new identity yet, the oldest first.
+    pub pending_restores: Vec<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +76,9 @@ pub(super) struct TopicHistory {
     /// By partition: the leader epoch in which this site last held the route's identity at the
     /// target. A process that commits later has the same records up to the end of that epoch.
     pub epochs: Vec<i32>,
+    /// By partition: the leader epoch when a session last began to send. Unlike `epochs`, it is
+    /// saved before the first record leaves.
+    pub sending_epochs: Vec<i32>,
     /// Partitions whose gap marker for a restore has not arrived yet.
     pub unmarked: BTreeSet<i32>,
 }
@@ -258,7 +261,7 @@ impl RouteStore {
             };
             let mut records: Vec<_> = names.iter().filter_map(record).collect();
             if let Some(route) = state.route.as_ref().filter(|_| state.is_route_unsaved) {
-                let value = encode(&(route, route.history));
+                let value = encode(&(route, &route.history));
                 records.push((format!("route {}", self.0.route), Some(value)));
             }
             (names, records)

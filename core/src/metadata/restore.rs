@@ -11,8 +11,11 @@
 use super::{Image, Record};
 use crate::types::{NodeId, WallTime};
 use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
-/// The broker config that holds the restore point, as `LEADER_EPOCH,PRODUCER_ID`.
+/// The broker config that holds the restore point, as `PRODUCER_ID,EPOCH,EPOCH,...`: the first
+/// leader epoch after each restore, the latest last.
 pub const RESTORE_POINT: &str = "weir.restore.point";
 
 /// How far leader epochs jump: as far as [`epoch_by_clock`] moves in 48 days, in case the clock of
@@ -34,37 +37,66 @@ const CLOCK_SECONDS_MAX: i64 = 50 * 365 * 86_400;
 pub struct RestorePoint {
     pub leader_epoch: i32,
     pub producer_id: i64,
+    /// How many restores lie in this site's history.
+    pub restores: i32,
 }
 
 impl RestorePoint {
     /// Parses the value of [`RESTORE_POINT`].
-    pub fn parse(value: &str) -> Option<RestorePoint> {
-        let (leader_epoch, producer_id) = value.split_once(',')?;
-        let (leader_epoch, producer_id) = (leader_epoch.parse().ok()?, producer_id.parse().ok()?);
-        Some(RestorePoint { leader_epoch, producer_id })
+    fn parse(value: &str) -> Option<RestorePoint> {
+        let producer_id = value.split(',').next()?.parse().ok()?;
+        let (restores, leader_epoch) = (1..).zip(restore_epochs(value)).last()?;
+        Some(RestorePoint { leader_epoch, producer_id, restores })
     }
 
-    /// A point beyond everything that the image knows, and beyond `clock_epoch`.
-    pub(super) fn beyond(image: &Image, clock_epoch: i32) -> RestorePoint {
+    /// Shifts an [`epoch_by_clock`] past the jumps of all restores so far.
+    pub(super) fn shifted(self, clock_epoch: i32) -> i32 {
+        clock_epoch.saturating_add(self.restores.saturating_mul(EPOCHS_SKIPPED))
+    }
+
+    /// A point beyond everything that the image knows. If one backup is restored twice, the clock
+    /// makes the second point higher. Without a clock, `random` at least makes it another one.
+    pub(super) fn beyond(image: &Image, clock_epoch: i32, random: u64) -> RestorePoint {
+        let before = image.restore_point();
         let epochs = image.states().map(|(_, state)| state.leader_epoch);
-        let highest = epochs.fold(clock_epoch.max(image.restore_point().leader_epoch), i32::max);
-        RestorePoint {
-            leader_epoch: highest.saturating_add(EPOCHS_SKIPPED),
+        let highest = epochs.fold(before.leader_epoch, i32::max);
+        let least = EPOCHS_SKIPPED / 2 + (random % (EPOCHS_SKIPPED as u64 / 4)) as i32;
+        let mut point = RestorePoint {
+            leader_epoch: highest.saturating_add(least),
             producer_id: image.next_producer_id().saturating_add(PRODUCER_IDS_SKIPPED),
+            restores: before.restores.saturating_add(1),
+        };
+        if clock_epoch > 0 {
+            point.leader_epoch = point.leader_epoch.max(point.shifted(clock_epoch));
         }
+        point
     }
 
-    pub(super) fn record(self, node: NodeId) -> Record {
-        let value = Some(format!("{},{}", self.leader_epoch, self.producer_id));
+    /// Adds this point to the restores that the image knows.
+    pub(super) fn record(self, image: &Image, node: NodeId) -> Record {
+        let earlier = image.restore_config().into_iter().flat_map(restore_epochs);
+        let epochs: Vec<String> =
+            earlier.chain([self.leader_epoch]).map(|it| it.to_string()).collect();
+        let value = Some(format!("{},{}", self.producer_id, epochs.join(",")));
         Record::BrokerConfig { node, name: RESTORE_POINT.into(), value }
     }
 }
 
 impl Image {
     pub fn restore_point(&self) -> RestorePoint {
-        let values = self.brokers().filter_map(|broker| broker.configs.get(RESTORE_POINT));
-        values.filter_map(|value| RestorePoint::parse(value)).max().unwrap_or_default()
+        self.restore_config().and_then(RestorePoint::parse).unwrap_or_default()
     }
+
+    /// The newest value of [`RESTORE_POINT`]. Gateways that joined after the restore have none.
+    fn restore_config(&self) -> Option<&str> {
+        let values = self.brokers().filter_map(|broker| broker.configs.get(RESTORE_POINT));
+        values.map(String::as_str).max_by_key(|value| RestorePoint::parse(value))
+    }
+}
+
+/// The first leader epoch after each restore in a value of [`RESTORE_POINT`], the oldest first.
+pub fn restore_epochs(value: &str) -> impl Iterator<Item = i32> {
+    value.split(',').skip(1).filter_map(|epoch| epoch.parse().ok())
 }
 
 /// A leader epoch that grows by one each second. A gateway that starts from an old copy of its

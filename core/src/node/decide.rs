@@ -60,7 +60,8 @@ impl Node {
                 (own.into_iter().flatten().chain(due).collect(), Then::Nothing)
             }
             Change::Restored => {
-                let records = self.site.controller.as_ref().map(|it| it.restored(image));
+                let random = self.rng.next_u64();
+                let records = self.site.controller.as_ref().map(|it| it.restored(image, random));
                 (records.unwrap_or_default(), Then::Nothing)
             }
             Change::Record(record) => (Vec::from([record]), Then::Nothing),

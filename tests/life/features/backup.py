@@ -3,6 +3,7 @@
 import copy
 import shutil
 import signal
+import time
 
 from ..registry import Event, action, feature, hook
 from .faults import recover, write_everywhere
@@ -40,6 +41,8 @@ def restore(life):
     gateways = life.site.gateways
     life.stop(gateways, signal.SIGKILL)
     life.note("restore")
+    # Leader epochs follow the clock, and this test restarts gateways faster than that.
+    time.sleep(max(0, life.epoch_second + 1 - time.time()))
     for gateway in gateways:
         shutil.rmtree(gateway.data)
         flags = ["--site-is-lost"] if len(gateways) > 1 else []

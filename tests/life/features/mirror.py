@@ -119,7 +119,9 @@ def assert_once_and_in_order(life, name, arrived):
             raise Broken(f"{record} of {name} is at the centre, but was never committed")
         if count > 1 and not record.may_repeat:
             raise Broken(f"{record} of {name} is at the centre {count} times")
-    serials = [record.serial for record in dict.fromkeys(arrived) if record.is_ordered]
+    # A backup's backlog may follow records of a newer topic of that name, which the restore lost.
+    survivors = [record for record in dict.fromkeys(arrived) if record not in life.ledger.lost]
+    serials = [record.serial for record in survivors if record.is_ordered]
     for earlier, later in zip(serials, serials[1:]):
         if earlier > later:
             raise Broken(f"#{earlier} of {name} arrived at the centre before #{later}")

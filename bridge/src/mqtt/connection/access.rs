@@ -9,7 +9,6 @@
 use super::login::Peer;
 use super::{Connection, Outputs};
 use crate::auth::Authority;
-use crate::mqtt::delivery::Message;
 use crate::mqtt::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
 use crate::slab::Key;
@@ -180,22 +179,24 @@ impl Access {
         }
     }
 
-    /// Whether a client may get a message. One that is gone gets none.
-    pub fn allows_copy(&mut self, outputs: &Outputs, key: Key, message: &Message) -> bool {
+    /// Whether a client may get a message. One that is gone gets none. `stored_in` is the Kafka
+    /// topic with its record, unless that is the topic of its rule.
+    pub fn allows_copy(
+        &mut self,
+        outputs: &Outputs,
+        key: Key,
+        message: &rules::Message,
+        stored_in: Option<&str>,
+    ) -> bool {
         let Some(connection) = outputs.connections.get(key) else { return false };
         if !self.allows((key, connection), MqttAction::Receive, message.topic) {
             return false;
         }
         let allows = |name: &str| self.allows_stored(connection, MqttAction::Receive, name);
-        let (topic, client_id) = (message.topic, message.publisher);
-        let properties = Properties::new(message.properties);
-        match message.stored_in {
+        match stored_in {
             Some(name) => allows(name),
-            None if is_sys(topic) => true,
-            None => {
-                let name = self.rule_topic(&rules::Message { topic, client_id, properties });
-                name.is_none_or(|name| allows(&name))
-            }
+            None if is_sys(message.topic) => true,
+            None => self.rule_topic(message).is_none_or(|name| allows(&name)),
         }
     }
 

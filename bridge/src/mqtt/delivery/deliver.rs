@@ -112,13 +112,8 @@ impl Delivery {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return };
         let Some(link) = subscriber.link else { return };
         let qos = requested.options.qos.min(message.qos);
-        let output = outputs.waiting(link.connection);
-        let room = Room {
-            output,
-            large: self.large_bytes,
-            message: message.payload.len(),
-            limits: self.capacity.limits(),
-        };
+        let (output, limits) = (outputs.waiting(link.connection), self.capacity.limits());
+        let room = Room { output, large: self.large_bytes, message: message.payload.len(), limits };
         let mut copy = Copy {
             version: link.version,
             qos,
@@ -145,15 +140,7 @@ impl Delivery {
             At::Now | At::New(..) if qos == 0 => {
                 let is_slow = room.output >= room.limits.each;
                 if is_slow || !subscriber.has_room_for_large(&room) {
-                    weir_core::limit_reached!(
-                        "mqtt: QoS 0 messages for client \"{}\" are dropped: unread messages have \
-                         reached their limit ({} bytes for each client). Use QoS 1 to get all",
-                        subscriber.client_id,
-                        room.limits.each
-                    );
-                    self.dropped += 1;
-                    self.overtaken(key, message.topic, None);
-                    return;
+                    return self.drop_for_slow(key, message.topic, room.limits.each);
                 }
             }
             At::Now => return,
@@ -188,6 +175,18 @@ impl Delivery {
         self.send(key, message, &copy, outputs);
     }
 
+    /// Drops a QoS 0 message for a subscriber that has `bytes_max` of unread messages.
+    fn drop_for_slow(&mut self, key: Key, topic: &str, bytes_max: usize) {
+        let Some(subscriber) = self.subscribers.get(key) else { return };
+        weir_core::limit_reached!(
+            "mqtt: QoS 0 messages for client \"{}\" are dropped: unread messages have reached \
+             their limit ({bytes_max} bytes for each client). Use QoS 1 to get all",
+            subscriber.client_id
+        );
+        self.dropped += 1;
+        self.overtaken(key, topic, None);
+    }
+
     /// See [`super::retained::Retained::overtaken`].
     fn overtaken(&mut self, key: Key, topic: &str, time: Option<i64>) {
         self.retained.overtaken(key, topic, time);
@@ -199,7 +198,7 @@ impl Delivery {
     /// if that lasts.
     pub(super) fn send(&mut self, key: Key, message: &Message, copy: &Copy, outputs: &mut Outputs) {
         let Some(link) = self.subscribers.get(key).and_then(|one| one.link) else { return };
-        let may = self.access.allows_copy(outputs, link.connection, message);
+        let may = message.is_allowed(&mut self.access, outputs, link.connection);
         if !may && self.has(Guard::Receive) {
             return self.withhold(key, copy, outputs);
         }
@@ -269,13 +268,8 @@ impl Delivery {
         let is_late = job.is_late(message.topic, message.time);
         let Some(subscriber) = self.subscribers.get_mut(key) else { return true };
         let Some(link) = subscriber.link else { return false };
-        let output = outputs.waiting(link.connection);
-        let room = Room {
-            output,
-            large: self.large_bytes,
-            message: message.payload.len(),
-            limits: self.capacity.limits(),
-        };
+        let (output, limits) = (outputs.waiting(link.connection), self.capacity.limits());
+        let room = Room { output, large: self.large_bytes, message: message.payload.len(), limits };
         if !subscriber.has_room(&room) {
             return false;
         }

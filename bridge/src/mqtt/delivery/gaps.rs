@@ -5,7 +5,8 @@
 //! in `$SYS`, the status and the log. Records that are gone cannot be matched any more, so those
 //! for others in the same partition are among them.
 
-use super::message::{Copy, Message, put_pair};
+use super::message::{Copy, Message};
+use super::properties::put_pair;
 use crate::mqtt::packet::{Version, is_sys};
 use crate::mqtt::status::Missed;
 use std::collections::BTreeMap;

@@ -371,7 +371,7 @@ impl Delivery {
             group.members.rotate_left(1);
             let Some(subscriber) = self.subscribers.get_mut(member) else { continue };
             let Some(link) = subscriber.link else { continue };
-            if !self.access.allows_copy(outputs, link.connection, &message) {
+            if !message.is_allowed(&mut self.access, outputs, link.connection) {
                 is_withheld = true;
                 continue;
             }

@@ -1,13 +1,16 @@
 //! A message on its way to subscribers, whether it was published a moment ago or is read from the
 //! log, and the packets that it becomes.
 
-use super::properties::{StoredProperties, is_topic_name, put_binary};
+use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
 use crate::ingest::LEFT_OUT;
+use crate::mqtt::connection::Outputs;
+use crate::mqtt::connection::access::Access;
 use crate::mqtt::headers;
 use crate::mqtt::packet::{
     Properties, Publish, Value, Version, is_sys, property, put_length, put_text,
 };
-use crate::rules::Written;
+use crate::rules::{self, Written};
+use crate::slab::Key;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
@@ -42,6 +45,14 @@ pub(crate) struct Copy<'a> {
 }
 
 impl<'a> Message<'a> {
+    /// Whether the client of a connection may get this message.
+    pub fn is_allowed(&self, access: &mut Access, outputs: &Outputs, connection: Key) -> bool {
+        let (topic, client_id) = (self.topic, self.publisher);
+        let message =
+            rules::Message { topic, client_id, properties: Properties::new(self.properties) };
+        access.allows_copy(outputs, connection, &message, self.stored_in)
+    }
+
     /// What was published just now. `properties` is where its properties are kept.
     pub fn published(
         topic: &'a str,
@@ -247,14 +258,5 @@ fn copy_properties(properties: Properties, out: &mut Vec<u8>) {
             (_, Value::Binary(bytes)) => put_binary(id, bytes, out),
             (_, Value::Pair(name, value)) => put_pair(name, value, out),
         }
-    }
-}
-
-/// A user property. What is too long for one is left out.
-pub(super) fn put_pair(name: &str, value: &str, out: &mut Vec<u8>) {
-    if name.len().max(value.len()) <= usize::from(u16::MAX) {
-        out.push(property::USER);
-        put_text(name, out);
-        put_text(value, out);
     }
 }

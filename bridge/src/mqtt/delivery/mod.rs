@@ -45,6 +45,7 @@ mod unfinished;
 mod unread;
 mod window;
 mod withheld;
+mod withholding;
 
 pub(crate) use downlink::{Source as DownlinkSource, Waiting, copied};
 pub(crate) use guard::Guard;
@@ -65,7 +66,7 @@ use downlink::Downlink;
 use filters::{Filters, Options, Subscription, memory_bytes};
 use gaps::Gaps;
 use groups::{Groups, is_shared};
-pub(crate) use message::Message;
+use message::Message;
 use readers::Readers;
 use replay::Moment;
 use retained::Retained;

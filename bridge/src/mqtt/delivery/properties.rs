@@ -4,9 +4,8 @@
 //! formed. A header that cannot be the property it names is passed on as a user property, and one
 //! that is not valid text is omitted.
 
-use super::message::put_pair;
 use crate::mqtt::headers;
-use crate::mqtt::packet::property;
+use crate::mqtt::packet::{property, put_text};
 
 /// Collects the properties of one record.
 pub(super) struct StoredProperties<'a> {
@@ -79,5 +78,14 @@ pub(super) fn put_binary(id: u8, bytes: &[u8], out: &mut Vec<u8>) {
         out.push(id);
         out.extend_from_slice(&len.to_be_bytes());
         out.extend_from_slice(bytes);
+    }
+}
+
+/// A user property. What is too long for one is left out.
+pub(super) fn put_pair(name: &str, value: &str, out: &mut Vec<u8>) {
+    if name.len().max(value.len()) <= usize::from(u16::MAX) {
+        out.push(property::USER);
+        put_text(name, out);
+        put_text(value, out);
     }
 }

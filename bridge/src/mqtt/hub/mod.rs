@@ -65,6 +65,8 @@ pub(crate) struct Hub {
     pub settings: settings::Mqtt,
     pub rules: Rules,
     pub counters: Arc<Counters>,
+    /// Some stored sessions predate a restore, and may hold packet identifiers that are free again.
+    pub has_sessions_from_backup: bool,
     pub ingest: Ingest,
     pub connections: Slab<Connection>,
     pub awake: Awake,
@@ -184,6 +186,7 @@ impl Hub {
             settings: settings.clone(),
             rules,
             counters,
+            has_sessions_from_backup: false,
             ingest,
             connections: Slab::default(),
             awake: Awake::default(),

@@ -62,7 +62,20 @@ impl Hub {
         } else {
             &unretained
         };
+        self.store_publish(key, version, topic, publish, clock)
+    }
+
+    /// Hands an authorized publish to the log, behind any will of the same client.
+    fn store_publish(
+        &mut self,
+        key: Key,
+        version: Version,
+        topic: &str,
+        publish: &Publish,
+        clock: Clock,
+    ) -> Result<Step, Refusal> {
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
+        let source = connection.extras.source;
         if !self.wills.is_empty() {
             let client_id = connection.client_id.clone();
             self.publish_wills(clock);
@@ -180,9 +193,14 @@ impl Hub {
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
         let open = match connection.session.and_then(|session| self.sessions.get(session)) {
             // After a restore the client may have released the stored ones long ago.
-            Some(session) if publish.qos == 2 && session.open.len() >= window => {
+            Some(session)
+                if publish.qos == 2
+                    && self.has_sessions_from_backup
+                    && session.open.len() >= window =>
+            {
                 session.open.values().filter(|exchange| !exchange.is_restored).count()
             }
+            Some(session) if publish.qos == 2 => session.open.len(),
             _ => 0,
         };
         let known = publish.qos == 2 && publish.dup;
@@ -205,9 +223,10 @@ impl Hub {
             return false;
         };
         let Some(exchange) = session.open.get_mut(&identifier) else { return false };
-        // A client sets DUP when it sends a publish again (MQTT-3.3.1-1). Without the flag, it has
-        // released this identifier since the session was stored: the store came from a backup.
-        if exchange.is_restored && !publish.dup {
+        // A client sets DUP when it sends a publish again (MQTT-3.3.1-1). If the session may come
+        // from a backup, a publish without it is taken for a new one. Otherwise the flag does not
+        // matter (MQTT-4.3.3-10).
+        if exchange.is_restored && !publish.dup && self.has_sessions_from_backup {
             session.open.remove(&identifier);
             self.write_session(session_key);
             return false;

@@ -22,6 +22,8 @@ pub(crate) struct Restored {
     topics: BTreeSet<String>,
     /// Records in the sessions' topic.
     records_count: usize,
+    /// Some of these records were written before the site was restored from a backup.
+    pub is_from_backup: bool,
 }
 
 /// A session's record. There may be thousands, so most stay as they came.
@@ -132,7 +134,8 @@ impl Hub {
     /// that a later start need not look at the same place.
     pub fn restored(&mut self, restored: Restored, now: Instant) {
         self.clock.go_on(now);
-        let Restored { sessions, open, records_count, .. } = restored;
+        let Restored { sessions, open, records_count, is_from_backup, .. } = restored;
+        self.has_sessions_from_backup = is_from_backup;
         let count = sessions.len();
         // What was read is freed in one piece afterwards: the system would never get back the holes
         // between sessions.

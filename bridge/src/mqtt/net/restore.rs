@@ -1,6 +1,6 @@
 //! Reads the sessions of an earlier run back from the log.
 
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, OwnedRecord};
 use crate::mqtt::hub::restore::Restored;
 use crate::mqtt::session;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     let patience = Instant::now() + AWAY_MAX;
     loop {
-        match restore_once(client, &session::topic(node), patience).await {
+        match restore_once(client, node, patience).await {
             Ok(restored) => return restored,
             Err(error) => log::warn!("mqtt: reading the sessions: {error}; trying again"),
         }
@@ -22,9 +22,19 @@ pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     }
 }
 
-async fn restore_once(client: &Client, topic: &str, patience: Instant) -> Result<Restored, Error> {
-    let mut restored = Restored::default();
-    client.read_to_end(topic, 0, None, |record| restored.session(&record)).await?;
+async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Result<Restored, Error> {
+    let (topic, mut restored, mut first) = (session::topic(node), Restored::default(), None);
+    let each = |record: OwnedRecord| {
+        first.get_or_insert(record.offset);
+        restored.session(&record);
+    };
+    client.read_to_end(&topic, 0, None, each).await?;
+    if let Some(first) = first
+        && let Some(epoch) = client.restore_epochs(node.0).await?.pop()
+    {
+        let backup_end = client.epoch_end(&topic, 0, epoch - 1).await?;
+        restored.is_from_backup = backup_end.is_some_and(|end| first < end.offset);
+    }
     find_publishes(client, &mut restored, patience).await?;
     Ok(restored)
 }

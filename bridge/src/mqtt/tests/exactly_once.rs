@@ -279,6 +279,7 @@ fn identifiers_in_a_restored_session_do_not_swallow_new_publishes() {
         crate::settings::Mqtt { default_partitions: 1, receive_maximum: 2, ..Default::default() };
     let run = |logs: Logs, publishes: &[(u8, u16, &str)]| {
         let mut world = World::with(logs, settings.clone());
+        world.hub.has_sessions_from_backup = true;
         let mut device = world.connection();
         world.send(&mut device, &connect(true, "dev", false));
         for (flags, identifier, payload) in publishes {
@@ -292,4 +293,19 @@ fn identifiers_in_a_restored_session_do_not_swallow_new_publishes() {
     let restored = run(backup, &[(4, 3, "c"), (4, 1, "d"), (0x0c, 1, "d")]);
     assert_eq!(restored.payloads(), ["a", "b", "c", "d"]);
     assert_eq!(run(restored.logs, &[(0x0c, 1, "d")]).payloads(), ["a", "b", "c", "d"]);
+}
+
+/// paho 2.1 resends without DUP after a failed reconnect.
+#[test]
+fn after_a_plain_restart_a_stored_identifier_is_a_duplicate_also_without_dup() {
+    let settings = crate::settings::Mqtt { default_partitions: 1, ..Default::default() };
+    let mut logs = Logs::new();
+    for _ in 0..2 {
+        let mut world = World::with(logs, settings.clone());
+        let mut device = world.connection();
+        world.send(&mut device, &connect(true, "dev", false));
+        world.send(&mut device, &publish(true, 4, "t", 1, "a"));
+        assert_eq!(world.payloads(), ["a"]);
+        logs = world.logs;
+    }
 }

@@ -23,12 +23,12 @@ impl Controller {
     }
 
     /// The metadata comes from a backup: nothing is served until it has a new leader epoch.
-    pub fn restored(&self, image: &Image) -> Vec<Record> {
-        let point = RestorePoint::beyond(image, self.clock_epoch);
+    pub fn restored(&self, image: &Image, random: u64) -> Vec<Record> {
+        let point = RestorePoint::beyond(image, self.clock_epoch, random);
         let mut records = Vec::from([Record::NextProducerId { id: point.producer_id }]);
         for broker in image.brokers() {
             let (node, draining) = (broker.node, broker.draining);
-            records.push(point.record(node));
+            records.push(point.record(image, node));
             records.push(Record::BrokerState { node, fenced: true, draining });
         }
         records
@@ -65,7 +65,8 @@ impl Draft<'_> {
         let own: Vec<(PartitionNumber, PartitionState)> =
             states.filter(|(_, state)| state.replicas == [node]).collect();
         let next = own.iter().map(|(_, state)| state.leader_epoch.saturating_add(1));
-        let epoch = next.fold(clock_epoch.max(self.restore_epoch()), i32::max);
+        let by_clock = self.image.restore_point().shifted(clock_epoch);
+        let epoch = next.fold(by_clock.max(self.restore_epoch()), i32::max);
         for (number, state) in own {
             self.begin_epoch(number, state, epoch);
         }

@@ -58,7 +58,7 @@ impl Node {
         let set = set.into_iter().flatten().filter(|(name, _)| *name != TLS_PORT);
         known.extend(set.map(|(name, value)| {
             if name == RESTORE_POINT {
-                let about = "The first leader epoch and producer id after the last restore.";
+                let about = "The first producer id, and the first leader epoch after each restore.";
                 return broker_config((name, value.clone(), STRING, about), Source::DynamicBroker);
             }
             let documentation = match name == FOLLOWER_RATE {

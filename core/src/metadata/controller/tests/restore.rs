@@ -3,11 +3,13 @@
 use super::*;
 use crate::types::WallTime;
 
+const NEW_YEAR_2026_MS: i64 = 1_767_225_600_000;
+
 impl World {
     /// A restored gateway becomes the controller. Returns the first leader epoch from now on.
     fn restore(&mut self) -> i32 {
         self.controller = Controller::new(self.now, Settings::new(NodeId(1)), &self.image);
-        let records = self.controller.restored(&self.image);
+        let records = self.controller.restored(&self.image, 7);
         self.apply(Decision { records, answer: () });
         self.image.restore_point().leader_epoch
     }
@@ -56,7 +58,6 @@ fn a_topic_that_is_created_after_a_restore_begins_in_its_epoch() {
 
 #[test]
 fn a_lone_replica_leads_in_a_new_epoch_after_each_start() {
-    const NEW_YEAR_2026_MS: i64 = 1_767_225_600_000;
     let mut world = World::new(1);
     world.create(&[1], "1");
     let clocks = [None, Some(NEW_YEAR_2026_MS + 90_000), Some(0), Some(i64::MAX)];
@@ -66,4 +67,21 @@ fn a_lone_replica_leads_in_a_new_epoch_after_each_start() {
         world.check(1, &[1], &[]);
         assert_eq!(world.state().leader_epoch, epoch);
     }
+}
+
+#[test]
+fn each_restore_of_one_backup_has_its_own_epoch_also_after_earlier_restores() {
+    let mut world = World::new(1);
+    world.create(&[1], "1");
+    let mut restore = |image: &Image, second: Option<i64>, random: u64| {
+        let wall = second.map(|second| WallTime(NEW_YEAR_2026_MS + second * 1_000));
+        world.controller.set_wall_clock(wall);
+        let mut image = image.clone();
+        world.controller.restored(&image, random).iter().for_each(|it| image.apply(it, 99));
+        image
+    };
+    let backup = restore(&World::new(1).image, Some(1_000), 1);
+    let mut epoch = |second, random| restore(&backup, second, random).restore_point().leader_epoch;
+    assert!(epoch(Some(1_001), 900) < epoch(Some(1_002), 5));
+    assert_ne!(epoch(None, 900), epoch(None, 5));
 }
