@@ -128,7 +128,7 @@ fn what_is_no_whole_backup_is_refused_with_its_reason() {
 
     let manifest = copy.join("backup.json");
     let text = fs::read_to_string(&manifest).unwrap();
-    fs::write(&manifest, text.replace("\"version\":1", "\"version\":2")).unwrap();
+    fs::write(&manifest, text.replace("\"version\":", "\"version\":9")).unwrap();
     refused(restore(&copy, &folder("backup-newer"), &[]), "newer weir");
     fs::write(&manifest, text.replace("\"gateways\":1", "\"gateways\":3")).unwrap();
     refused(restore(&copy, &folder("backup-site"), &[]), "the others refill it");

@@ -132,7 +132,8 @@ fn users_and_rights_are_changed_by_plain_forms() {
     assert!(answer.contains("no: deny read on Kafka topics from plant- for bob"), "{answer}");
     let answer = ann(&[], "/api/v1/acls/bob/check?operation=read&topic=plant-1").1;
     assert!(answer.contains("\"allowed\":false"), "{answer}");
-    assert_eq!(ann(&["-d", acl], "/users?do=remove&of=acls").0, "303");
+    let removed = ann(&["-d", acl], "/users?do=remove&of=acls");
+    assert!(removed.0 == "200" && removed.1.contains("Now open to all users"), "{removed:?}");
     assert!(!ann(&[], "/api/v1/acls").1.contains("bob"));
     let unnamed = ann(&["-d", "name=bob&operation=read&on=topic"], "/users?do=add&of=acls");
     assert!(unnamed.0 == "400" && unnamed.1.contains("name a resource"), "{unnamed:?}");

@@ -134,6 +134,8 @@ impl Transactor {
     /// Its coordinator has aborted its transaction, which took too long: it starts again.
     pub fn is_fenced_by(&mut self, code: ErrorCode) -> bool {
         let fenced = matches!(code, ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::PRODUCER_FENCED);
+        // The answer to a commit that comes after the timeout.
+        let fenced = fenced || self.step == Step::End && code == ErrorCode::INVALID_TXN_STATE;
         let Some(coordinated) = self.coordinated.as_mut().filter(|_| fenced) else { return false };
         coordinated.has_begun = false;
         true

@@ -287,7 +287,11 @@ fn three_implementations_agree_on_every_message_and_version() {
         ListConfigResources ListConfigResourcesRequest ListConfigResourcesResponse
         DescribeTopicPartitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse
     };
-    let mut compared: Vec<(ApiKey, u64)> = others.into_iter().chain(of_newer_apis()).collect();
+    check_complete(others.into_iter().chain(of_newer_apis()).collect());
+}
+
+/// Each API was compared in each of its versions.
+fn check_complete(mut compared: Vec<(ApiKey, u64)>) {
     compared.sort_unstable();
     let checked = compared.iter().map(|(key, _)| *key);
     assert!(checked.eq(comparable().map(|range| range.key)), "every API is compared, in order");
