@@ -95,7 +95,10 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
     let firing = prometheus.ask("alerts", "");
     let others = firing.iter().filter_map(|alert| alert["labels"]["alertname"].as_str());
     let others: Vec<&str> = others.filter(|name| !names.contains(name)).collect();
-    assert!(others.is_empty(), "nothing else is wrong: {others:?}");
+    // A machine without NTP has this alert, and rightly so.
+    let is_trusted = gateway.http("/metrics").unwrap().1.contains("\nweir_clock_trusted 1");
+    let expected: &[&str] = if is_trusted { &[] } else { &["WeirClockNotTrusted"] };
+    assert!(others.iter().all(|name| expected.contains(name)), "nothing else is wrong: {others:?}");
 
     let dashboard: Value = serde_json::from_str(&file("grafana.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
