@@ -109,6 +109,21 @@ class History:
                 found.append((offset, record))
         return found
 
+    def maybe_readable(self, partition):
+        """Adds to `retained` what only an open transaction with deleted records holds back.
+
+        A replica that starts over after the deletion does not know of it, in Kafka as well.
+        """
+        found = []
+        for offset, record in sorted(partition.log.items()):
+            if offset < partition.start:
+                continue
+            if self.transactions.get(record.transaction) == "open":
+                break
+            if self.is_committed(record):
+                found.append((offset, record))
+        return found
+
     def retained(self, partition):
         """Lists the readable records that DeleteRecords has left."""
         return [pair for pair in self.readable(partition) if pair[0] >= partition.start]

@@ -49,18 +49,21 @@ def read_to_the_end(life, group, client):
     life.groups.add(group)
     # A member that was left behind could make the group reject another protocol or assignor.
     wait_until(lambda: is_empty(life, group), f"group {group} keeps a member", "Bounded")
-    expected = {
-        (partition.number, offset): record
-        for partition in life.history.topics[JOURNAL].partitions
-        for offset, record in life.history.retained(partition)
-        if offset >= life.history.offsets.get((group, JOURNAL, partition.number), 0)
-    }
+    expected, allowed = (
+        {
+            (partition.number, offset): record
+            for partition in life.history.topics[JOURNAL].partitions
+            for offset, record in records_of(partition)
+            if offset >= life.history.offsets.get((group, JOURNAL, partition.number), 0)
+        }
+        for records_of in (life.history.retained, life.history.maybe_readable)
+    )
     if client == "weir consume":
         received, committed = read_with_cli(life, group)
     else:
         received, committed = read_with_members(life, group, client, len(expected))
-    if received != expected:
-        missing, extra = expected.keys() - received.keys(), received.items() - expected.items()
+    missing, extra = expected.keys() - received.keys(), received.items() - allowed.items()
+    if missing or extra:
         raise Broken(f"{group} missed {sorted(missing)}, and got {extra}", "CommittedStays")
     offsets = life.kafka.committed_offsets(group)
     for key in offsets.keys() | {(group, JOURNAL, number) for number in committed}:
