@@ -139,6 +139,8 @@ class Ledger:
         self.deleted = set()
         # Records that a restore has taken away.
         self.lost = set()
+        # Restored records whose topic the lost history had deleted. The centre may get them twice.
+        self.revived = set()
         # The uids of topics that have had a short retention, or compaction.
         self.expiring = set()
         self.compacted = set()

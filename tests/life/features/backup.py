@@ -55,6 +55,9 @@ def restore(life):
     for name in lost.topics.keys() | life.history.topics.keys():
         if shape(lost.topics.get(name)) != shape(life.history.topics.get(name)):
             life.topic_changes[name] += 1
+    for name, topic in life.history.topics.items():
+        if name not in lost.topics or lost.topics[name].uid != topic.uid:
+            life.ledger.revived.update(r for part in topic.partitions for r in part.log.values())
     life.start(gateways)
     life.site.wait_in_sync()
     life.emit(Event.RESTORED)

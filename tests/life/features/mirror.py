@@ -117,7 +117,7 @@ def assert_once_and_in_order(life, name, arrived):
     for record, count in Counter(arrived).items():
         if not life.ledger.was_committed(record):
             raise Broken(f"{record} of {name} is at the centre, but was never committed")
-        if count > 1 and not record.may_repeat:
+        if count > 1 and not record.may_repeat and record not in life.ledger.revived:
             raise Broken(f"{record} of {name} is at the centre {count} times")
     # A backup's backlog may follow records of a newer topic of that name, which the restore lost.
     survivors = [record for record in dict.fromkeys(arrived) if record not in life.ledger.lost]
