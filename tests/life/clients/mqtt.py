@@ -86,7 +86,10 @@ class MqttClient:
     def result(self, packet_id):
         """Waits for an acknowledgement, and returns whether it reports success."""
         wait_until(lambda: packet_id in self._results, f"{self} gets no ack", "Bounded")
-        return not self._results.pop(packet_id).is_failure
+        code = self._results.pop(packet_id)
+        # The PUBCOMP for a repeated PUBREL, which is no error after a reconnect (MQTT 5.0,
+        # 3.7.2.1). The message then counts as acknowledged, and must be in the log.
+        return not code.is_failure or code == "Packet identifier not found"
 
     def close(self):
         self._client.disconnect()
