@@ -12,6 +12,7 @@ use std::time::Duration;
 use weir_bridge::client::{Acks, Broker, OwnedRecord};
 use weir_bridge::mirror::GAP;
 use weir_core::wire::producers::InitProducerIdRequest;
+use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use weir_tests::numbered::{batch, client, create, numbers, try_records};
 use weir_tests::tools::run;
 use weir_tests::{Gateway, wait_for};
@@ -183,6 +184,31 @@ fn a_backup_from_between_a_restore_and_the_next_contact_repeats_nothing() {
     station.restore();
     station.write_offline(200..300);
     station.check(300, 2);
+}
+
+#[test]
+fn new_records_that_are_deleted_before_the_next_contact_get_a_gap_marker() {
+    let mut station = Station::new("restore-trimmed");
+    station.mirror(0..100);
+    station.backup();
+    station.mirror(100..200);
+    station.restore();
+    let centre = station.centre.bootstrap();
+    let online = station.gateway.reconfigure(|it| it.replace(&centre, "127.0.0.1:1"));
+    station.gateway.start();
+    station.write(1_000..1_050);
+    station.write(200..250);
+    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 150 }];
+    let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
+    let request = DeleteRecordsRequest { topics, timeout_ms: 10_000 };
+    smol::block_on(client(&station.gateway.bootstrap()).request(Broker::Any, &request)).unwrap();
+    station.gateway.reconfigure(|_| online.clone());
+    station.gateway.restart();
+    station.check(250, 2);
+    let trimmed = station.at_centre().1.pop().unwrap().value.unwrap();
+    // It begins at the saved position, which may lag behind what had been sent.
+    let gap: serde_json::Value = serde_json::from_slice(&trimmed).unwrap();
+    assert!(gap["from"].as_i64().unwrap() <= 100 && gap["to"] == 150, "{gap}");
 }
 
 /// The target's position then belongs to a topic that the restored gateway has never had.

@@ -22,7 +22,7 @@ use super::reader::Key;
 use super::route::Running;
 use super::session::Ended;
 use super::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
-use crate::client::{CommittedOffset, EpochEnd, ErrorKind, Partition, Topic};
+use crate::client::{CommittedOffset, EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 
 /// How the source's history differs from the one that the target has.
 #[derive(Debug, Default)]
@@ -104,6 +104,7 @@ impl Rollback {
                     }
                     None => Some(i64::MAX),
                 };
+                let shared = unless_trimmed(route, &key, shared).await?;
                 let saved = route.store.place(&topic.name, topic.id, partition.index);
                 let is_behind = !is_foreign && position.is_some_and(Position::is_beyond_its_epoch);
                 let is_loss = restore_epoch.is_some() || is_behind;
@@ -172,6 +173,19 @@ impl Fork {
         }
         Fork { offset, place, is_loss }
     }
+}
+
+/// Discards a fork at the log start. Trimming also removes leader epochs, so the real fork may be
+/// lower, and records of the new history may have been deleted that need a gap marker.
+async fn unless_trimmed(
+    route: &Running,
+    key: &Key,
+    fork: Option<i64>,
+) -> Result<Option<i64>, Ended> {
+    let Some(offset) = fork.filter(|it| *it > 0 && *it < i64::MAX) else { return Ok(fork) };
+    let start = route.source.list_offsets(&[(key.0.to_string(), key.1, EARLIEST)]).await;
+    let start = start.map_err(Ended::Source)?;
+    Ok(fork.filter(|_| start.iter().all(|start| start.offset < offset)))
 }
 
 /// The committed positions of the source's partitions, and whether there are positions of
