@@ -61,7 +61,9 @@ def device_at(life, gateway, version):
 
 def send(life, device, line, qos):
     retain = qos > 0 and life.chance(0.2)
-    sensor = f"state-{device.client_id}" if retain else life.random.choice(["temp", "flow"])
+    # One retained topic per QoS: a QoS 1 message that is sent again after a crash may
+    # rightly replace a later QoS 2 message, which is not stored a second time.
+    sensor = f"state-{device.client_id}-{qos}" if retain else life.random.choice(["temp", "flow"])
     names = {"line": line, "topic": f"plant/{line}/{sensor}", "client_id": device.client_id}
     record = life.ledger.new_record(
         life.rule["topic"].format(**names),
