@@ -224,23 +224,26 @@ impl Rights {
     ) -> Decision<'_> {
         let device = Device { client, client_id };
         let decided = self.before_mqtt_rules(client);
-        match decided.or_else(|| mqtt::decide(self.mqtt_rules(), &device, action, topic)) {
-            Some(decision) => decision,
-            None if self.local.mqtt.is_some() => Decision::NotInFile,
-            None if self.access.acls.mqtt().has_rule_for(topic) => Decision::NotAllowed,
-            None => self.by_default(client),
-        }
+        let decided = decided.or_else(|| mqtt::decide(self.mqtt_rules(), &device, action, topic));
+        decided.unwrap_or_else(|| self.after_mqtt_rules(client, topic))
     }
 
     /// Whether a subscription can bring a device anything. Each message is authorized again.
     pub fn allows_subscription(&self, client: &Client, client_id: &str, filter: &str) -> bool {
         let device = Device { client, client_id };
         let decided = self.before_mqtt_rules(client);
-        match decided.or_else(|| mqtt::decide_filter(self.mqtt_rules(), &device, filter)) {
-            Some(decision) => decision.is_allowed(),
-            None if self.local.mqtt.is_some() => false,
-            None if self.access.acls.mqtt().has_rule_for(filter) => false,
-            None => self.by_default(client).is_allowed(),
+        let decided = decided.or_else(|| mqtt::decide_filter(self.mqtt_rules(), &device, filter));
+        decided.unwrap_or_else(|| self.after_mqtt_rules(client, filter)).is_allowed()
+    }
+
+    /// Decides for a topic or filter that no MQTT rule of this client matches.
+    fn after_mqtt_rules(&self, client: &Client, topic: &str) -> Decision<'_> {
+        if self.local.mqtt.is_some() {
+            Decision::NotInFile
+        } else if self.access.acls.mqtt().has_rule_for(topic) {
+            Decision::NotAllowed
+        } else {
+            self.by_default(client)
         }
     }
 
