@@ -229,15 +229,16 @@ fn a_reload_says_what_a_restart_would_change() {
 }
 
 /// A rule is in use at once; a subscriber gets what was published while it was disconnected.
+/// It uses QoS 2, because the reload may come before a PUBACK and so repeat a QoS 1 message.
 #[test]
 fn mqtt_rules_change_while_kafka_clients_stay() {
     let mut gateway = Gateway::new("cli-reload-mqtt").config("");
     gateway.start();
     let port = gateway.mqtt_port;
-    let listen = format!("mosquitto_sub -p {port} -i panel -c -q 1 -t # -C 2 -W 60");
+    let listen = format!("mosquitto_sub -p {port} -i panel -c -q 2 -t # -C 2 -W 60");
     let panel = std::thread::spawn(move || run(&mut command(&listen)).success());
     let say = |value: &str| {
-        let line = format!("mosquitto_pub -p {port} -q 1 -t plant/temp -m {value}");
+        let line = format!("mosquitto_pub -p {port} -q 2 -t plant/temp -m {value}");
         wait_for("it is published", Duration::from_secs(20), || {
             (run(&mut command(&line)).code == Some(0)).then_some(())
         });
