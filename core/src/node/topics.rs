@@ -12,7 +12,7 @@ use super::{Node, Settings};
 use crate::auth::Operation;
 use crate::error::ErrorCode;
 use crate::metadata::configs::{Configs, DEFINITIONS};
-use crate::metadata::{Image, NewTopic, Plan, Record, Refusal, Topic};
+use crate::metadata::{Image, NewTopic, PartitionOf, Plan, Record, Refusal, Topic};
 use crate::types::{Offset, PartitionNumber, Time, TopicId};
 use crate::wire::topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
@@ -232,8 +232,11 @@ fn forbidden() -> Refusal {
 
 impl Node {
     /// Decides a CreateTopics request. It may name a [placeholder](Topic::is_placeholder) that has
-    /// never held a record, if its client may delete that. Only a standalone gateway knows this
-    /// for certain: on a site, another leader may be appending the first record right now.
+    /// never held a record, if its client may delete that.
+    ///
+    /// The controller judges by its own replicas, which must be in sync, and accepts no records for
+    /// them until the topic is replaced. Another leader may be appending the first record right
+    /// now, but cannot acknowledge it to `acks=all` or show it to a consumer without this replica.
     pub(super) fn decide_create_topics(
         &mut self,
         caller: Caller,
@@ -241,13 +244,13 @@ impl Node {
     ) -> Decision {
         let (image, asking) = (&self.image, self.connections.asking(caller, &self.rights));
         let is_for_devices = self.connections.is_for_devices(caller.conn);
-        let is_standalone = image.brokers().all(|broker| broker.node == self.settings.node);
         let is_empty = |number: &PartitionNumber| {
-            self.log.partition(*number).is_some_and(|view| view.log_end == Offset::ZERO)
+            image.state(*number).is_some_and(|state| state.isr.contains(&self.settings.node))
+                && self.log.partition(*number).is_some_and(|view| view.log_end == Offset::ZERO)
         };
         let named = request.topics.iter().filter_map(|topic| image.topic(&topic.name));
         let unused: Vec<&Topic> = named
-            .filter(|topic| is_standalone && !is_for_devices && topic.is_placeholder())
+            .filter(|topic| !is_for_devices && topic.is_placeholder())
             .filter(|topic| topic.partitions.iter().all(is_empty))
             .filter(|topic| asking.may_topic(Operation::Delete, &topic.name))
             .collect();
@@ -260,6 +263,12 @@ impl Node {
         });
         self.produces.replaced = deleted.collect();
         decision
+    }
+
+    /// Whether the change in flight replaces the topic of this partition.
+    pub(super) fn is_being_replaced(&self, number: PartitionNumber) -> bool {
+        let is_replaced = |of: PartitionOf| self.produces.replaced.contains(&of.topic);
+        !self.changes.is_idle() && self.image.partition_of(number).is_some_and(is_replaced)
     }
 
     /// Topics are gone from the image: their partitions, and no others, go from the log, and

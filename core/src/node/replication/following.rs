@@ -66,12 +66,16 @@ impl Node {
         records: Bytes,
     ) {
         let Some(state) = log_state(&self.log, number) else { return };
-        let log = &self.log;
+        let (log, is_being_replaced) = (&self.log, self.is_being_replaced(number));
         let epoch_end = |epoch: LeaderEpoch| log.epoch_end(number, epoch);
         let following = self.replicas.following(number);
         let Some(following) = following.filter(|following| following.leader == from) else {
             return;
         };
+        if is_being_replaced {
+            following.follower.failed(now);
+            return self.fetch_next(now, number);
+        }
         let steps = following.follower.answered(now, &answer, &state, epoch_end);
         for step in steps {
             let step = match step {
