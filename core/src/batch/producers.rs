@@ -92,7 +92,9 @@ impl Producers {
     /// Validates a batch before it is appended; changes nothing.
     ///
     /// A producer that is not known may begin with any sequence, as in Kafka since 2.5 (KIP-360):
-    /// its earlier batches may have been trimmed. A newer epoch begins with 0.
+    /// its earlier batches may have been trimmed. So may one that is known only by a marker, which
+    /// is all that a replica gets when its log begins between a transaction and its end. A newer
+    /// epoch begins with 0.
     pub fn check(&self, header: &Header) -> Result<Sequence, ErrorCode> {
         let Some(producer) = self.by_id.get(&header.producer_id) else {
             return self.check_transaction(header).map(|()| Sequence::Append);
@@ -112,6 +114,8 @@ impl Producers {
         }
         let expected = if header.producer_epoch > producer.epoch {
             0
+        } else if producer.batches.is_empty() {
+            header.base_sequence
         } else {
             let mut checked = producer.of_epoch().take(PRODUCER_BATCHES_CHECKED);
             if let Some(batch) = checked.find(|batch| batch.is(header)) {
@@ -262,6 +266,10 @@ impl Producers {
     }
 
     /// The newest epoch of a producer that is remembered.
+    pub fn knows_sequences(&self, producer_id: i64) -> bool {
+        self.by_id.get(&producer_id).is_some_and(|producer| !producer.batches.is_empty())
+    }
+
     pub fn epoch_of(&self, producer_id: i64) -> Option<i16> {
         self.by_id.get(&producer_id).map(|producer| producer.epoch)
     }

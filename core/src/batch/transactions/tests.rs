@@ -171,3 +171,14 @@ fn a_marker_that_compaction_removes_is_not_waited_for() {
     log.transactions.trim(Offset(2));
     assert_eq!(log.transactions.aborted_count(), 1);
 }
+
+#[test]
+fn a_producer_continues_on_a_replica_that_has_only_the_marker_of_its_last_transaction() {
+    let mut producers = crate::batch::Producers::default();
+    producers.apply(&header(7, Some(false), Offset(21)), Offset(21));
+    let next = Header { base_sequence: 8, ..header(7, None, Offset(22)) };
+    assert!(producers.check(&next).is_ok());
+    producers.apply(&next, Offset(22));
+    let gap = Header { base_sequence: 10, ..next };
+    assert_eq!(producers.check(&gap), Err(crate::error::ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+}

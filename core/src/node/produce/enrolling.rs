@@ -202,7 +202,7 @@ pub(super) fn check_enrolled(
         return Ok(());
     }
     // Of a producer that is not known any sequence may come, but not before earlier ones.
-    if producers.epoch_of(id).is_none() {
+    if !producers.knows_sequences(id) {
         let is_first = match version {
             ENROLS_FROM.. => sequence == 0,
             _ => sent_back.get(&(number, id)).is_none_or(|lowest| sequence <= *lowest),
