@@ -265,11 +265,12 @@ impl Producers {
         self.by_id.len()
     }
 
-    /// The newest epoch of a producer that is remembered.
+    /// Whether a batch of the producer is remembered, and not only a marker.
     pub fn knows_sequences(&self, producer_id: i64) -> bool {
         self.by_id.get(&producer_id).is_some_and(|producer| !producer.batches.is_empty())
     }
 
+    /// The newest epoch of a producer that is remembered.
     pub fn epoch_of(&self, producer_id: i64) -> Option<i16> {
         self.by_id.get(&producer_id).map(|producer| producer.epoch)
     }
