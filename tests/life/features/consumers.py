@@ -61,7 +61,7 @@ def read_to_the_end(life, group, client):
     if client == "weir consume":
         received, committed = read_with_cli(life, group)
     else:
-        received, committed = read_with_members(life, group, client, len(expected))
+        received, committed = read_with_members(life, group, client, expected.keys())
     missing, extra = expected.keys() - received.keys(), received.items() - allowed.items()
     if missing or extra:
         raise Broken(f"{group} missed {sorted(missing)}, and got {extra}", "CommittedStays")
@@ -110,7 +110,7 @@ def read_with_cli(life, group):
     return received, {partition: offset + 1 for partition, offset in sorted(received)}
 
 
-def read_with_members(life, group, protocol, count):
+def read_with_members(life, group, protocol, expected):
     """Does the same with librdkafka. A second member may join in the middle."""
     settings = SETTINGS | {"group.id": group, "group.protocol": protocol}
     if protocol == "classic":
@@ -118,7 +118,7 @@ def read_with_members(life, group, protocol, count):
         settings |= MEMBER_TIMING | {"partition.assignment.strategy": strategy}
     else:
         configure_group(life, group)
-    members, received, committed = [], {}, {}
+    members, received, committed, count = [], {}, {}, len(expected)
     second_joins_at = count // 2 if life.chance(0.4) else None
 
     def poll():
@@ -134,8 +134,8 @@ def read_with_members(life, group, protocol, count):
                 for done in member.commit(asynchronous=False) if messages else []:
                     if not done.error and done.offset >= 0:
                         committed[done.partition] = done.offset
-        if len(received) < count:
-            raise NotYet(f"{group} has received {len(received)} of {count} records")
+        if missing := expected - received.keys():
+            raise NotYet(f"{group} lacks {len(missing)} of {count} records")
 
     if count:
         eventually(poll, "CommittedStays")
