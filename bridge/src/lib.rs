@@ -47,4 +47,7 @@ pub trait LocalNode: Send + Sync {
 
     /// The node's id, so that what it leads is asked over memory alone.
     fn node(&self) -> NodeId;
+
+    /// Whether the node runs without a listener for peers, so that no other gateway can join it.
+    fn is_standalone(&self) -> bool;
 }

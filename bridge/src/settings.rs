@@ -31,6 +31,11 @@ pub struct Mqtt {
     pub session_expiry_max: u32,
     /// Sessions that outlive their connection, connected or not.
     pub sessions_max: usize,
+    /// Bytes of topics, properties and payloads that may wait for one session. Beyond it the oldest
+    /// messages are dropped.
+    pub session_queue_bytes: u64,
+    /// Seconds for which a message waits for a session.
+    pub session_queue_seconds: u32,
     /// MQTT topics with a retained message. Existing ones can always be updated and cleared.
     pub retained_max: usize,
     /// Determines the limits that scale with the machine.
@@ -73,6 +78,8 @@ impl Default for Mqtt {
             topic_alias_maximum: 64,
             session_expiry_max: 7 * 24 * 3_600,
             sessions_max: 10_000,
+            session_queue_bytes: 1 << 30,
+            session_queue_seconds: 7 * 24 * 3_600,
             retained_max: 1_000_000,
             memory: Memory::default(),
             topics_max: 100,

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 /// A place in a [`Slab`] and how often the place was given out. An `Option` of it is no larger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     index: u32,
     generation: NonZeroU32,
@@ -68,6 +68,12 @@ impl<T> Slab<T> {
 
     pub fn len(&self) -> usize {
         self.places.len() - self.free.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
+        self.places.iter().enumerate().filter_map(|(index, (generation, value))| {
+            Some((Key { index: index as u32, generation: *generation }, value.as_deref()?))
+        })
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut T)> {

@@ -47,6 +47,10 @@ pub struct NodeId(pub i32);
 )]
 pub struct BrokerEpoch(pub u64);
 
+/// The topic through which gateways deliver MQTT messages. Sessions store offsets in it, so only
+/// the gateways may write to it.
+pub const MQTT_DELIVERY: &str = "__mqtt_delivery";
+
 /// Whether a topic's name is reserved for what gateways keep there: offsets, sessions, retained
 /// messages.
 pub fn is_reserved(topic: &str) -> bool {

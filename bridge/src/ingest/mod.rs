@@ -27,7 +27,7 @@ pub(crate) use brokers::LOCAL;
 use brokers::{BrokerQueue, Sent};
 use bytes::Bytes;
 use opening::Topic;
-pub(crate) use opening::{Found, FoundPartition, Wanted};
+pub(crate) use opening::{Found, FoundPartition, Kind, Wanted};
 use partition::Partition;
 pub(crate) use room::QUEUED_BYTES_MAX;
 use room::Room;

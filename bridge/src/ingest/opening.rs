@@ -11,13 +11,13 @@
 //! | open, in use for ten seconds | | somebody counts its partitions again: topics grow |
 //!
 //! So a name that collides with another topic's, a policy or a limit holds up nobody for ever. Only
-//! the default topic itself and the topic of the sessions are waited for.
+//! the default topic itself and the gateway's own topics are waited for.
 
 use super::partition::Partition;
 use super::{Ingest, TopicNumber};
 use std::fmt::Display;
 use std::time::{Duration, Instant};
-use weir_core::types::{NodeId, TopicId};
+use weir_core::types::{NodeId, TopicId, is_reserved};
 
 /// How long the default topic takes the records of another one before that is tried again.
 const UNUSABLE_FOR: Duration = Duration::from_secs(60);
@@ -36,9 +36,20 @@ pub(crate) struct Wanted {
     pub name: String,
     /// If it has to be created.
     pub partitions: u32,
-    pub compacted: bool,
+    pub kind: Kind,
     /// The largest batch that it has to take, if that is more than Kafka's default.
     pub batch_bytes: Option<usize>,
+}
+
+/// The configs that a topic gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Plain,
+    Compacted,
+    /// This retention is also set if the topic exists already.
+    Expiring {
+        retention_ms: i64,
+    },
 }
 
 /// A topic as the cluster has it.
@@ -87,19 +98,19 @@ enum State {
 impl Ingest {
     /// Returns the topic's number; a new one is not open yet. If the topic must be created, it gets
     /// the most partitions that any caller has asked for: callers that only read it ask for one.
-    pub fn topic(&mut self, name: &str, partitions: u32, compacted: bool) -> TopicNumber {
+    pub fn topic(&mut self, name: &str, partitions: u32, kind: Kind) -> TopicNumber {
         if let Some(number) = self.by_name.get(name) {
             let wanted = &mut self.topics[number.0].wanted;
             wanted.partitions = wanted.partitions.max(partitions);
             return *number;
         }
         let topic = TopicNumber(self.topics.len());
-        let wanted = Wanted { topic, name: name.into(), partitions, compacted, batch_bytes: None };
+        let wanted = Wanted { topic, name: name.into(), partitions, kind, batch_bytes: None };
         self.topics.push(Topic {
             wanted,
             id: TopicId::NONE,
             partitions: Vec::new(),
-            compacted,
+            compacted: kind == Kind::Compacted,
             state: State::Closed,
             unusable_until: None,
             said: false,
@@ -118,10 +129,6 @@ impl Ingest {
 
     pub fn name_of(&self, topic: TopicNumber) -> &str {
         &self.topics[topic.0].wanted.name
-    }
-
-    pub fn topics_count(&self) -> usize {
-        self.topics.len()
     }
 
     pub fn knows(&self, name: &str) -> bool {
@@ -157,9 +164,11 @@ impl Ingest {
         Some(topic)
     }
 
-    /// The default topic, if it is open and another one.
+    /// The default topic, if it is open and may stand in for this one. It never does for the
+    /// gateway's own topics, whose records its readers must not see.
     fn default_for(&self, topic: TopicNumber) -> Option<TopicNumber> {
-        let default = self.default.filter(|default| *default != topic)?;
+        let default =
+            self.default.filter(|it| *it != topic && !is_reserved(self.name_of(topic)))?;
         (!self.topics[default.0].partitions.is_empty()).then_some(default)
     }
 
@@ -186,10 +195,6 @@ impl Ingest {
     /// What has to be there for a topic.
     pub fn wanted(&self, topic: TopicNumber) -> Wanted {
         self.topics[topic.0].wanted.clone()
-    }
-
-    pub fn has_wanted(&self) -> bool {
-        !self.wanted.is_empty()
     }
 
     /// A topic that somebody has to open; then [`Ingest::opened`] or [`Ingest::unusable`].

@@ -119,7 +119,7 @@ mod tests {
             let partitions = 1 + rng.below(12) as usize;
             let record_bytes_max = [100, 10_000, 1_000_000][rng.below(3) as usize];
             let (mut ingest, now) = (Ingest::new(NodeId(1), 7, 0), Instant::now());
-            let topic = ingest.topic("t", partitions as u32, false);
+            let topic = ingest.topic("t", partitions as u32, crate::ingest::Kind::Plain);
             let found = FoundPartition { end: 0, leader: NodeId(1) };
             let found = Found { partitions: vec![found; partitions], ..Found::default() };
             ingest.opened(topic, &found, now);

@@ -42,7 +42,7 @@ struct World {
 impl World {
     fn new() -> World {
         let mut ingest = Ingest::new(HERE, 7, 0);
-        let topic = ingest.topic("t", 1, false);
+        let topic = ingest.topic("t", 1, crate::ingest::Kind::Plain);
         assert!(!ingest.is_open(topic));
         assert_eq!(ingest.next_wanted().unwrap().name, "t");
         let now = Instant::now();
@@ -335,8 +335,8 @@ fn a_topic_that_was_deleted_is_opened_again_and_gets_what_waited() {
 #[test]
 fn a_deleted_topic_is_created_with_the_partitions_of_its_rule_whoever_opened_it_first() {
     let mut world = World::known();
-    let topic = world.ingest.topic("t", 4, false);
-    assert_eq!(world.ingest.topic("t", 1, false), topic);
+    let topic = world.ingest.topic("t", 4, crate::ingest::Kind::Plain);
+    assert_eq!(world.ingest.topic("t", 1, crate::ingest::Kind::Plain), topic);
     world.push(1);
     world.send();
     world.answer(Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
@@ -347,7 +347,7 @@ fn a_deleted_topic_is_created_with_the_partitions_of_its_rule_whoever_opened_it_
 fn partitions_that_a_new_topic_lacks_give_their_records_to_those_it_has() {
     let mut ingest = Ingest::new(HERE, 7, 0);
     let now = Instant::now();
-    let topic = ingest.topic("t", 4, false);
+    let topic = ingest.topic("t", 4, crate::ingest::Kind::Plain);
     ingest.opened(topic, &found(1, &[HERE; 4]), now);
     for number in 0..40u32 {
         let key = number.to_be_bytes();

@@ -1,6 +1,6 @@
 //! Creates missing topics, and finds the leaders and end offsets of their partitions.
 
-use super::{Found, FoundPartition, TopicNumber, Wanted};
+use super::{Found, FoundPartition, Kind, TopicNumber, Wanted};
 use crate::client::{Broker, Client, Error, LATEST, NewTopic, Partition};
 use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
@@ -21,6 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Kafka's `ConfigResource.Type.TOPIC`.
 const RESOURCE_TOPIC: i8 = 2;
+
+const RETENTION_MS: &str = "retention.ms";
 
 /// Makes sure that a topic is there, and all its partitions. An error: the cluster refuses it, or
 /// does not answer for ten seconds.
@@ -64,6 +66,11 @@ async fn open_once(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
             Ok(()) => {}
         }
     }
+    if let Kind::Expiring { retention_ms } = wanted.kind
+        && client.topic_config(&wanted.name, RETENTION_MS).await? != Some(retention_ms.to_string())
+    {
+        set_config(client, &wanted.name, RETENTION_MS, retention_ms.to_string()).await?;
+    }
     let policy = client.topic_config(&wanted.name, "cleanup.policy").await?;
     // Where nobody leads at this moment the end counts as 0: it says from where on QoS 2 publishes
     // are looked for after a cut.
@@ -87,8 +94,6 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
     const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
     /// Kafka's `ConfigSource.DEFAULT_CONFIG`.
     const SOURCE_DEFAULT: i8 = 5;
-    /// Kafka's `OpType.SET`.
-    const SET: i8 = 0;
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: RESOURCE_TOPIC,
@@ -104,34 +109,12 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
     if chosen || bytes > MESSAGE_BYTES_MAX as usize {
         return Ok(());
     }
-    let request = IncrementalAlterConfigsRequest {
-        resources: vec![IncrementalAlterConfigsResource {
-            resource_type: RESOURCE_TOPIC,
-            resource_name: name.into(),
-            configs: vec![IncrementalAlterableConfig {
-                name: MAX_MESSAGE_BYTES.into(),
-                config_operation: SET,
-                value: Some(MESSAGE_BYTES_MAX.to_string()),
-            }],
-        }],
-        validate_only: false,
-    };
-    let response = client.request(Broker::Controller, &request).await?;
-    for answer in &response.responses {
-        Error::check(answer.error_code, || format!("raising {MAX_MESSAGE_BYTES} of {name}"))?;
-    }
+    set_config(client, name, MAX_MESSAGE_BYTES, MESSAGE_BYTES_MAX.to_string()).await?;
     log::info!(
         "mqtt: a message of {bytes} bytes: {MAX_MESSAGE_BYTES} of topic {name} is now \
          {MESSAGE_BYTES_MAX}"
     );
     Ok(())
-}
-
-/// The names of all topics; none if the cluster does not answer.
-pub(crate) async fn names(client: &Client) -> Vec<String> {
-    let cluster = client.retry(Broker::Any, async || client.cluster(None).await).await;
-    let topics = cluster.map_or_else(|_| Vec::new(), |cluster| cluster.topics);
-    topics.into_iter().map(|topic| topic.name).collect()
 }
 
 /// Who leads the partitions of topics, by index; an empty list where that was not learnt.
@@ -155,16 +138,44 @@ pub(crate) async fn leaders(
     sought.iter().map(|(topic, name)| (*topic, leaders(name))).collect()
 }
 
+/// The configs of [`Kind::Expiring`]. All are explicit, so that no default of the cluster applies.
+fn expiring(retention_ms: i64) -> [(&'static str, String); 3] {
+    let (policy, bytes) = (("cleanup.policy", "delete".into()), ("retention.bytes", "-1".into()));
+    [policy, bytes, (RETENTION_MS, retention_ms.to_string())]
+}
+
+async fn set_config(client: &Client, topic: &str, name: &str, value: String) -> Result<(), Error> {
+    /// Kafka's `OpType.SET`.
+    const SET: i8 = 0;
+    let config =
+        IncrementalAlterableConfig { name: name.into(), config_operation: SET, value: Some(value) };
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![IncrementalAlterConfigsResource {
+            resource_type: RESOURCE_TOPIC,
+            resource_name: topic.into(),
+            configs: vec![config],
+        }],
+        validate_only: false,
+    };
+    let response = client.request(Broker::Controller, &request).await?;
+    let mut answers = response.responses.iter();
+    answers.try_for_each(|it| Error::check(it.error_code, || format!("setting {name} of {topic}")))
+}
+
 async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {
     // "delete" beside "compact", without a time or a size, allows to delete records by offset.
     let compacted =
         [("cleanup.policy", "compact,delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")];
-    let configs: &[_] = if wanted.compacted { &compacted } else { &[] };
+    let configs: Vec<(&str, String)> = match wanted.kind {
+        Kind::Plain => Vec::new(),
+        Kind::Compacted => compacted.map(|(name, value)| (name, value.into())).into(),
+        Kind::Expiring { retention_ms } => expiring(retention_ms).into(),
+    };
     let topic = NewTopic {
         name: wanted.name.clone(),
         partitions: wanted.partitions as i32,
         replication_factor: -1,
-        configs: configs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        configs: configs.into_iter().map(|(name, value)| (name.into(), value)).collect(),
     };
     match client.create_topic(&topic).await {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}

@@ -7,7 +7,8 @@
 //! websocket   packets inside of frames                       how messages get to their subscribers
 //! hub         what happens on each packet: everything but sockets and tasks
 //! net         sockets, and the tasks that talk to Kafka partitions' leaders for the hub
-//! status      counters
+//! notices     what gateways tell each other      topics      from a message to its Kafka topic
+//! status      counters for other threads         stats       totals for `$SYS`
 //! ```
 
 mod clock;
@@ -16,15 +17,17 @@ mod delivery;
 pub(crate) mod headers;
 mod hub;
 mod net;
+mod notices;
 mod packet;
 mod session;
+mod stats;
 mod status;
+mod topics;
 mod websocket;
 
 pub use hub::sys::is_read_only;
-pub use net::clients::ClientStatus;
 pub(crate) use packet::Properties;
-pub use status::{Behind, Histogram, Missed, SourceStatus, Status};
+pub use status::{Behind, ClientStatus, Histogram, Missed, SourceStatus, Status};
 pub use websocket::{Guard, Visitor};
 
 use crate::auth::Authority;
@@ -34,14 +37,13 @@ use crate::rules::Rules;
 use crate::tls::Acceptor;
 use crate::{LocalNode, settings};
 use async_channel::{Receiver, Sender};
-use connection::access::Access;
 use connection::source::Source;
 use futures_lite::future;
-use hub::Hub;
-use hub::restore::Restored;
+use hub::{Hub, Parts};
 use net::clients::Look;
+use net::context::Context;
 use net::reactor::{Reactor, Transport};
-use net::{Net, clients, downlink, restore, source, takeover, unfinished};
+use net::{Net, clients, source};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use smol::LocalExecutor;
 use status::Counters;
@@ -305,139 +307,91 @@ fn run(setup: Setup) {
         let _ = stopped.recv().await;
         None
     };
-    let begun = setup.reactor.block_on(future::or(begin(&setup), stop), |_| {});
-    let Some((hub, client, upgraded)) = begun else { return };
-    let Setup { sources, listeners, guard, local, reactor, serving, looked, .. } = setup;
     let executor = Rc::new(LocalExecutor::new());
-    let tasks_of = Rc::downgrade(&executor);
-    let net = Net::new(hub, client, reactor, local.clone(), setup.acceptor, guard, tasks_of);
+    let begun = setup.reactor.block_on(future::or(begin(&setup, &executor), stop), |_| {});
+    let Some((context, upgraded)) = begun else { return };
+    let Setup { sources, listeners, guard, local, reactor, serving, looked, acceptor, .. } = setup;
+    let net = Net::new(context.clone(), reactor, acceptor, guard);
     net.connect_brokers();
-    let tasks = [
-        executor.spawn(net.clone().local_broker(ingest::LOCAL, local.clone())),
-        executor.spawn(net.clone().serve()),
-        executor.spawn(net.clone().place_readers()),
-        executor.spawn(net.clone().look_for_retained()),
-        executor.spawn(net.clone().look_at_site()),
-        executor.spawn(net.clone().move_sessions()),
-        executor.spawn(net.clone().open_topics()),
-        executor.spawn(net.clone().seek_leaders()),
-        executor.spawn(net.clone().look_after()),
-        executor.spawn(net.clone().check_logins()),
-        executor.spawn(net.clone().look_at_rights()),
-        executor.spawn(clients::answer(net.clone(), looked)),
-        executor.spawn(net.clone().find_topics()),
-        executor.spawn(net.clone().retain_downlinks()),
-        executor.spawn(net.clone().finish_downlinks()),
-        executor.spawn(net.clone().ask_for_downlinks()),
-        executor.spawn(net.clone().share()),
-    ];
+    context.spawn(net.clone().follow_changes());
+    context.spawn(net.clone().local_broker(ingest::LOCAL, local));
+    context.spawn(net.clone().serve());
+    context.spawn(net.clone().look_after());
+    context.spawn(net.clone().watch_rights());
+    context.spawn(clients::answer(context.clone(), looked));
     let sources: Vec<_> = (0..sources.len())
         .map(|number| executor.spawn(source::run(net.clone(), number, upgraded)))
         .collect();
     let listeners = listeners.into_iter();
     let accept: Vec<_> =
         listeners.map(|one| executor.spawn(net.clone().accept(one, serving.clone()))).collect();
-    net.settle();
-    let stop = async {
+    net.block_on(executor.run(async {
         let _ = stopped.recv().await;
         drop(accept);
-        wind_down(&net).await;
+        wind_down(&context).await;
         drop(sources);
-    };
-    net.reactor.block_on(executor.run(stop), |ready| net.ready(ready));
-    drop(tasks);
+    }));
 }
 
-/// Reads back what an earlier run left, and asks for what everything else needs.
-/// The flag: an earlier version ran here, which did not remember its sources.
-async fn begin(setup: &Setup) -> Option<(Hub, Client, bool)> {
+/// Makes the hub, with what an earlier run has left. The flag is set if that run was a release that
+/// did not remember its sources.
+async fn begin(
+    setup: &Setup,
+    executor: &Rc<LocalExecutor<'static>>,
+) -> Option<(Rc<Context>, bool)> {
     let mut settings = ClientSettings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
-    // Everything that is asked of the cluster is asked again by whoever wants it.
+    // Whoever asks something of the cluster asks again after a failure.
     settings.retry_for = Duration::from_secs(5);
     settings.connect_timeout = Duration::from_secs(3);
+    let (node, is_site) = (setup.local.node(), !setup.local.is_standalone());
+    if is_site {
+        // A gateway that has lost power does not close its connections.
+        settings.request_timeout = Duration::from_secs(5);
+    }
     let client = Client::new(settings);
     let producer = loop {
         match client.init_producer_id(None).await {
             Ok(producer) => break producer,
-            // The node answers nobody before it serves; what it waits for then, it says itself.
-            Err(error) if error.kind == ErrorKind::Network => log::debug!("mqtt: {error}"),
+            // The node answers nobody before it serves, and logs what it waits for.
+            Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
+                log::debug!("mqtt: {error}");
+            }
             Err(error) => log::warn!("mqtt: {error}; trying again"),
         }
         smol::Timer::after(Duration::from_millis(100)).await;
     };
-    let node = setup.local.node();
-    let restored = restore::restore(&client, node).await;
-    let ingest = Ingest::new(node, producer.producer_id, producer.producer_epoch);
-    let (rules, counters) = (setup.rules.clone(), setup.counters.clone());
-    let mut hub = Hub::new(&setup.settings, rules, counters, ingest, net::clock());
-    hub.delivery.access = Access::new(setup.authority.clone()).with_rules(setup.rules.clone());
-    let sessions = session::topic(node);
-    let upgraded =
-        client.topic(&sessions).await.is_ok() && client.topic(hub::source::TOPIC).await.is_err();
-    hub.set_sources(&setup.sources);
-    for topic in std::iter::once(hub.sessions_topic).chain(hub.sources_topic) {
-        let wanted = hub.ingest.wanted(topic);
-        let found = crate::ingest::topics::open_by_all_means(&client, &wanted).await;
-        hub.ingest.opened(topic, &found, Instant::now());
-    }
-    if restored.topics().next().is_some() {
-        hub.open_rule_topics();
-    }
-    if hub.rule_topics.contains(&None) {
-        hub.existing_topics = crate::ingest::topics::names(&client).await.into_iter().collect();
-    }
-    downlink::open_existing(&mut hub, &client).await;
-    unfinished::learn(&mut hub, &client).await;
-    open_for_subscribers(&mut hub, &client, &restored).await;
-    takeover::learn_others(&mut hub, &client).await;
-    hub.restored(restored, Instant::now());
-    Some((hub, client, upgraded))
-}
-
-/// Opens the topics that subscribers were reading before the start, and all that rules have made:
-/// what comes into being later is new for everybody.
-async fn open_for_subscribers(hub: &mut Hub, client: &Client, restored: &Restored) {
-    let made = |name: &String| (0..hub.rules.len()).any(|rule| hub.rules.makes(rule, name));
-    let mut names: Vec<String> =
-        hub.existing_topics.iter().filter(|name| made(name)).cloned().collect();
-    names.extend(restored.topics().map(String::from));
-    for name in names {
-        if client.topic(&name).await.is_err() {
-            continue;
-        }
-        let topic = hub.ingest.topic(&name, 1, false);
-        if !hub.ingest.is_open(topic) {
-            let found = ingest::topics::open_by_all_means(client, &hub.ingest.wanted(topic)).await;
-            hub.ingest.opened(topic, &found, Instant::now());
-        }
-    }
-}
-
-/// Nothing more is read; what was taken is finished, then everybody is told, and the clients' wills
-/// are published. Those for which there is no time are published after the next start.
-async fn wind_down(net: &Net) {
-    net.is_stopping.set(true);
-    let idle = async || {
-        while !net.hub.borrow().is_idle() {
-            net.settle();
-            smol::Timer::after(Duration::from_millis(5)).await;
-        }
+    let epoch = if is_site { net::copier::LOGGING_EPOCH } else { producer.producer_epoch };
+    let parts = Parts {
+        rules: setup.rules.clone(),
+        counters: setup.counters.clone(),
+        authority: setup.authority.clone(),
+        ingest: Ingest::new(node, producer.producer_id, epoch),
+        is_site,
     };
+    let mut hub = Hub::new(&setup.settings, parts, net::clock());
+    hub.set_sources(&setup.sources);
+    let upgraded = client.topic(&session::topic(node)).await.is_ok()
+        && client.topic(hub::source::TOPIC).await.is_err();
+    let context = Context::new(hub, client, Rc::downgrade(executor));
+    net::start::start(&context).await;
+    Some((context, upgraded))
+}
+
+/// Stops reading, finishes what was accepted, tells the clients and publishes their wills. Wills
+/// for which there is no time are published after the next start.
+async fn wind_down(context: &Context) {
     let finish = async {
-        net.hub.borrow_mut().stop_reading();
-        idle().await;
-        net.hub.borrow_mut().shut_down(Instant::now());
-        idle().await;
-        let is_over = |hub: &Hub| hub.connections.len() == 0 && hub.delivery.groups.is_empty();
-        while !is_over(&net.hub.borrow()) {
-            smol::Timer::after(Duration::from_millis(5)).await;
-        }
+        context.hub().connections().stop_reading();
+        context.until(|hub| hub.is_idle()).await;
+        context.hub().shut_down(Instant::now());
+        future::yield_now().await;
+        context.until(|hub| hub.is_idle()).await;
+        context
+            .until(|hub| hub.connections().len() == 0 && hub.delivery().groups().is_empty())
+            .await;
     };
     let patience = async {
         smol::Timer::after(STOP_PATIENCE).await;
     };
     future::or(finish, patience).await;
 }
-
-#[cfg(test)]
-mod tests;

@@ -64,6 +64,17 @@ pub struct Status {
     pub sources: Vec<SourceStatus>,
 }
 
+/// A client that is connected.
+#[derive(Clone, Debug, Serialize)]
+pub struct ClientStatus {
+    pub client_id: String,
+    pub user: Option<String>,
+    pub address: String,
+    pub connected_seconds: u64,
+    /// Since its last packet, a PINGREQ included.
+    pub silent_seconds: u64,
+}
+
 /// A subscriber that has not got everything yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Behind {

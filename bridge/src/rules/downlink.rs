@@ -60,8 +60,8 @@ impl Downlinks {
         self.0.is_empty()
     }
 
-    pub fn retains(&self) -> bool {
-        self.0.iter().any(|downlink| downlink.retain)
+    pub fn patterns(&self) -> Vec<String> {
+        self.0.iter().map(|downlink| downlink.pattern.clone()).collect()
     }
 
     /// What becomes of the records of a Kafka topic. The gateway's own topics are nobody's.
@@ -160,7 +160,7 @@ impl Part {
 }
 
 /// Whether a name fits a pattern, in which `*` stands for any text.
-fn is_match(pattern: &str, name: &str) -> bool {
+pub(crate) fn is_match(pattern: &str, name: &str) -> bool {
     let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(mut name) = name.strip_prefix(begin) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));

@@ -16,7 +16,7 @@ use filter::Pattern;
 use template::Template;
 use weir_core::types::is_reserved;
 
-pub(crate) use downlink::{Downlinks, Written};
+pub(crate) use downlink::{Downlinks, Written, is_match as matches_pattern};
 pub use filter::filter_is_valid;
 
 /// The rules of a configuration, compiled. The last one is the default rule and matches everything.

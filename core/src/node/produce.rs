@@ -26,6 +26,7 @@ use crate::error::ErrorCode;
 use crate::limits;
 use crate::log::{Append, AppendError, Log};
 use crate::metadata::{Image, Topic, is_internal};
+use crate::types::MQTT_DELIVERY;
 use crate::types::{Offset, PartitionNumber, Time, TopicId};
 use crate::wire::produce::{
     BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
@@ -206,7 +207,7 @@ impl Leader<'_> {
         place: (usize, usize),
     ) -> Result<Appended, Refused> {
         let number = topic.partition(data.index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        if is_internal(&topic.name) {
+        if is_internal(&topic.name) || topic.name == MQTT_DELIVERY && !self.is_for_devices {
             return refuse(
                 ErrorCode::INVALID_TOPIC_EXCEPTION,
                 "Internal topics are not written to.",

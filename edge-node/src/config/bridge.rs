@@ -32,6 +32,10 @@ pub fn mqtt(mut section: Section) -> bridge::Mqtt {
     number(&mut section, "topic_alias_maximum", 65_535, &mut mqtt.topic_alias_maximum);
     number(&mut section, "session_expiry_max", 4_294_967_295, &mut mqtt.session_expiry_max);
     number(&mut section, "sessions_max", 10_000_000, &mut mqtt.sessions_max);
+    number(&mut section, "session_queue_seconds", 4_294_967_295, &mut mqtt.session_queue_seconds);
+    if let Some(bytes) = section.bytes("session_queue_bytes", 1 << 10..=1 << 40) {
+        mqtt.session_queue_bytes = bytes;
+    }
     number(&mut section, "retained_max", 100_000_000, &mut mqtt.retained_max);
     number(&mut section, "topics_max", 10_000, &mut mqtt.topics_max);
     number(&mut section, "default_partitions", 1_000, &mut mqtt.default_partitions);

@@ -22,6 +22,7 @@ use weir_core::wire::Frame;
 #[derive(Clone, Debug)]
 pub struct Port {
     node: NodeId,
+    is_standalone: bool,
     opened: Sender<(Opened, To)>,
 }
 
@@ -41,9 +42,9 @@ pub enum To {
 }
 
 impl Port {
-    pub fn new(node: NodeId) -> (Port, Receiver<(Opened, To)>) {
+    pub fn new(node: NodeId, is_standalone: bool) -> (Port, Receiver<(Opened, To)>) {
         let (opened, opens) = async_channel::unbounded();
-        (Port { node, opened }, opens)
+        (Port { node, is_standalone, opened }, opens)
     }
 
     fn open(&self, to: To) -> MemoryConnection {
@@ -59,6 +60,10 @@ impl Port {
 }
 
 impl LocalNode for Port {
+    fn is_standalone(&self) -> bool {
+        self.is_standalone
+    }
+
     fn connect(&self) -> MemoryConnection {
         self.open(To::Node)
     }

@@ -127,7 +127,7 @@ impl Driver {
         let memory = usize::try_from(limits.memory_bytes).unwrap_or(usize::MAX);
         let scaled = Memory::new(limits.memory_bytes);
         let budget = Rc::new(Budget::new(scaled.requests_bytes()));
-        let (port, opens) = Port::new(settings.node);
+        let (port, opens) = Port::new(settings.node, peers.is_none());
         let peers = peers.map(|peers| {
             Peers::new(peers, port.clone(), inbox.clone(), budget.clone(), executor.clone())
         });

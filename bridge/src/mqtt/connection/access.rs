@@ -7,8 +7,9 @@
 //! see [`Rights::topic_denial`].
 
 use super::login::Peer;
-use super::{Connection, Outputs};
+use super::{Connection, Connections};
 use crate::auth::Authority;
+use crate::mqtt::delivery::Guard;
 use crate::mqtt::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
 use crate::slab::Key;
@@ -40,9 +41,6 @@ pub(crate) struct Access {
     remembered_count: usize,
     /// Finds the Kafka topic of a message that is not read from that topic.
     rules: Option<Rules>,
-    /// A fault for the simulation.
-    #[cfg(test)]
-    pub remembers_for_ever: bool,
 }
 
 impl Default for Access {
@@ -84,8 +82,6 @@ impl Access {
             remembered: HashMap::new(),
             remembered_count: 0,
             rules: None,
-            #[cfg(test)]
-            remembers_for_ever: false,
         }
     }
 
@@ -110,11 +106,9 @@ impl Access {
             // Should they change right now, the version says so next time.
             (self.version, self.rights) = (version, self.authority.rights());
             self.is_open = self.rights.is_mqtt_open();
-            #[cfg(test)]
-            if self.remembers_for_ever {
-                return;
+            if Guard::NewRights.holds() {
+                self.forget();
             }
-            self.forget();
         }
     }
 
@@ -183,12 +177,12 @@ impl Access {
     /// topic with its record, unless that is the topic of its rule.
     pub fn allows_copy(
         &mut self,
-        outputs: &Outputs,
+        connections: &Connections,
         key: Key,
         message: &rules::Message,
         stored_in: Option<&str>,
     ) -> bool {
-        let Some(connection) = outputs.connections.get(key) else { return false };
+        let Some(connection) = connections.get(key) else { return false };
         if !self.allows((key, connection), MqttAction::Receive, message.topic) {
             return false;
         }

@@ -21,6 +21,8 @@ pub(crate) struct Extras {
     pub slowed_until: Option<Instant>,
     /// Until when the answer to its login waits, because of failed ones.
     pub login_paused_until: Option<Instant>,
+    /// The sync that its SUBSCRIBE waits for; 0 if there is none.
+    pub sync: u64,
     /// Room that is set aside for a packet that has come only in part.
     pub partial_bytes: usize,
     /// A packet that is too large, while it comes.
@@ -35,20 +37,21 @@ impl Extras {
     pub(super) fn is_empty(&self) -> bool {
         // A pattern without `..`, so that a new field cannot be forgotten.
         matches!(
-            self,
-            Extras {
-                source: None,
-                aliases,
-                given_aliases,
-                large_bytes: 0,
-                slowed_until: None,
-                login_paused_until: None,
-                partial_bytes: 0,
-                oversize: None,
-                kept,
-                lingering: None,
-            } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
-        )
+                   self,
+                   Extras {
+                       source: None,
+                       aliases,
+                       given_aliases,
+                       large_bytes: 0,
+                       slowed_until: None,
+                       login_paused_until: None,
+        sync: 0,
+                       partial_bytes: 0,
+                       oversize: None,
+                       kept,
+                       lingering: None,
+                   } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
+               )
     }
 }
 
@@ -60,6 +63,7 @@ impl Empty for Extras {
         large_bytes: 0,
         slowed_until: None,
         login_paused_until: None,
+        sync: 0,
         partial_bytes: 0,
         oversize: None,
         kept: Vec::new(),

@@ -1,10 +1,13 @@
 //! One MQTT connection as far as it is not a socket: what it waits for and what it is owed.
 
 pub(super) mod access;
+mod all;
 mod extras;
 pub(super) mod login;
 pub(super) mod oversize;
 pub(super) mod source;
+
+pub(crate) use all::Connections;
 
 use self::extras::Extras;
 use self::login::Peer;
@@ -13,12 +16,11 @@ use super::websocket::Frames;
 use crate::auth::pending::PATIENCE;
 use crate::ingest::PartitionHandle;
 use crate::rare::Rare;
-use crate::slab::{Key, Slab};
+use crate::slab::Key;
 use crate::tls::MaybeTls;
 use std::collections::VecDeque;
 use std::net::TcpStream;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 /// Output that a client does not take. When there is more, its packets are not read either.
@@ -83,28 +85,6 @@ pub(crate) struct Connection {
     pub hung_up: bool,
 }
 
-/// Connections that have something to do, in the order in which that came.
-#[derive(Debug, Default)]
-pub(crate) struct Awake {
-    keys: VecDeque<Key>,
-    waker: Option<Waker>,
-}
-
-impl Awake {
-    pub fn next(&mut self) -> Option<Key> {
-        self.keys.pop_front()
-    }
-
-    /// Waits until there is one.
-    pub fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
-        if !self.keys.is_empty() {
-            return Poll::Ready(());
-        }
-        self.waker = Some(cx.waker().clone());
-        Poll::Pending
-    }
-}
-
 /// Who goes on when a connection has something to do.
 #[derive(Debug)]
 pub(crate) enum Server {
@@ -142,9 +122,9 @@ pub(crate) enum Blocked {
     Rival,
     /// Another gateway has the session of its client, which moves here.
     Elsewhere,
-    /// From where on the messages of a subscription are new has to be known first.
+    /// A subscription waits for a sync.
     Subscription,
-    /// The same of a shared subscription.
+    /// A shared subscription waits for its group's offset.
     Group,
     /// It sends a large packet, and too many others do.
     Memory,
@@ -222,7 +202,14 @@ impl Connection {
         number
     }
 
-    /// The same for one that is not for the log: it waits for nothing but those before it.
+    /// Sets the number of records that a publish waits for, once that is known.
+    pub fn set_records(&mut self, number: u32, records: u8) {
+        if let Some(pending) = self.pending.get_mut(number.wrapping_sub(self.first) as usize) {
+            pending.waits_for = records;
+        }
+    }
+
+    /// A publish that is not for the log: it waits for nothing but those before it.
     pub fn owe_at_once(&mut self, answer: u8, packet_identifier: u16, reason: u8) -> u32 {
         let number = self.owe(answer, packet_identifier, 0);
         self.pending.back_mut().expect("it was pushed just now").reason = reason;
@@ -303,54 +290,6 @@ impl Connection {
         if self.out.is_empty() {
             self.out = Vec::new();
         }
-    }
-
-    /// Its CONNECT waited to know who it is, and does no more.
-    pub fn login_is_over(&mut self, key: Key, awake: &mut Awake) {
-        if self.blocked.take_if(|why| *why == Blocked::Login).is_some() {
-            self.wake(key, awake);
-        }
-    }
-
-    /// It has something to do.
-    pub fn wake(&mut self, key: Key, awake: &mut Awake) {
-        let waker = match &mut self.server {
-            Server::All(true) => return,
-            Server::All(is_told) => {
-                *is_told = true;
-                awake.keys.push_back(key);
-                &mut awake.waker
-            }
-            Server::Own => &mut self.extras.lingering,
-        };
-        waker.take().into_iter().for_each(Waker::wake);
-    }
-}
-
-/// Where packets are put for clients.
-pub(crate) struct Outputs<'a> {
-    pub connections: &'a mut Slab<Connection>,
-    /// Connections with output that nobody has tried to write yet.
-    pub dirty: &'a mut Vec<Key>,
-}
-
-impl Outputs<'_> {
-    /// Bytes that wait for a client's socket.
-    pub fn waiting(&self, connection: Key) -> usize {
-        self.connections.get(connection).map_or(usize::MAX, |connection| connection.out.len())
-    }
-
-    pub fn get(&mut self, key: Key) -> Option<&mut Vec<u8>> {
-        self.connection(key).map(|connection| &mut connection.out)
-    }
-
-    pub fn connection(&mut self, key: Key) -> Option<&mut Connection> {
-        let connection = self.connections.get_mut(key).filter(|c| !c.has_ended())?;
-        if !connection.dirty {
-            connection.dirty = true;
-            self.dirty.push(key);
-        }
-        Some(connection)
     }
 }
 

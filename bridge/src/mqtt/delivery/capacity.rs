@@ -1,11 +1,10 @@
-//! The limits on the memory of all subscribers together: their filters, and messages that they
-//! have not read yet.
+//! The limits on the memory of all subscribers together: their filters, the messages in their
+//! queues, and packets that their sockets have not taken yet.
 
-use super::Delivery;
 use super::filters::memory_bytes;
-use super::subscriber::{OUTPUT_BYTES_MAX, OutputLimits};
+use super::queue::ITEM_BYTES;
+use super::subscriber::Subscriber;
 use crate::mqtt::connection::Connection;
-use crate::slab::Key;
 use weir_core::limit_reached;
 use weir_core::limits::Memory;
 
@@ -13,21 +12,36 @@ use weir_core::limits::Memory;
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
 /// Memory for the filters of one client, which is enough for ten thousand usual ones, and for those
-/// of all connected clients.
+/// of all clients.
 const CLIENT_FILTERS_BYTES_MAX: usize = 16 << 20;
 const FILTERS_BYTES_MAX: usize = 64 << 20;
 
-/// A subscriber may always have this many bytes unread.
+/// The bytes that wait for one socket. Messages of the current limit and above count as large.
 const OUTPUT_BYTES_MIN: usize = 1 << 10;
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
+
+/// The queue of one connected subscriber, and of all of them. Beyond it messages wait in the log.
+const QUEUE_BYTES_MAX: usize = 8 << 20;
+const QUEUES_BYTES_MAX: usize = 16 << 20;
+
+/// A read fills a queue up to here, which lasts until the next read has arrived.
+const REFILL_BYTES: usize = 512 << 10;
+
+/// The messages that an offline session keeps in memory, and at most in its record.
+pub(super) const OFFLINE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Capacity {
+pub(super) struct Capacity {
     memory: Memory,
-    /// Bytes that wait for the sockets of all subscribers.
+    connected_count: usize,
+    filters_bytes: usize,
     output_bytes: usize,
-    subscribers_count: usize,
-    /// The memory that the filters of offline sessions take once their clients are back.
-    pub offline_filters_bytes: u64,
+    /// The part of `output_bytes` that belongs to large messages.
+    large_bytes: usize,
+    /// Messages of offline and of connected subscribers. A shared one counts for each of them.
+    queued_bytes: [usize; 2],
+    /// Whether memory was released that other subscribers may be waiting for.
+    has_released: bool,
 }
 
 /// The filters of one SUBSCRIBE that have been granted so far.
@@ -42,57 +56,135 @@ impl Capacity {
         Capacity { memory, ..Capacity::default() }
     }
 
-    /// The limits of each subscriber. While much is unread, each gets an equal share.
-    pub(super) fn limits(&self) -> OutputLimits {
-        let (max, large) = (self.memory.mqtt_output_bytes(), self.memory.mqtt_large_output_bytes());
-        let share = if self.output_bytes < max { max } else { max / self.subscribers_count.max(1) };
-        OutputLimits { each: share.clamp(OUTPUT_BYTES_MIN, OUTPUT_BYTES_MAX), large }
+    /// Accounts for a change of [`Subscriber::memory`].
+    pub fn changed(&mut self, before: (bool, usize), after: (bool, usize)) {
+        if before == after {
+            return;
+        }
+        let was_full = self.queued_bytes[1] >= self.queues_bytes_max();
+        self.queued_bytes[usize::from(before.0)] -= before.1;
+        self.queued_bytes[usize::from(after.0)] += after.1;
+        self.connected_count = self.connected_count + usize::from(after.0) - usize::from(before.0);
+        self.has_released |= after.1 < before.1 && (was_full || before.1 - after.1 >= REFILL_BYTES);
     }
 
-    /// Updates the total after the output of a connection has grown or shrunk.
+    pub fn filters_changed(&mut self, before: usize, after: usize) {
+        self.filters_bytes = self.filters_bytes + after - before;
+    }
+
+    pub fn take_released(&mut self) -> bool {
+        std::mem::take(&mut self.has_released)
+    }
+
+    /// The memory that one more offline session may use.
+    pub fn offline_room(&self) -> usize {
+        self.queues_bytes_max().saturating_sub(self.queued_bytes[0]).min(OFFLINE_BYTES_MAX)
+    }
+
+    /// Whether a new message of `size` may wait in memory for a subscriber.
+    pub fn admits(&self, subscriber: &Subscriber, size: usize) -> bool {
+        self.fits(subscriber, subscriber.queue.memory_bytes(), size, QUEUE_BYTES_MAX)
+    }
+
+    /// The same for a message that is read, when `held` bytes come before it.
+    pub fn admits_read(&self, subscriber: &Subscriber, held: usize, size: usize) -> bool {
+        self.fits(subscriber, held, size, REFILL_BYTES)
+    }
+
+    /// Whether a subscriber has enough room for a read to be worth it.
+    pub fn wants_refill(&self, subscriber: &Subscriber) -> bool {
+        let held = subscriber.queue.memory_bytes();
+        let is_low = subscriber.online.is_none() || held <= self.share(REFILL_BYTES) / 2;
+        is_low && self.admits_read(subscriber, held, subscriber.stalled_bytes as usize)
+    }
+
+    /// Whether a message in flight keeps a copy in memory.
+    pub fn keeps_copy(&self, subscriber: &Subscriber, size: usize) -> bool {
+        subscriber.window.memory_bytes() + size + ITEM_BYTES <= self.share(OFFLINE_BYTES_MAX)
+    }
+
+    fn fits(&self, subscriber: &Subscriber, held: usize, size: usize, max: usize) -> bool {
+        let size = size + ITEM_BYTES;
+        if subscriber.online.is_none() {
+            return size <= self.offline_room()
+                && subscriber.memory().1 + size <= OFFLINE_BYTES_MAX;
+        }
+        // An empty queue takes a message of any size, or its subscriber could never continue.
+        let all = self.queues_bytes_max() + self.memory.mqtt_large_output_bytes();
+        let is_first =
+            held == 0 && (self.queued_bytes[1] + size <= all || self.queued_bytes[1] == 0);
+        held + size <= self.share(max) || is_first
+    }
+
+    /// The memory for one connected subscriber: `max`, or an equal share while memory is short.
+    fn share(&self, max: usize) -> usize {
+        let all = self.queues_bytes_max();
+        let is_short = self.queued_bytes[1] >= all;
+        let share = if is_short { all / self.connected_count.max(1) } else { all / 2 };
+        share.max(OUTPUT_BYTES_MIN).min(max)
+    }
+
+    fn queues_bytes_max(&self) -> usize {
+        self.memory.mqtt_output_bytes().min(QUEUES_BYTES_MAX)
+    }
+
+    /// The bytes that may wait for one socket. While much is unread, each gets an equal share.
+    pub fn output_bytes_max(&self) -> usize {
+        let max = self.memory.mqtt_output_bytes();
+        let share = if self.output_bytes < max { max } else { max / self.connected_count.max(1) };
+        share.clamp(OUTPUT_BYTES_MIN, OUTPUT_BYTES_MAX)
+    }
+
+    /// Whether one more large message may wait for a socket. One alone may exceed the limit.
+    pub fn has_room_for_large(&self, size: usize) -> bool {
+        self.large_bytes == 0 || self.large_bytes + size <= self.memory.mqtt_large_output_bytes()
+    }
+
+    pub fn count_large(&mut self, connection: &mut Connection, size: usize) {
+        connection.extras.large_bytes += size;
+        self.large_bytes += size;
+    }
+
+    /// Updates the totals after the output of a connection has grown or shrunk.
     pub fn count_output(&mut self, connection: &mut Connection) {
         let bytes = u32::try_from(connection.out.len()).unwrap_or(u32::MAX);
-        self.release_output(std::mem::replace(&mut connection.counted_bytes, bytes));
         self.output_bytes += bytes as usize;
+        self.output_bytes -= std::mem::replace(&mut connection.counted_bytes, bytes) as usize;
+        if bytes == 0 && connection.extras.large_bytes > 0 {
+            self.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
+            self.has_released = true;
+        }
     }
 
-    pub fn release_output(&mut self, counted_bytes: u32) {
-        self.output_bytes -= counted_bytes as usize;
-    }
-
-    pub(super) fn set_subscribers(&mut self, count: usize) {
-        self.subscribers_count = count;
-    }
-}
-
-impl Delivery {
     /// Whether a client may have a filter besides those that it has and those in `granted`. A
     /// client may always subscribe to one of its filters again.
-    pub fn grant_filter(&self, key: Option<Key>, filter: &str, granted: &mut Granted) -> bool {
-        let subscriber = key.and_then(|key| self.subscribers.get(key));
-        let known = subscriber.map_or(&[][..], |one| &one.subscriptions);
-        if known.iter().any(|(known, _)| **known == *filter) {
+    pub fn grant(
+        &self,
+        subscriber: Option<&Subscriber>,
+        path: &str,
+        granted: &mut Granted,
+    ) -> bool {
+        let known = subscriber.map(|one| &one.subscriptions);
+        if known.is_some_and(|known| known.get(path).is_some()) {
             return true;
         }
-        let bytes = granted.bytes + memory_bytes(filter);
-        let own = subscriber.map_or(0, |one| one.filters_bytes) + bytes;
-        if known.len() + granted.count >= SUBSCRIPTIONS_MAX || own > CLIENT_FILTERS_BYTES_MAX {
+        let bytes = granted.bytes + memory_bytes(path);
+        let (count, own) = known.map_or((0, 0), |known| (known.len(), known.memory_bytes()));
+        if count + granted.count >= SUBSCRIPTIONS_MAX || own + bytes > CLIENT_FILTERS_BYTES_MAX {
             limit_reached!(
-                "mqtt: the subscription to \"{filter:.100}\" is rejected: its client has reached \
+                "mqtt: the subscription to \"{path:.100}\" is rejected: its client has reached \
                  the limit of {SUBSCRIPTIONS_MAX} subscriptions or {} MiB of memory. Use wildcards",
                 CLIENT_FILTERS_BYTES_MAX >> 20
             );
             return false;
         }
-        let (connected, max) =
-            (self.filters_bytes + bytes, self.capacity.memory.subscriptions_bytes());
-        let all = connected as u64 + self.capacity.offline_filters_bytes;
-        if connected > FILTERS_BYTES_MAX || all > max as u64 {
+        let max = self.memory.subscriptions_bytes().min(FILTERS_BYTES_MAX);
+        if self.filters_bytes + bytes > max {
             limit_reached!(
-                "mqtt: the subscription to \"{filter:.100}\" is rejected: subscriptions have \
+                "mqtt: the subscription to \"{path:.100}\" is rejected: subscriptions have \
                  reached their limit of {} MiB of memory. Use wildcards, or let unused sessions \
                  expire sooner with mqtt.session_expiry_max",
-                if connected > FILTERS_BYTES_MAX { FILTERS_BYTES_MAX >> 20 } else { max >> 20 }
+                max >> 20
             );
             return false;
         }

@@ -32,14 +32,16 @@ pub(crate) struct Options {
     pub as_published: bool,
     /// Comes back with each message; 0: there is none.
     pub identifier: u32,
-    /// It wants what is stored since then, in milliseconds since 1970: see [`super::replay`].
-    pub since: Option<i64>,
+    /// The offset in the delivery log at which the subscription begins.
+    pub from: i64,
+    /// Whether it was made with the prefix `$replay`.
+    pub is_replay: bool,
 }
 
 impl Subscription {
     /// A client may have the same filter with a replay and without.
     fn id(&self) -> (Key, bool) {
-        (self.subscriber, self.options.since.is_some())
+        (self.subscriber, self.options.is_replay)
     }
 }
 
@@ -145,6 +147,47 @@ impl Filters {
     }
 }
 
+/// Filters of which it only matters whether any matches. Wildcards match `$` topics too.
+#[derive(Debug, Default)]
+pub(crate) struct FilterSet(Filters);
+
+impl FilterSet {
+    pub fn insert(&mut self, filter: &str) {
+        let subscriber = Key::from_bits(1);
+        self.0.insert(filter, Subscription { subscriber, options: Options::default() });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.root.is_empty()
+    }
+
+    pub fn has_match(&self, topic: &str) -> bool {
+        has_match(&self.0.root, Some(topic))
+    }
+}
+
+impl<'a> FromIterator<&'a str> for FilterSet {
+    fn from_iter<I: IntoIterator<Item = &'a str>>(filters: I) -> FilterSet {
+        let mut set = FilterSet::default();
+        filters.into_iter().for_each(|filter| set.insert(filter));
+        set
+    }
+}
+
+impl Node {
+    fn is_empty(&self) -> bool {
+        self.here.is_empty() && self.rest.is_empty() && self.levels.is_empty() && self.any.is_none()
+    }
+}
+
+fn has_match(node: &Node, topic: Option<&str>) -> bool {
+    let Some((level, rest)) = topic.map(split) else {
+        return !node.rest.is_empty() || !node.here.is_empty();
+    };
+    let mut below = node.levels.get(level).into_iter().chain(node.any.as_deref());
+    !node.rest.is_empty() || below.any(|next| has_match(next, rest))
+}
+
 fn put(subscriptions: &mut Vec<Subscription>, new: Subscription) {
     // Most filters have one subscriber, and a vector starts with room for four.
     subscriptions.reserve_exact(usize::from(subscriptions.is_empty()));
@@ -192,7 +235,7 @@ fn remove(node: &mut Node, filter: Option<&str>, id: (Key, bool)) -> bool {
             }
         }
     }
-    node.here.is_empty() && node.rest.is_empty() && node.levels.is_empty() && node.any.is_none()
+    node.is_empty()
 }
 
 #[cfg(test)]

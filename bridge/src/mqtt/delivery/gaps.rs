@@ -1,9 +1,8 @@
-//! What retention took before a session had read it: counted for each, and told to its client.
+//! Messages that sessions have lost: counted for each, and reported to its client.
 //!
-//! An MQTT 5 client gets the number as a user property of the next message that it is sent, until
-//! it has acknowledged one that has it. Older versions have no place for that: everybody finds it
-//! in `$SYS`, the status and the log. Records that are gone cannot be matched any more, so those
-//! for others in the same partition are among them.
+//! An MQTT 5 client gets the number as a user property of its next message, until it has
+//! acknowledged one that carries it. Older versions have no place for that; `$SYS`, the status and
+//! the log report it for all.
 
 use super::message::{Copy, Message};
 use super::properties::put_pair;
@@ -36,10 +35,6 @@ struct Gap {
 }
 
 impl Gaps {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub fn add(&mut self, client_id: &Rc<str>, records: u64) {
         if self.0.len() < SESSIONS_MAX || self.0.contains_key(client_id) {
             let gap = self.0.entry(client_id.clone()).or_default();
@@ -104,7 +99,7 @@ impl Gaps {
         let mut all: Vec<(&str, u64)> = self.iter().collect();
         all.sort_unstable_by_key(|(_, records)| std::cmp::Reverse(*records));
         let missed = |(client_id, records): &(&str, u64)| Missed {
-            client_id: client_id.to_string(),
+            client_id: client_id.replace('\0', ""),
             records: *records,
         };
         all.iter().take(NAMED_MAX).map(missed).collect()

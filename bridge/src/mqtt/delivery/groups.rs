@@ -1,180 +1,117 @@
-//! Shared subscriptions, `$share/GROUP/FILTER`: each message for one of their members.
+//! Shared subscriptions, `$share/GROUP/FILTER`: each message goes to one of the members.
 //!
 //! | a message is | event | then |
 //! |---|---|---|
 //! | waiting | a member has room: they take turns | out; done, with QoS 0 |
 //! | waiting | no connected member may read it | withheld, see [`super::withheld`] |
-//! | withheld | a member joins, or the permissions change | read once more |
+//! | withheld | a member joins, or the permissions change | read again |
 //! | out | PUBACK | done |
-//! | out | the member's connection ends | read once more, for another one |
+//! | out | the member's connection ends | read again, for another member |
 //! | waiting, out | all members here are full and silent for a minute | another gateway's |
-//! | done | everything before it in its partition is done | the group's offset passes it |
+//! | done | everything before it is done | the group's offset passes it |
 //!
-//! Of a message that is out only its place in the log is kept: a member that never acknowledges
-//! costs no more than its window. The others go on without it; where there is no other on its
-//! gateway, those at other gateways get what is waiting here, and what is out, too, since nobody
-//! can tell whether it is being worked on.
+//! A group reads the durable part of the delivery log. Only the offset of a message that is out is
+//! kept, so a member that never acknowledges costs no more than its window.
 //!
-//! How a group is read for, see [`super::shared`]; where its offsets are kept,
-//! [`crate::mqtt::net::shared`]; which gateway hands out what, [`super::stripes`]. QoS 2 is
-//! granted as 1: exactly once would tie a message to the one member that it was sent to, however
-//! long that is away (MQTT-4.8.2-4 and -5).
+//! [`crate::mqtt::net::shared`] stores the offsets, and [`super::stripes`] divides the messages
+//! among gateways. QoS 2 is granted as 1: exactly once would tie a message to the member that it
+//! was sent to, however long that is offline (MQTT-4.8.2-4 and -5).
 
-use super::Delivery;
-use super::filters::Options;
-use super::message::{Copy, Message};
-use super::stripes::Progress;
-use super::subscriber::Room;
+use super::entry::{Arrival, Entry};
+use super::filters::{FilterSet, Options, is_match};
+use super::message::Audience;
+use super::queue::ITEM_BYTES;
+use super::stripes::{Done, Progress, Stripes};
 use super::withheld::Withheld;
-use crate::ingest::{PartitionHandle, TopicNumber};
-use crate::mqtt::connection::Outputs;
+use crate::client::CommittedOffset;
 use crate::slab::Key;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// What a subscription to a filter begins with that is shared.
 const PREFIX: &str = "$share/";
 
-/// Groups on one gateway. Each reads all topics that may have messages for it.
+/// Groups with members on one gateway.
 const GROUPS_MAX: usize = 100;
 
-/// Payloads that are waiting: with more, nothing is read for a group.
+/// The memory of a group's waiting messages, at which it stops reading.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
-/// After which time without an acknowledgement a gateway whose members are all full leaves the
-/// group's messages to others.
+/// The time without an acknowledgement after which a gateway whose members are all full leaves the
+/// group's messages to the others.
 const HELD_UP_MAX: Duration = Duration::from_secs(60);
 
-/// What one message takes beside its payload, roughly.
-const MESSAGE_BYTES: usize = 200;
+/// Multiplied by a gateway's lowest stripe, the time before it leaves withheld messages to other
+/// gateways. If two of them yielded together, the stripes would be divided as before.
+const YIELD_STEP: Duration = Duration::from_millis(250);
 
-/// The filter of a shared subscription. `None`: it is an ordinary one, or malformed.
-pub(crate) fn shared_filter(filter: &str) -> Option<&str> {
-    let (group, filter) = filter.strip_prefix(PREFIX)?.split_once('/')?;
+/// The filter of a shared subscription. Returns `None` for an ordinary or a malformed one.
+pub(crate) fn shared_filter(path: &str) -> Option<&str> {
+    let (group, filter) = path.strip_prefix(PREFIX)?.split_once('/')?;
     (!group.is_empty() && !group.contains(['+', '#']) && !filter.is_empty()).then_some(filter)
 }
 
-pub(crate) fn is_shared(filter: &str) -> bool {
-    filter.starts_with(PREFIX)
+pub(crate) fn is_shared(path: &str) -> bool {
+    path.starts_with(PREFIX)
 }
 
-/// Those that have connected members on this gateway, by the whole text of the subscription.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
+    /// Groups with members on this gateway, by the whole text of the subscription.
     pub(super) by_name: BTreeMap<Rc<str>, Group>,
-    /// Messages that are out, by subscriber and packet identifier.
-    pub(super) out: BTreeMap<(u64, u16), Out>,
-    /// Groups that nobody reads for yet.
+    /// The group and offset of each message that is out, by subscriber and packet identifier.
+    pub(super) out: BTreeMap<(Key, u16), (Rc<str>, i64)>,
+    /// Groups whose consumer group this gateway has to join.
     new: Vec<Rc<str>>,
+    /// The names of all groups that keep their place, with or without members.
+    stored: Vec<String>,
+    /// The filters of these and of `by_name`.
+    filters: FilterSet,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    pub filter: Box<str>,
-    /// The next one in turn first.
+    filter: Box<str>,
+    /// The member whose turn it is comes first.
     pub members: VecDeque<(Key, Options)>,
-    /// From where on its messages are new is known and committed.
+    /// Whether its offset is committed, so that clients may join.
     is_placed: bool,
-    /// Its coordinator has reached a limit.
+    /// Whether its coordinator has reached a limit.
     is_rejected: bool,
-    /// It has had members.
-    is_begun: bool,
-    /// Its messages are being divided again: nothing more is handed out.
+    has_had_members: bool,
+    /// Set while its messages are being divided again.
     pub is_paused: bool,
-    /// What is read for it.
-    pub topics: Vec<TopicNumber>,
-    pub partitions: BTreeMap<PartitionHandle, Progress>,
-    pub waiting: VecDeque<Held>,
+    /// `None` until this gateway has its stripes.
+    pub progress: Option<Progress>,
+    pub waiting: VecDeque<Entry>,
     pub held_bytes: usize,
-    /// Since when messages wait and no member has room.
-    held_up: Option<Instant>,
+    /// Since when messages have waited without any member having room.
+    pub held_up: Option<Instant>,
     pub withheld: Withheld,
 }
 
-/// A message that a member has not acknowledged.
-#[derive(Debug)]
-pub(super) struct Out {
-    pub group: Rc<str>,
-    pub place: PartitionHandle,
-    pub offset: i64,
-}
-
-/// A message that is waiting.
-#[derive(Debug)]
-pub(super) struct Held {
-    pub place: PartitionHandle,
-    pub offset: i64,
-    pub topic: Box<str>,
-    qos: u8,
-    retain: bool,
-    payload: Box<[u8]>,
-    expiry: Option<u32>,
-    properties: Box<[u8]>,
-    stored_in: Option<Box<str>>,
-}
-
-impl Held {
-    pub fn new((place, offset): (PartitionHandle, i64), message: &Message) -> Held {
-        Held {
-            place,
-            offset,
-            topic: message.topic.into(),
-            qos: message.qos,
-            retain: message.retain,
-            payload: message.payload.into(),
-            expiry: message.expiry,
-            properties: message.properties.into(),
-            stored_in: message.stored_in.map(Box::from),
-        }
-    }
-
-    fn message(&self) -> Message<'_> {
-        Message {
-            topic: &self.topic,
-            publisher: "",
-            qos: self.qos,
-            retain: self.retain,
-            payload: &self.payload,
-            time: 0,
-            expiry: self.expiry,
-            properties: &self.properties,
-            stored_in: self.stored_in.as_deref(),
-        }
-    }
-
-    pub fn bytes(&self) -> usize {
-        MESSAGE_BYTES + self.payload.len()
-    }
-}
-
 impl Group {
-    fn done(&mut self, place: PartitionHandle, offset: i64) {
-        if let Some(progress) = self.partitions.get_mut(&place) {
-            progress.left.remove(&offset);
-        }
+    pub fn done(&mut self, offset: i64) {
+        self.progress.iter_mut().for_each(|progress| _ = progress.left.remove(&offset));
     }
 
-    /// A message waits for members. One that was out before comes before the others.
-    pub fn waits(&mut self, held: Held) {
-        self.held_bytes += held.bytes();
-        let is_later = |one: &Held| one.place == held.place && one.offset > held.offset;
-        let at = match self.waiting.back().is_some_and(is_later) {
-            true => self.waiting.iter().position(is_later),
-            false => None,
-        };
-        self.waiting.insert(at.unwrap_or(self.waiting.len()), held);
-    }
-
-    /// Whether more may be read for it.
-    pub fn has_room(&self) -> bool {
-        let is_full = self.held_bytes >= HELD_BYTES_MAX || self.withheld.is_full();
+    fn has_room(&self, bytes_max: usize) -> bool {
+        let is_full = self.held_bytes >= bytes_max || self.withheld.is_full();
         !self.members.is_empty() && !self.is_paused && !is_full
     }
 
-    /// Whether it is worth reading on for it, where it is behind.
-    pub fn has_room_again(&self) -> bool {
-        self.has_room() && self.held_bytes < HELD_BYTES_MAX / 2
+    /// Has the withheld messages read again.
+    pub fn retry_withheld(&mut self) {
+        self.withheld.clear();
+        if let Some(progress) = &mut self.progress {
+            progress.again.extend(std::mem::take(&mut progress.withheld));
+        }
+    }
+
+    /// Whether the members on other gateways should get their turn at the withheld messages.
+    fn yields_withheld(&self, now: Instant) -> bool {
+        let stripe = self.progress.as_ref().map_or(0, |progress| progress.stripes.first());
+        self.withheld.since().is_some_and(|since| since + YIELD_STEP * stripe <= now)
     }
 }
 
@@ -193,33 +130,65 @@ impl Groups {
         self.by_name.len() < GROUPS_MAX
     }
 
-    /// The coordinator has no room for a group, so its subscribers are rejected.
+    /// Rejects the subscribers of a group for which the coordinator has no room.
     pub fn reject(&mut self, name: &str) {
-        if let Some(group) = self.by_name.get_mut(name) {
-            group.is_rejected = true;
-        }
+        self.by_name.get_mut(name).into_iter().for_each(|group| group.is_rejected = true);
     }
 
-    /// Somebody wants to become a member: whether its place is known. `None`: there are too many
-    /// groups.
+    /// Prepares a group for a new member. Returns whether its offset is committed, or `None` if
+    /// there are too many groups.
     pub fn begin(&mut self, name: &str) -> Option<bool> {
         if let Some(group) = self.by_name.get(name) {
             return Some(group.is_placed);
         }
-        if !self.has_place_for(name) {
-            return None;
-        }
-        let (filter, name): (_, Rc<str>) = (shared_filter(name)?.into(), name.into());
-        self.by_name.insert(name.clone(), Group { filter, ..Group::default() });
-        self.new.push(name);
+        let filter = shared_filter(name).filter(|_| self.has_place_for(name))?;
+        let group = Group { filter: filter.into(), ..Group::default() };
+        self.filters.insert(filter);
+        self.by_name.insert(name.into(), group);
+        self.new.push(name.into());
         Some(false)
     }
 
-    /// A connected client is a member from now on.
-    pub fn join(&mut self, name: &str, member: Key, options: Options) {
+    /// Takes a group whose consumer group this gateway has to join.
+    pub fn next_new(&mut self) -> Option<Rc<str>> {
+        self.new.pop()
+    }
+
+    pub fn placed(&mut self, name: &str) {
+        self.by_name.get_mut(name).into_iter().for_each(|group| group.is_placed = true);
+    }
+
+    /// Stops serving a group on this gateway.
+    pub fn end(&mut self, name: &str) {
+        self.by_name.remove(name);
+        self.out.retain(|_, (group, _)| **group != *name);
+        self.collect_filters();
+    }
+
+    /// Names the groups whose messages are logged even while they have no members.
+    pub fn set_stored(&mut self, names: Vec<String>) {
+        self.stored = names;
+        self.collect_filters();
+    }
+
+    fn collect_filters(&mut self) {
+        let names =
+            self.stored.iter().map(String::as_str).chain(self.by_name.keys().map(|it| &**it));
+        self.filters = names.filter_map(shared_filter).collect();
+    }
+
+    pub(super) fn has_filters(&self) -> bool {
+        !self.filters.is_empty()
+    }
+
+    pub(super) fn has_match(&self, topic: &str) -> bool {
+        self.filters.has_match(topic)
+    }
+
+    pub(super) fn join(&mut self, name: &str, member: Key, options: Options) {
         self.begin(name);
         let Some(group) = self.by_name.get_mut(name) else { return };
-        (group.is_begun, group.held_up) = (true, None);
+        (group.has_had_members, group.held_up) = (true, None);
         group.retry_withheld();
         match group.members.iter_mut().find(|(known, _)| *known == member) {
             Some((_, known)) => *known = options,
@@ -227,57 +196,41 @@ impl Groups {
         }
     }
 
-    /// A member has unsubscribed. What it was sent is still its own.
-    pub fn leave(&mut self, name: &str, member: Key) {
+    /// Removes a member that has unsubscribed. It keeps the messages that it was sent.
+    pub(super) fn leave(&mut self, name: &str, member: Key) {
         if let Some(group) = self.by_name.get_mut(name) {
             group.members.retain(|(known, _)| *known != member);
         }
     }
 
-    /// A member's connection is gone: others get what it did not acknowledge.
-    pub fn disconnected(&mut self, member: Key) {
-        let range = (member.to_bits(), 0)..=(member.to_bits(), u16::MAX);
-        let lost: Vec<_> = self.out.range(range).map(|(key, _)| *key).collect();
-        for Out { group, place, offset } in lost.iter().filter_map(|key| self.out.remove(key)) {
-            let group = self.by_name.get_mut(&group);
-            if let Some(progress) = group.and_then(|group| group.partitions.get_mut(&place)) {
-                progress.again.insert(offset);
-            }
+    /// Removes a member whose connection has ended. Others get what it did not acknowledge.
+    pub(super) fn disconnected(&mut self, member: Key) {
+        for (_, (name, offset)) in
+            self.out.extract_if((member, 0)..=(member, u16::MAX), |_, _| true)
+        {
+            let progress = self.by_name.get_mut(&name).and_then(|group| group.progress.as_mut());
+            progress.into_iter().for_each(|progress| _ = progress.again.insert(offset));
         }
         for group in self.by_name.values_mut() {
             group.members.retain(|(known, _)| *known != member);
         }
     }
 
-    /// A member has a message, or does not want it.
-    pub fn acknowledged(&mut self, member: Key, packet_identifier: u16) {
+    pub(super) fn acknowledged(&mut self, member: Key, packet_identifier: u16) {
         for group in self.by_name.values_mut().filter(|group| group.held_up.is_some()) {
             group.held_up.take_if(|_| group.members.iter().any(|(known, _)| *known == member));
         }
-        let out = self.out.remove(&(member.to_bits(), packet_identifier));
-        if let Some(Out { group, place, offset }) = out
-            && let Some(group) = self.by_name.get_mut(&group)
-        {
-            group.done(place, offset);
+        if let Some((name, offset)) = self.out.remove(&(member, packet_identifier)) {
+            self.by_name.get_mut(&name).into_iter().for_each(|group| group.done(offset));
         }
     }
 
-    /// Groups that somebody has to read for.
-    pub fn take_new(&mut self) -> Vec<Rc<str>> {
-        std::mem::take(&mut self.new)
-    }
-
-    pub fn has_new(&self) -> bool {
-        !self.new.is_empty()
-    }
-
-    /// How many members a group has here.
     pub fn members_count(&self, name: &str) -> usize {
         self.by_name.get(name).map_or(0, |group| group.members.len())
     }
 
-    /// For how many members a group's messages are to come to this gateway. A group that is begun
-    /// is going to have one.
+    /// The number of members for which this gateway asks for a share. A new group is about to have
+    /// one.
     pub fn weight(&self, name: &str, now: Instant) -> usize {
         let Some(group) = self.by_name.get(name) else { return 0 };
         let is_held_up =
@@ -285,132 +238,115 @@ impl Groups {
         if is_held_up || group.yields_withheld(now) { 0 } else { group.members.len().max(1) }
     }
 
-    /// Whether a group has had members, and has none any more.
+    /// Whether a group has had members here, and has none left.
     pub fn is_over(&self, name: &str) -> bool {
-        self.by_name.get(name).is_none_or(|group| group.is_begun && group.members.is_empty())
+        self.by_name.get(name).is_none_or(|group| group.has_had_members && group.members.is_empty())
     }
 
-    /// Whether nobody reads for any group.
     pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
 
-    /// It is known and committed from where on a group's messages are new.
-    pub fn placed(&mut self, name: &str) {
-        if let Some(group) = self.by_name.get_mut(name) {
-            group.is_placed = true;
-        }
-    }
-
-    /// The messages of a group are being divided again: whether nothing is out, so that another
-    /// gateway can go on without sending anything twice.
+    /// Stops handing out a group's messages while they are divided again. Returns whether none is
+    /// out, so that another gateway can continue without sending any twice.
     pub fn pause(&mut self, name: &str) -> bool {
-        let Some(group) = self.by_name.get_mut(name) else { return true };
-        group.is_paused = true;
-        !self.out.values().any(|out| *out.group == *name)
-    }
-}
-
-/// What became of a message whose turn it was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
-    Sent,
-    /// No member has room.
-    Waits,
-    /// It is larger than any member takes.
-    TooLarge,
-    /// No member may have it.
-    Withheld,
-}
-
-impl Delivery {
-    /// Gives what is waiting for groups to members that have room.
-    pub fn hand_out(&mut self, now: Instant, outputs: &mut Outputs) {
-        let mut by_name = std::mem::take(&mut self.groups.by_name);
-        for (name, group) in by_name.iter_mut().filter(|(_, group)| !group.is_paused) {
-            group.retry_if_changed(&mut self.access);
-            while let Some(held) = group.waiting.pop_front() {
-                let (place, offset) = (held.place, held.offset);
-                match self.give_to_one(name, group, &held, outputs) {
-                    (Turn::Waits, _) => {
-                        group.held_up.get_or_insert(now);
-                        group.waiting.push_front(held);
-                        break;
-                    }
-                    (Turn::Sent, Some(key)) => {
-                        let group = name.clone();
-                        self.groups.out.insert(key, Out { group, place, offset });
-                    }
-                    (Turn::Withheld, _) => group.withhold(name, &held, self.access.rights(), now),
-                    (turn, _) => {
-                        self.too_large += u64::from(turn == Turn::TooLarge);
-                        group.done(place, offset);
-                    }
-                }
-                group.held_bytes = group.held_bytes.saturating_sub(held.bytes());
-                group.held_up = None;
-            }
-        }
-        self.groups.by_name = by_name;
-        self.changed |= self.is_group_behind();
+        self.by_name.get_mut(name).into_iter().for_each(|group| group.is_paused = true);
+        !self.out.values().any(|(group, _)| **group == *name)
     }
 
-    /// Sends a message to the next member that has room. Returns what it is going to be
-    /// acknowledged with.
-    fn give_to_one(
+    /// Gives this gateway its stripes of a group, with what is done of them. Messages of stripes
+    /// that it keeps stay where they are.
+    pub fn divided(&mut self, name: &str, stripes: Stripes, committed: &CommittedOffset) {
+        let Some(group) = self.by_name.get_mut(name) else { return };
+        group.is_paused = false;
+        group.retry_withheld();
+        let progress = match group.progress.take() {
+            Some(progress) => progress.divided(stripes, Done::committed(committed)),
+            None => Progress::new(stripes, Done::committed(committed)),
+        };
+        let is_here = |offset| progress.left.contains(&offset) && !progress.again.contains(&offset);
+        group.waiting.retain(|entry| is_here(entry.origin().offset));
+        group.held_bytes = group.waiting.iter().map(|entry| entry.size() + ITEM_BYTES).sum();
+        self.out.retain(|_, (group, offset)| **group != *name || is_here(*offset));
+        group.progress = Some(progress);
+    }
+
+    /// Whether messages of a group are done that were not at its last commit.
+    pub fn has_news(&self, name: &str) -> bool {
+        self.by_name.get(name).and_then(|it| it.progress.as_ref()).is_some_and(Progress::has_news)
+    }
+
+    /// The offset to commit for a group, given the one that is. It counts as committed.
+    pub fn uncommitted(
         &mut self,
         name: &str,
-        group: &mut Group,
-        held: &Held,
-        outputs: &mut Outputs,
-    ) -> (Turn, Option<(u64, u16)>) {
-        let (message, mut fits) = (held.message(), group.members.is_empty());
-        let mut is_withheld = false;
-        for _ in 0..group.members.len() {
-            let Some((member, options)) = group.members.front().copied() else { break };
-            group.members.rotate_left(1);
-            let Some(subscriber) = self.subscribers.get_mut(member) else { continue };
-            let Some(link) = subscriber.link else { continue };
-            if !message.is_allowed(&mut self.access, outputs, link.connection) {
-                is_withheld = true;
+        known: Option<&CommittedOffset>,
+    ) -> Option<CommittedOffset> {
+        self.by_name.get_mut(name)?.progress.as_mut()?.uncommitted(known)
+    }
+
+    fn progresses(&mut self) -> impl Iterator<Item = &mut Progress> {
+        self.by_name.values_mut().filter_map(|group| group.progress.as_mut())
+    }
+
+    /// The lowest offset that a group with room has not read.
+    pub(super) fn first_unread(&self) -> Option<i64> {
+        let groups = self.by_name.values().filter(|group| group.has_room(HELD_BYTES_MAX / 2));
+        groups.filter_map(|group| Some(group.progress.as_ref()?.first())).min()
+    }
+
+    /// Begins a pass at an offset. Returns whether any group takes part.
+    pub(super) fn begin_reading(&mut self, from: i64) -> bool {
+        self.progresses().for_each(|it| it.reads_from = (it.next >= from).then_some(from));
+        self.progresses().any(|progress| progress.reads_from.is_some())
+    }
+
+    /// Offers the groups a message. Returns whether any still takes part.
+    pub(super) fn offer(&mut self, arrival: &mut Arrival) -> bool {
+        let (message, offset) = (arrival.message, arrival.origin.offset);
+        for (name, group) in &mut self.by_name {
+            let has_room = group.has_room(HELD_BYTES_MAX);
+            let Some(progress) = &mut group.progress else { continue };
+            progress.reads_from.take_if(|_| !has_room);
+            if progress.reads_from.is_none() || !progress.reads(offset) {
                 continue;
             }
-            let identifiers = [options.identifier];
-            let mut copy = Copy {
-                version: link.version,
-                qos: options.qos.min(message.qos),
-                dup: false,
-                retain: options.as_published && message.retain,
-                packet_identifier: 0,
-                subscriptions: if options.identifier > 0 { &identifiers } else { &[] },
-            };
-            if message.packet_bytes(&copy) > link.packet_bytes_max as usize {
+            let is_for_another = matches!(message.audience, Audience::Group(it) if *it != **name);
+            if is_for_another || !is_match(&group.filter, message.topic) {
+                progress.left.remove(&offset);
                 continue;
             }
-            fits = true;
-            let output = outputs.waiting(link.connection);
-            let room = Room {
-                output,
-                large: self.large_bytes,
-                message: message.payload.len(),
-                limits: self.capacity.limits(),
-            };
-            if !subscriber.has_room(&room) {
-                continue;
-            }
-            if copy.qos > 0 {
-                copy.packet_identifier = subscriber.window.send_shared();
-            }
-            self.send(member, &message, &copy, outputs);
-            let key = (member.to_bits(), copy.packet_identifier);
-            return (Turn::Sent, (copy.qos > 0).then_some(key));
+            progress.left.insert(offset);
+            group.held_bytes += message.size() + ITEM_BYTES;
+            // A message that was out before comes before newer ones.
+            let at = group.waiting.partition_point(|entry| entry.origin().offset < offset);
+            group.waiting.insert(at, arrival.entry());
         }
-        if !fits && is_withheld {
-            return (Turn::Withheld, None);
+        self.progresses().any(|progress| progress.reads_from.is_some())
+    }
+
+    pub(super) fn end_reading(&mut self, next: i64) {
+        for progress in self.progresses() {
+            progress.read_to(next);
+            progress.reads_from = None;
         }
-        if !fits {
-            log::debug!("mqtt: a message for {name} is larger than its members take");
+    }
+
+    /// Moves groups past deleted records. Returns how many each has lost at most.
+    pub(super) fn log_starts_at(&mut self, start: i64, trimmed_to: i64) -> Vec<(Rc<str>, u64)> {
+        let lost = self.by_name.iter_mut().filter_map(|(name, group)| {
+            let progress = group.progress.as_mut()?;
+            let lost = start.saturating_sub(progress.first().max(trimmed_to));
+            progress.begins(start);
+            (lost > 0).then(|| (name.clone(), lost as u64))
+        });
+        lost.collect()
+    }
+
+    /// Moves groups back whose offsets lie beyond the end of the log.
+    pub(super) fn log_ends_at(&mut self, end: i64) {
+        for progress in self.progresses().filter(|progress| progress.next > end) {
+            *progress = Progress::new(progress.stripes, Done::below(end));
         }
-        (if fits { Turn::Waits } else { Turn::TooLarge }, None)
     }
 }

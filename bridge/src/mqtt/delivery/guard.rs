@@ -1,53 +1,65 @@
-//! Guards that the simulation takes away, one at a time, to see that its checkers miss each of
-//! them. In the gateway they are always there, and cost nothing.
-
-use super::Delivery;
+//! Guards that the simulation removes, one at a time, to prove that its checkers notice. In the
+//! gateway they are constants.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guard {
-    /// What was not acknowledged is remembered when the connection ends.
+    /// Unacknowledged messages are remembered when the connection ends.
     Window,
-    /// Who falls behind goes on with the message that found no room.
+    /// A backlog begins with the message that found no room.
     Cursor,
-    /// Who is behind is sent no newer messages before those that it missed.
+    /// A new message waits behind those in the queue.
     Behind,
-    /// A new subscription is not sent what its client had missed before.
+    /// A subscription gets no message from before it was made.
     Since,
-    /// A retained message that finds no room comes later.
+    /// A retained message that finds no room is sent later.
     Room,
-    /// Of the retained messages each newer one takes the place of the last.
+    /// Each retained message replaces the previous one of its topic.
     Newest,
-    /// A client gets only what it has a right to.
+    /// A client gets only what it may read.
     Receive,
-    /// And publishes only there.
+    /// A client publishes only where it may write.
     Publish,
-    /// What older rights said is forgotten.
-    #[cfg(test)]
+    /// Cached decisions are dropped when permissions change.
     NewRights,
-    /// A session is its user's.
+    /// A session belongs to its user.
     Owner,
-    /// A retained message is in the log before others hear of it.
+    /// A retained message is stored before subscribers on other gateways get it.
     CopyFirst,
-    /// A new subscription waits for the retained messages that are in the log by then.
+    /// A new subscription waits for the retained messages that are stored by then.
     CopiesRead,
-    /// An older retained message does not follow a newer one.
-    Overtaken,
-    /// A session's record has the retained messages that its client was not sent yet.
+    /// A session's record lists the retained messages that are still to be sent.
     Owed,
     /// The offset of downlinks waits for the acknowledgements of connected clients.
     Unfinished,
-    /// PUBREL goes out when the session's record says that the client has the message.
+    /// PUBREL is sent only when the session's record says that the client has the message.
     Release,
+    /// A session's record names no offset of the delivery log that is not durable yet.
+    Durable,
+    /// The delivery log keeps what any subscriber still needs.
+    Pin,
+    /// A subscription waits until the other gateways log its messages.
+    Announced,
 }
 
-impl Delivery {
+#[cfg(test)]
+thread_local! {
+    static REMOVED: std::cell::Cell<Option<Guard>> = const { std::cell::Cell::new(None) };
+}
+
+impl Guard {
+    /// Removes one guard from all gateways of this thread, or puts it back.
     #[cfg(test)]
-    pub fn has(&self, guard: Guard) -> bool {
-        self.unguarded != Some(guard)
+    pub fn remove(guard: Option<Guard>) {
+        REMOVED.set(guard);
+    }
+
+    #[cfg(test)]
+    pub fn holds(self) -> bool {
+        REMOVED.get() != Some(self)
     }
 
     #[cfg(not(test))]
-    pub const fn has(&self, _: Guard) -> bool {
+    pub const fn holds(self) -> bool {
         true
     }
 }

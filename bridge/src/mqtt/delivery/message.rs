@@ -1,16 +1,16 @@
 //! A message on its way to subscribers, whether it was published a moment ago or is read from the
 //! log, and the packets that it becomes.
 
+use super::Outputs;
 use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
 use crate::ingest::LEFT_OUT;
-use crate::mqtt::connection::Outputs;
-use crate::mqtt::connection::access::Access;
 use crate::mqtt::headers;
 use crate::mqtt::packet::{
     Properties, Publish, Value, Version, is_sys, property, put_length, put_text,
 };
 use crate::rules::{self, Written};
 use crate::slab::Key;
+use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
@@ -21,14 +21,27 @@ pub(crate) struct Message<'a> {
     pub qos: u8,
     pub retain: bool,
     pub payload: &'a [u8],
-    /// When it was published, in milliseconds since 1970; of one that comes just now, `i64::MAX`.
+    /// When it was published, in milliseconds since 1970.
     pub time: i64,
-    /// Seconds that are left of its life.
+    /// Its Message Expiry Interval: seconds from `time` on.
     pub expiry: Option<u32>,
     /// MQTT 5's other properties, as they stand in a packet.
     pub properties: &'a [u8],
     /// The Kafka topic that has it as a record, for ACLs. `None`: the topic of its rule.
     pub stored_in: Option<&'a str>,
+    pub audience: Audience<'a>,
+}
+
+/// Which subscribers a message is meant for. The variants are stored by their position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Audience<'a> {
+    /// All that match.
+    #[default]
+    Subscribers,
+    /// The same, and it is a [command](super::commands) that a downlink has made.
+    Devices,
+    /// Only the shared subscription of this name, for which it was copied from a user's topic.
+    Group(&'a str),
 }
 
 /// One of the packets that a message becomes.
@@ -46,18 +59,23 @@ pub(crate) struct Copy<'a> {
 
 impl<'a> Message<'a> {
     /// Whether the client of a connection may get this message.
-    pub fn is_allowed(&self, access: &mut Access, outputs: &Outputs, connection: Key) -> bool {
+    pub fn is_allowed(&self, outputs: &mut Outputs, connection: Key) -> bool {
         let (topic, client_id) = (self.topic, self.publisher);
         let message =
             rules::Message { topic, client_id, properties: Properties::new(self.properties) };
-        access.allows_copy(outputs, connection, &message, self.stored_in)
+        outputs.access.allows_copy(outputs.connections, connection, &message, self.stored_in)
     }
 
-    /// What was published just now. `properties` is where its properties are kept.
+    /// The bytes that count towards the limits of a queue.
+    pub fn size(&self) -> usize {
+        self.topic.len() + self.properties.len() + self.payload.len()
+    }
+
+    /// The message of a PUBLISH at a time. `properties` is the buffer for its properties.
     pub fn published(
-        topic: &'a str,
-        publisher: &'a str,
+        (topic, publisher): (&'a str, &'a str),
         publish: &Publish<'a>,
+        time: i64,
         properties: &'a mut Vec<u8>,
     ) -> Message<'a> {
         properties.clear();
@@ -70,25 +88,26 @@ impl<'a> Message<'a> {
             qos: publish.qos,
             retain: publish.retain,
             payload: publish.payload,
-            time: i64::MAX,
+            time,
             expiry: publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL),
             properties,
             stored_in: None,
+            audience: Audience::Subscribers,
         }
     }
 
-    /// A record that was a message, as [`crate::mqtt::hub::publish`] has written it, at a time
-    /// and so many seconds ago. `None`: it was none, or another broker's `$SYS`, or its payload
+    /// A record that was a message, as [`crate::mqtt::hub::publish`] has written it at a time.
+    /// `None`: it was none, or another broker's `$SYS`, or its payload
     /// was left out.
     pub fn stored(
         value: Option<&'a [u8]>,
         headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
-        (time, age): (i64, u32),
+        time: i64,
         properties: &'a mut Vec<u8>,
     ) -> Option<Message<'a>> {
         let payload = value.unwrap_or_default();
         let mut message = Message { payload, time, ..Message::default() };
-        let (mut stored, mut qos) = (StoredProperties::new(age, properties), None);
+        let (mut stored, mut qos) = (StoredProperties::new(properties), None);
         let text = |value: &'a [u8]| std::str::from_utf8(value).ok();
         for (name, value) in headers {
             let value = value.unwrap_or_default();
@@ -115,13 +134,13 @@ impl<'a> Message<'a> {
     /// Headers that describe a publish and its sender mean nothing here, and are not passed on.
     pub fn written(
         record: &Written<'_, 'a>,
-        (time, age): (i64, u32),
+        time: i64,
         topic: &'a str,
         (qos, retain): (u8, bool),
         properties: &'a mut Vec<u8>,
     ) -> Option<Message<'a>> {
         let payload = record.value.unwrap_or_default();
-        let mut stored = StoredProperties::new(age, properties);
+        let mut stored = StoredProperties::new(properties);
         for (name, value) in record.headers {
             match *name {
                 headers::TOPIC | headers::CLIENT_ID | headers::USER | headers::QOS => {}
@@ -140,13 +159,20 @@ impl<'a> Message<'a> {
             expiry,
             properties,
             stored_in: None,
+            audience: Audience::Devices,
         };
         (!is_sys(topic)).then_some(message)
     }
 
     /// Whether it comes too late for those who were not sent it before (MQTT-3.3.2-5, -4.3.3-7).
-    pub fn has_expired(&self) -> bool {
-        self.expiry == Some(0)
+    pub fn has_expired(&self, wall_ms: i64) -> bool {
+        self.aged(wall_ms).expiry == Some(0)
+    }
+
+    /// The message with the time that it has waited taken off its expiry (MQTT-3.3.2-6).
+    pub fn aged(&self, wall_ms: i64) -> Message<'a> {
+        let age = (wall_ms.saturating_sub(self.time) / 1_000).clamp(0, u32::MAX.into()) as u32;
+        Message { expiry: self.expiry.map(|seconds| seconds.saturating_sub(age)), ..*self }
     }
 
     /// Bytes of the packet.

@@ -9,8 +9,6 @@ use crate::mqtt::packet::{property, put_text};
 
 /// Collects the properties of one record.
 pub(super) struct StoredProperties<'a> {
-    /// Seconds since the record was written.
-    age: u32,
     expiry: Option<u32>,
     /// One bit for each property identifier in `out`. Only user properties may repeat (MQTT 5.0,
     /// 3.3.2.3).
@@ -19,9 +17,9 @@ pub(super) struct StoredProperties<'a> {
 }
 
 impl<'a> StoredProperties<'a> {
-    pub fn new(age: u32, out: &'a mut Vec<u8>) -> StoredProperties<'a> {
+    pub fn new(out: &'a mut Vec<u8>) -> StoredProperties<'a> {
         out.clear();
-        StoredProperties { age, expiry: None, present: 0, out }
+        StoredProperties { expiry: None, present: 0, out }
     }
 
     pub fn add(&mut self, name: &str, value: &[u8]) {
@@ -29,7 +27,7 @@ impl<'a> StoredProperties<'a> {
         let seconds = || text?.parse::<u32>().ok();
         match name {
             headers::EXPIRY if self.expiry.is_none() && seconds().is_some() => {
-                self.expiry = seconds().map(|seconds| seconds.saturating_sub(self.age));
+                self.expiry = seconds();
             }
             headers::PAYLOAD_FORMAT if self.is_first(property::PAYLOAD_FORMAT) => {
                 self.out.extend_from_slice(&[property::PAYLOAD_FORMAT, 1]);
@@ -53,7 +51,7 @@ impl<'a> StoredProperties<'a> {
         }
     }
 
-    /// Returns the seconds that the message has left to live, and the other properties.
+    /// Returns the Message Expiry Interval and the other properties.
     pub fn finish(self) -> (Option<u32>, &'a [u8]) {
         (self.expiry, self.out)
     }

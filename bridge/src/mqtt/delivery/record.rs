@@ -1,214 +1,211 @@
-//! A subscriber as its session's record has it.
+//! A subscriber as its session's record stores it. Fields are encoded by position.
 
-use super::filters::{Options, Subscription, memory_bytes};
-use super::groups::is_shared;
-use super::retained::Want;
-use super::subscriber::{Cursor, Since, Subscriber};
-use super::window::{Sent, State, Window};
-use super::{Delivery, RETAINED, replay};
-use crate::ingest::{Ingest, PartitionHandle};
+use super::entry::{self, Entry, Origin};
+use super::filters::Options;
+use super::jobs::{History, Job, RetainedTask, Scope, Task};
+use super::queue::{Item, Slot, Terms};
+use super::subscriber::Subscriber;
+use super::window::{Sent, State};
+use super::{Delivery, Guard};
+use crate::mqtt::clock::Clock;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubscriberRecord {
-    subscriptions: Vec<SubscriptionRecord>,
-    /// Topic, partition, and from where on everything is new.
-    cursors: Vec<(String, i32, i64)>,
-    sent: Vec<SentRecord>,
-    since: Vec<SinceRecord>,
-    /// Filters whose retained messages it is still to be sent, and from which offset on.
+    /// Page 0 of its subscriptions.
+    pub(super) subscriptions: Page,
+    /// The number of further pages, which are records of their own.
+    pub(super) pages_count: u16,
+    /// The offset in the delivery log from which on nothing was sent.
+    pub(super) next: i64,
+    pub(super) sent: Vec<SentRecord>,
+    /// Messages below `next` that were not sent, as offset, terms and entry.
+    pub(super) parked: Vec<(i64, Terms, Vec<u8>)>,
+    /// Filters whose retained messages are still to be sent, each from an offset on.
+    pub(super) owed: Vec<(String, i64)>,
+    /// What is left of the messages that waited before an upgrade.
+    pub(super) history: Option<History>,
+    /// The further pages that are to be written with it, or that were found.
     #[serde(skip)]
-    pub owed: Vec<(String, i64)>,
+    pub(super) pages: BTreeMap<u16, Page>,
 }
 
-/// A subscription that is newer than what its subscriber is still to be sent of a partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct SinceRecord {
-    filter: String,
-    topic: String,
-    index: i32,
-    offset: i64,
-}
+/// Up to a hundred subscriptions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page(pub(super) Vec<SubscriptionRecord>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct SubscriptionRecord {
-    filter: String,
-    qos: u8,
-    no_local: bool,
-    as_published: bool,
-    identifier: u32,
+pub(super) struct SubscriptionRecord {
+    pub path: String,
+    pub qos: u8,
+    pub no_local: bool,
+    pub as_published: bool,
+    pub identifier: u32,
+    pub from: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct SentRecord {
-    packet_identifier: u16,
-    qos: u8,
-    released: bool,
-    topic: String,
-    index: i32,
-    offset: i64,
+pub(super) struct SentRecord {
+    pub packet_identifier: u16,
+    pub is_released: bool,
+    pub terms: Terms,
+    pub origin: Origin,
+    /// The entry, if it is parked.
+    pub copy: Option<Vec<u8>>,
 }
 
 impl SubscriberRecord {
-    /// The topics that it names: their partitions have to be known before it is taken up again.
-    pub fn topics(&self) -> impl Iterator<Item = &str> {
-        let cursors = self.cursors.iter().map(|(topic, ..)| topic.as_str());
-        let owed = self.owed.iter().map(|_| RETAINED);
-        cursors.chain(self.sent.iter().map(|sent| sent.topic.as_str())).chain(owed)
+    pub fn pages_count(&self) -> u16 {
+        self.pages_count
     }
 
-    /// Where it stands, as far as the partitions are known; that is no longer in the record then.
-    pub fn take_places(&mut self, ingest: &Ingest) -> Vec<(PartitionHandle, i64)> {
-        let mut places = Vec::new();
-        self.cursors.retain(|(topic, index, next)| {
-            let place = ingest.place_named(topic, *index);
-            places.extend(place.map(|place| (place, *next)));
-            place.is_none()
-        });
-        places
+    pub fn pages(&self) -> impl Iterator<Item = (u16, &Page)> {
+        self.pages.iter().map(|(number, page)| (*number, page))
     }
 
-    /// Puts it back.
-    pub fn put_places(&mut self, places: &[(PartitionHandle, i64)], ingest: &Ingest) {
-        self.cursors.extend(places.iter().map(|(place, next)| {
-            let (topic, index) = ingest.name(*place);
-            (topic.into(), index, *next)
-        }));
-    }
-
-    /// How many subscriptions it has, and how many that are shared.
-    pub fn subscriptions_counts(&self) -> [u32; 2] {
-        let shared = self.subscriptions.iter().filter(|one| is_shared(&one.filter)).count();
-        [(self.subscriptions.len() - shared) as u32, shared as u32]
-    }
-
-    /// The memory that its filters take once its client is connected.
-    pub fn filters_bytes(&self) -> usize {
-        self.subscriptions.iter().map(|one| memory_bytes(&one.filter)).sum()
-    }
-
-    /// Whether one of its subscriptions is for a filter like that.
-    pub fn has_filter(&self, is_it: impl Fn(&str) -> bool) -> bool {
-        self.subscriptions.iter().any(|one| is_it(replay::filter(&one.filter)))
+    /// Adds a page that was read, unless it is left over from when there were more.
+    pub fn add_page(&mut self, number: u16, page: Page) {
+        if (1..=self.pages_count).contains(&number) {
+            self.pages.insert(number, page);
+        }
     }
 }
 
 impl Delivery {
-    /// A subscriber at this moment.
-    pub fn record(&self, key: Key, ingest: &Ingest) -> Option<SubscriberRecord> {
+    /// A subscriber at this moment, with the pages that have changed.
+    pub fn record(&self, key: Key) -> Option<SubscriberRecord> {
         let subscriber = self.subscribers.get(key)?;
-        let subscriptions = subscriber.subscriptions.iter().map(|(filter, options)| {
-            let Options { qos, no_local, as_published, identifier, .. } = *options;
-            let filter = filter.to_string();
-            SubscriptionRecord { filter, qos, no_local, as_published, identifier }
-        });
-        let behind = subscriber.cursors.iter().map(|cursor| {
-            let (topic, index) = ingest.name(cursor.place);
-            (topic.to_string(), index, cursor.next.max(cursor.new_from))
-        });
-        let places = subscriber.topics.iter().flat_map(|topic| ingest.places(*topic));
-        let up_to_date = places.filter(|place| !subscriber.is_behind(*place)).filter_map(|place| {
-            let (topic, index) = ingest.name(place);
-            Some((topic.to_string(), index, self.readers.next(place)?))
-        });
-        let sent = subscriber.window.iter().map(|sent| {
-            let (topic, index) = ingest.name(sent.place);
-            SentRecord {
-                packet_identifier: sent.packet_identifier,
-                qos: sent.qos,
-                released: sent.state == State::Released,
-                topic: topic.into(),
-                index,
-                offset: sent.offset,
-            }
-        });
-        let since = subscriber.since.iter().filter(|since| subscriber.is_behind(since.place));
-        let since = since.map(|since| {
-            let ((topic, index), filter) = (ingest.name(since.place), since.filter.to_string());
-            SinceRecord { filter, topic: topic.into(), index, offset: since.offset }
-        });
-        let owed = self.retained.owed(key).map(|(filter, from)| (filter.to_string(), from));
-        let later = self.downlink.waiting.iter().filter(|waiting| waiting.subscriber == key);
-        let later = later.map(|waiting| (waiting.filter.to_string(), waiting.want.from));
-        Some(SubscriberRecord {
-            owed: owed.chain(later).collect(),
-            subscriptions: subscriptions.collect(),
-            cursors: behind.chain(up_to_date).collect(),
-            sent: sent.collect(),
-            since: since.collect(),
-        })
-    }
-
-    /// Takes up a subscriber whose session was stored. Its topics are open.
-    pub fn restore(
-        &mut self,
-        session: Key,
-        client_id: Rc<str>,
-        record: &SubscriberRecord,
-        ingest: &Ingest,
-    ) -> Key {
-        let place =
-            |topic: &str, index| -> Option<PartitionHandle> { ingest.place_named(topic, index) };
-        let sent = record.sent.iter().filter_map(|sent| {
-            Some(Sent {
-                packet_identifier: sent.packet_identifier,
-                qos: sent.qos,
-                place: place(&sent.topic, sent.index)?,
-                offset: sent.offset,
-                state: if sent.released { State::Released } else { State::Again },
-            })
-        });
-        let cursors = record.cursors.iter().filter_map(|(topic, index, next)| {
-            let place = place(topic, *index)?;
-            Some(Cursor { place, next: *next, new_from: *next, reads: false })
-        });
-        let since = record.since.iter().filter_map(|since| {
-            let (place, filter) = (place(&since.topic, since.index)?, since.filter.as_str().into());
-            Some(Since { filter, place, offset: since.offset })
-        });
-        let options = |one: &SubscriptionRecord| Options {
-            qos: one.qos,
-            no_local: one.no_local,
-            as_published: one.as_published,
-            identifier: one.identifier,
-            // What it asked for was before the start.
-            since: (replay::filter(&one.filter) != one.filter).then_some(i64::MAX),
+        let durable = if Guard::Durable.holds() { self.log.durable() } else { self.log.end() };
+        let dirty = subscriber.subscriptions.dirty_pages().chain([0]);
+        let mut pages: BTreeMap<u16, Page> = dirty.map(|page| (page, Page::default())).collect();
+        for one in subscriber.subscriptions.iter() {
+            let Some(page) = pages.get_mut(&one.page) else { continue };
+            let Options { qos, no_local, as_published, identifier, from, .. } = one.options;
+            let (path, from) = (one.path.to_string(), from.min(durable));
+            page.0.push(SubscriptionRecord { path, qos, no_local, as_published, identifier, from });
+        }
+        let mut record = SubscriberRecord {
+            subscriptions: pages.remove(&0).unwrap_or_default(),
+            pages_count: subscriber.subscriptions.pages_count(),
+            pages,
+            next: subscriber.queue.backlog().map_or(durable, |it| it.offsets.start.min(durable)),
+            sent: sent_records(subscriber, durable),
+            ..SubscriberRecord::default()
         };
-        let subscriptions =
-            record.subscriptions.iter().map(|one| (one.filter.as_str().into(), options(one)));
-        let mut subscriber = Subscriber {
-            session,
-            client_id,
-            prefix: None,
-            subscriptions: subscriptions.collect(),
-            since: since.collect(),
-            topics: Vec::new(),
-            window: Window::restored(sent),
-            filters_bytes: 0,
-            held_bytes: 0,
-            wants_large: false,
-            replays_waiting: 0,
-            cursors: cursors.collect(),
-            link: None,
-            lasts: true,
-            acknowledged_at: None,
-        };
-        subscriber.step_back();
-        let subscriptions = subscriber.subscriptions.clone();
-        subscriber.filters_bytes = subscriptions.iter().map(|(one, _)| memory_bytes(one)).sum();
-        self.filters_bytes += subscriber.filters_bytes;
-        let key = self.subscribers.insert(subscriber);
-        for (filter, options) in subscriptions.into_iter().filter(|(one, _)| !is_shared(one)) {
-            self.filters.insert(replay::filter(&filter), Subscription { subscriber: key, options });
-            let owed = record.owed.iter().find(|(owed, _)| **owed == *filter);
-            if let (Some((_, from)), Some(place)) = (owed, place(RETAINED, 0)) {
-                self.read_retained(place);
-                let want = Want::new(options, *from);
-                self.retained.wanted(key, &filter, want, self.is_alone(), ingest);
+        for item in subscriber.queue.items() {
+            match item.logged_at() {
+                Some(offset) if offset < subscriber.parked_below => {
+                    record.parked.push((offset, item.terms.clone(), item.entry.bytes().to_vec()));
+                }
+                Some(offset) => record.next = record.next.min(offset),
+                None => {}
             }
         }
+        let mut unsent = subscriber.queue.fetched_by_job();
+        for job in subscriber.queue.jobs() {
+            match (&job.task, unsent.take()) {
+                (Task::Retained(task), unsent) if Guard::Owed.holds() => {
+                    record.owed.push((task.path.to_string(), task.resumes_at(unsent)));
+                }
+                (Task::History(it), unsent) if matches!(it.scope, Scope::Upgrade { .. }) => {
+                    record.history = Some(it.resumed_at(unsent));
+                }
+                _ => {}
+            }
+        }
+        Some(record)
+    }
+
+    /// Whether a subscriber has got messages that its record cannot name until they are durable.
+    pub fn is_ahead_of_log(&self, key: Key) -> bool {
+        self.subscribers.get(key).is_some_and(|one| one.sent_below > self.log.durable())
+    }
+
+    /// Has all pages of a subscriber written with its next record.
+    pub fn rewrite_pages(&mut self, key: Key) {
+        if let Some(subscriber) = self.subscribers.get_mut(key) {
+            subscriber.subscriptions.set_dirty(true);
+        }
+    }
+
+    /// Adds a subscriber whose session was stored. This gateway has read the log to its end.
+    pub fn restore(
+        &mut self,
+        (session, client_id): (Key, Rc<str>),
+        record: &SubscriberRecord,
+        clock: Clock,
+    ) -> Key {
+        let key = self.insert(session, client_id, true);
+        for (number, page) in [(0, &record.subscriptions)].into_iter().chain(record.pages()) {
+            for one in &page.0 {
+                let SubscriptionRecord { qos, no_local, as_published, identifier, from, .. } = *one;
+                let options =
+                    Options { qos, no_local, as_published, identifier, from, is_replay: false };
+                self.add_subscription(key, &one.path, options, Some(number));
+            }
+        }
+        let entry = |origin: &Origin, bytes: &[u8]| {
+            let message = entry::decode(bytes)?;
+            let since = self.arrival_time(&origin.source, &message, clock);
+            Some(Entry::new(&message, origin.clone(), since))
+        };
+        let sent = record.sent.iter().map(|sent| Sent {
+            packet_identifier: sent.packet_identifier,
+            state: if sent.is_released { State::Released } else { State::Again },
+            terms: sent.terms.clone(),
+            origin: sent.origin.clone(),
+            copy: sent.copy.as_ref().and_then(|bytes| entry(&sent.origin, bytes)),
+            is_command: false,
+        });
+        let parked = record.parked.iter().filter_map(|(offset, terms, bytes)| {
+            Some(Item { entry: entry(&Origin::in_log(*offset), bytes)?, terms: terms.clone() })
+        });
+        let (sent, parked): (Vec<Sent>, Vec<Item>) = (sent.collect(), parked.collect());
+        let (end, first) = (self.log.end(), record.next.max(self.log.trimmed_to()));
+        self.change(key, |subscriber, outlet| {
+            let copies = sent.iter().filter_map(|sent| sent.copy.as_ref());
+            let copies = copies.chain(parked.iter().map(|item| &item.entry));
+            subscriber.parked_below = copies.map(|it| it.origin().offset + 1).max().unwrap_or(0);
+            sent.into_iter().for_each(|sent| subscriber.window.push(sent));
+            parked.into_iter().for_each(|item| subscriber.queue.push_back(item));
+            subscriber.queue.restore_backlog(first..end);
+            restore_jobs(subscriber, record);
+            subscriber.subscriptions.set_dirty(false);
+            // The record is newer than the log, as in a backup: its offset will be used again.
+            outlet.unwritten.extend((record.next > end).then_some(session));
+        });
+        self.clamp(key);
         key
+    }
+}
+
+/// The messages in flight. One that is not durable yet is left out, and is sent as a new one.
+fn sent_records(subscriber: &Subscriber, durable: i64) -> Vec<SentRecord> {
+    let stored = subscriber.window.iter().filter(|sent| sent.origin.log_offset() < Some(durable));
+    let record = |sent: &Sent| {
+        let is_parked = sent.origin.log_offset().is_some_and(|at| at < subscriber.parked_below);
+        SentRecord {
+            packet_identifier: sent.packet_identifier,
+            is_released: sent.state == State::Released,
+            terms: sent.terms.clone(),
+            origin: sent.origin.clone(),
+            copy: sent.copy.as_ref().filter(|_| is_parked).map(|entry| entry.bytes().to_vec()),
+        }
+    };
+    stored.map(record).collect()
+}
+
+fn restore_jobs(subscriber: &mut Subscriber, record: &SubscriberRecord) {
+    if let Some(history) = &record.history {
+        subscriber.queue.push_front(Slot::Job(Job::new(Task::History(history.clone()))));
+    }
+    for (path, from) in &record.owed {
+        let Some(options) = subscriber.subscriptions.get(path) else { continue };
+        let (path, unlisted, listed) = (path.as_str().into(), *from..i64::MAX, Vec::new());
+        let task = RetainedTask { path, options, number: 0, sync: 0, unlisted, listed };
+        subscriber.push_job(Job::new(Task::Retained(task)));
     }
 }

@@ -1,24 +1,10 @@
-//! Stored messages for MQTT clients: who subscribes to `$replay/SINCE/FILTER` is sent what the log
-//! has since then, and then what is new, as with a subscription to FILTER.
+//! Replays: a subscription to `$replay/SINCE/FILTER` gets what the users' topics have stored since
+//! then, partition by partition, and then continues like a subscription to FILTER.
 //!
-//! SINCE is how long ago, as `90s`, `15m`, `1h` or `2d`, or a moment in seconds since 1970; `0` is
-//! the begin. The subscriber is set back in each partition, and gets from there on to where it was
-//! only what it has asked for so.
-
-use super::Delivery;
-use crate::ingest::{Ingest, PartitionHandle};
-use crate::slab::Key;
+//! SINCE is an age such as `90s`, `15m`, `1h` or `2d`, or a time in seconds since 1970; `0` is the
+//! beginning.
 
 const PREFIX: &str = "$replay/";
-
-/// A partition in which somebody has to look for a moment; then [`Delivery::replay_from`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
-    pub subscriber: Key,
-    pub place: PartitionHandle,
-    /// Milliseconds since 1970.
-    pub since: i64,
-}
 
 /// The filter that a subscription is for, and since when it is to be sent what is stored.
 /// `None`: that cannot be read.
@@ -43,32 +29,6 @@ pub(crate) fn split(path: &str, wall_ms: i64) -> Option<(&str, Option<i64>)> {
 pub(crate) fn filter(path: &str) -> &str {
     let rest = path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/'));
     rest.map_or(path, |(_, filter)| filter)
-}
-
-impl Delivery {
-    /// A subscriber wants what is stored since a moment.
-    pub fn replay(&mut self, key: Key, since: i64, ingest: &Ingest) {
-        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
-        for place in subscriber.topics.iter().flat_map(|topic| ingest.places(*topic)) {
-            subscriber.replays_waiting += 1;
-            self.moments.push(Moment { subscriber: key, place, since });
-        }
-    }
-
-    /// What is stored since the moment begins at an offset.
-    pub fn replay_from(
-        &mut self,
-        Moment { subscriber: key, place, .. }: Moment,
-        offset: Option<i64>,
-    ) {
-        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
-        subscriber.replays_waiting = subscriber.replays_waiting.saturating_sub(1);
-        let Some(end) = self.readers.next(place) else { return };
-        let Some(offset) = offset.filter(|offset| *offset < end) else { return };
-        subscriber.goes_back(place, offset, end);
-        self.readers.is_behind(place, key);
-        self.changed = true;
-    }
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
-//! How the gateways of a site share the messages of a partition for a shared subscription.
+//! How the gateways of a site share the messages of a shared subscription.
 //!
 //! Each offset belongs to one of 60 stripes, and each stripe to one of the gateways that have
-//! members, in proportion to how many. All of them read the partition, and each hands out what is
+//! members, in proportion to how many. All of them read the log, and each hands out what is
 //! in its own stripes. The offset that the group commits is the one below which everything is done;
 //! its metadata says how far each stripe is, and what a member has not acknowledged below that. So
 //! a stripe that moves to another gateway goes on where it was, and a member that never
 //! acknowledges makes nobody read again what others have done since.
-//!
-//! Why not whole partitions, as other consumer groups divide them: all messages of an MQTT topic
-//! are in one, so the members at all other gateways would get nothing of it.
 
 use crate::client::CommittedOffset;
 use std::collections::BTreeSet;
@@ -68,9 +65,9 @@ impl Stripes {
 
 /// The stripe of an offset. Multiples of the golden ratio are spread evenly, also those of each
 /// second offset, if the others are not for the group.
-fn stripe_of(partition: i32, offset: i64) -> usize {
+fn stripe_of(offset: i64) -> usize {
     const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
-    let spread = offset.wrapping_add(partition.into()) as u64;
+    let spread = offset as u64;
     let spread = spread.wrapping_mul(GOLDEN_RATIO) >> 32;
     ((spread * STRIPES as u64) >> 32) as usize
 }
@@ -79,7 +76,7 @@ fn stripe_of(partition: i32, offset: i64) -> usize {
 /// count as done only up to there. Kafka's brokers take 4,096 bytes of metadata.
 const LEFT_MAX: usize = 200;
 
-/// What of a partition is done.
+/// What is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Done {
     /// Of each stripe, everything below this offset is,
@@ -134,29 +131,28 @@ impl Done {
     }
 
     /// What is left of some stripes.
-    fn left_in(&self, partition: i32, stripes: Stripes) -> impl Iterator<Item = i64> {
+    fn left_in(&self, stripes: Stripes) -> impl Iterator<Item = i64> {
         let left = self.left.iter().copied();
-        left.filter(move |offset| stripes.has(stripe_of(partition, *offset)))
+        left.filter(move |offset| stripes.has(stripe_of(*offset)))
     }
 
     /// Takes over what another one says of some stripes.
-    fn take(&mut self, other: &Done, partition: i32, stripes: Stripes) {
+    fn take(&mut self, other: &Done, stripes: Stripes) {
         stripes.iter().for_each(|stripe| self.below[stripe] = other.below[stripe]);
-        self.left.retain(|offset| !stripes.has(stripe_of(partition, *offset)));
-        self.left.extend(other.left_in(partition, stripes));
+        self.left.retain(|offset| !stripes.has(stripe_of(*offset)));
+        self.left.extend(other.left_in(stripes));
     }
 
     /// Whether two say the same of some stripes.
-    fn is_same(&self, other: &Done, partition: i32, stripes: Stripes) -> bool {
+    fn is_same(&self, other: &Done, stripes: Stripes) -> bool {
         stripes.iter().all(|stripe| self.below[stripe] == other.below[stripe])
-            && self.left_in(partition, stripes).eq(other.left_in(partition, stripes))
+            && self.left_in(stripes).eq(other.left_in(stripes))
     }
 }
 
-/// How far a gateway is in a partition for a group.
+/// How far a gateway is with a group.
 #[derive(Debug)]
 pub(super) struct Progress {
-    pub partition: i32,
     /// The gateway's own.
     pub stripes: Stripes,
     /// Everything below was read.
@@ -176,12 +172,12 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub fn new(partition: i32, stripes: Stripes, done: Done) -> Progress {
+    pub fn new(stripes: Stripes, done: Done) -> Progress {
         let next = stripes.iter().map(|stripe| done.below[stripe]).min().unwrap_or(i64::MAX);
-        let left: BTreeSet<i64> = done.left_in(partition, stripes).collect();
+        let left: BTreeSet<i64> = done.left_in(stripes).collect();
         let (again, begun, committed) = (left.clone(), done.below, done);
         let (withheld, reads_from) = (Vec::new(), None);
-        Progress { partition, stripes, next, left, again, withheld, reads_from, begun, committed }
+        Progress { stripes, next, left, again, withheld, reads_from, begun, committed }
     }
 
     /// The stripes are divided again. Those that the gateway keeps go on as they are, unless
@@ -192,18 +188,13 @@ impl Progress {
         });
         let kept = Stripes(kept.fold(0, |kept, stripe| kept | 1 << stripe));
         let committed = done.clone();
-        let is_kept = |offset: &i64| kept.has(stripe_of(self.partition, *offset));
+        let is_kept = |offset: &i64| kept.has(stripe_of(*offset));
         kept.iter().for_each(|stripe| done.below[stripe] = self.begun[stripe].max(self.next));
         done.left.retain(|offset| !is_kept(offset));
-        let mut new = Progress { committed, ..Progress::new(self.partition, stripes, done) };
+        let mut new = Progress { committed, ..Progress::new(stripes, done) };
         new.left.extend(self.left.iter().filter(|offset| is_kept(offset)));
         new.again.extend(self.again.iter().filter(|offset| is_kept(offset)));
         new
-    }
-
-    /// The topic was deleted, and another one has its name.
-    pub fn renewed(&mut self) {
-        *self = Progress::new(self.partition, self.stripes, Done::below(0));
     }
 
     /// From where on there is something to read for it.
@@ -218,7 +209,7 @@ impl Progress {
             return comes_again;
         }
         self.next = offset + 1;
-        let stripe = stripe_of(self.partition, offset);
+        let stripe = stripe_of(offset);
         comes_again || self.stripes.has(stripe) && offset >= self.begun[stripe]
     }
 
@@ -248,28 +239,24 @@ impl Progress {
         let left = self.left.iter().take(LEFT_MAX).copied().collect();
         let mut done = Done { below, left };
         for offset in self.left.iter().skip(LEFT_MAX).rev() {
-            done.below[stripe_of(self.partition, *offset)] = *offset;
+            done.below[stripe_of(*offset)] = *offset;
         }
         done
     }
 
     /// What is to be committed: its own stripes as they are now, and the others as `known` says,
     /// which may be further by now. `None`: nothing is new.
-    pub fn uncommitted(
-        &mut self,
-        topic: &str,
-        known: Option<&CommittedOffset>,
-    ) -> Option<CommittedOffset> {
-        let (done, partition, stripes) = (self.done(), self.partition, self.stripes);
-        if done.is_same(&self.committed, partition, stripes) {
+    pub fn uncommitted(&mut self, known: Option<&CommittedOffset>) -> Option<CommittedOffset> {
+        let (done, stripes) = (self.done(), self.stripes);
+        if done.is_same(&self.committed, stripes) {
             return None;
         }
-        self.committed.take(&done, partition, stripes);
+        self.committed.take(&done, stripes);
         let mut all = known.map_or(Done::below(0), Done::committed);
-        all.take(&done, partition, stripes);
+        all.take(&done, stripes);
         Some(CommittedOffset {
-            topic: topic.into(),
-            partition,
+            topic: super::LOG.into(),
+            partition: 0,
             offset: all.lowest(),
             leader_epoch: -1,
             metadata: all.metadata(),
@@ -278,7 +265,7 @@ impl Progress {
 
     /// Whether there is something to commit.
     pub fn has_news(&self) -> bool {
-        !self.done().is_same(&self.committed, self.partition, self.stripes)
+        !self.done().is_same(&self.committed, self.stripes)
     }
 }
 
@@ -311,7 +298,7 @@ mod tests {
         for (from, step) in [(0, 1), (7, 2), (1_000_000, 3), (5, 4), (0, 10), (1, 60)] {
             for stripes in &divided {
                 let offsets = (0..300).map(|number| from + number * step);
-                let count = offsets.filter(|offset| stripes.has(stripe_of(2, *offset))).count();
+                let count = offsets.filter(|offset| stripes.has(stripe_of(*offset))).count();
                 assert!((85..115).contains(&count), "{count} of 300, each {step}");
             }
         }

@@ -1,258 +1,188 @@
-//! The state of one subscriber: its subscriptions, its offset in each partition, and its messages
-//! in flight.
-//!
-//! | state in a partition | event | then |
-//! |---|---|---|
-//! | up to date | a message | it is sent |
-//! | up to date | there is no room in its window or its output, or its connection ends | behind |
-//! | behind | there is room again | it is sent what it missed, from its offset on |
-//! | behind | its offset reaches that of the new messages | up to date |
+//! The state of one subscriber, connected or offline.
 
-use super::filters::{Options, is_match};
-use super::replay;
+use super::entry::{Origin, Source};
+use super::jobs::{Job, Task};
+use super::queue::{Queue, Slot};
+use super::subscriptions::Subscriptions;
 use super::window::Window;
-use crate::ingest::{PartitionHandle, TopicNumber};
+use super::{Guard, capacity::OFFLINE_BYTES_MAX};
 use crate::mqtt::packet::Version;
 use crate::slab::Key;
+use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
-/// Messages that wait for acknowledgements, whatever a client allows.
+/// The most messages in flight, whatever a client allows.
 const WINDOW_MAX: u16 = 100;
 
-/// Output that a client does not take: with more it falls behind, and what has QoS 0 is dropped.
-pub(crate) const OUTPUT_BYTES_MAX: usize = 64 << 10;
-
-/// A client that has acknowledged nothing for so long waits for more.
-pub(crate) const REST: Duration = Duration::from_millis(50);
+/// Topics that are remembered as superseded. Beyond it a client may get a retained message, then
+/// older live ones, and the newest again.
+const SUPERSEDED_MAX: usize = 1_000;
 
 #[derive(Debug)]
-pub(crate) struct Subscriber {
+pub(super) struct Subscriber {
     pub session: Key,
-    /// Who its own messages come from.
     pub client_id: Rc<str>,
-    /// Stands in front of the topics that it gets.
-    pub prefix: Option<Rc<str>>,
-    pub subscriptions: Vec<(Box<str>, Options)>,
-    /// Subscriptions that were made while it was behind: older messages are not for them.
-    pub since: Vec<Since>,
-    /// What its filters take up in memory.
-    pub filters_bytes: usize,
-    /// The topics of the log that its messages may be in.
-    pub topics: Vec<TopicNumber>,
+    pub is_persistent: bool,
+    pub subscriptions: Subscriptions,
+    pub queue: Queue,
     pub window: Window,
-    /// Partitions in which the begin of what it wants replayed is still being looked for.
-    pub replays_waiting: usize,
-    /// Of packets that wait for the session's record.
-    pub held_bytes: usize,
-    /// It waits for a large message, for which there was no room.
-    pub wants_large: bool,
-    /// Where it is behind.
-    pub cursors: Vec<Cursor>,
-    /// When its client has acknowledged something last while there was more for it.
-    pub acknowledged_at: Option<Instant>,
-    pub link: Option<Link>,
-    /// It gets what it misses while it is away.
-    pub lasts: bool,
+    /// Messages below this offset are copied into the session's record, and the log may drop them.
+    pub parked_below: i64,
+    /// The offset after the last message that it was sent from the log.
+    pub sent_below: i64,
+    /// The size of the message at which the last read stopped for lack of memory.
+    pub stalled_bytes: u32,
+    pub online: Option<Box<Online>>,
 }
 
-/// From where on a partition's messages are for a subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Since {
-    pub filter: Box<str>,
-    pub place: PartitionHandle,
-    pub offset: i64,
+/// The part of a subscriber that exists only while its client is connected.
+#[derive(Debug)]
+pub(super) struct Online {
+    pub link: Link,
+    /// The end of the delivery log when the client connected. Older QoS 0 messages are not sent.
+    pub since: i64,
+    /// Packets that wait for the session's record, each run with the version that it waits for;
+    /// `None` until that record is made.
+    pub staged: VecDeque<(Option<u32>, Vec<u8>)>,
+    /// The number of the newest job, while any may still wait.
+    pub last_job: Option<u64>,
+    /// Topics with a live retained message in the queue, and the newest job before it. That job and
+    /// earlier ones skip the topic, since the client is about to get a newer message.
+    pub superseded: HashMap<Box<str>, u64>,
 }
 
-/// What there is room for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
-    /// Bytes that wait for the client's socket.
-    pub output: usize,
-    /// Bytes of large messages that wait for all clients' sockets.
-    pub large: usize,
-    /// Bytes of the message.
-    pub message: usize,
-    pub limits: OutputLimits,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OutputLimits {
-    /// Bytes that one client may have unread. Messages of this size and more are large: they go out
-    /// one at a time.
-    pub each: usize,
-    /// Bytes of large messages that all clients may have unread. One message may exceed it.
-    pub large: usize,
-}
-
-impl Room {
-    pub fn is_large(&self) -> bool {
-        self.message >= self.limits.each
-    }
-}
-
-/// Its connection.
-#[derive(Clone, Copy, Debug)]
+/// A subscriber's connection, and the limits of its client.
+#[derive(Clone, Debug)]
 pub(crate) struct Link {
     pub connection: Key,
     pub version: Version,
-    /// The client's Receive Maximum.
     pub receive_maximum: u16,
-    /// Larger packets are not for it.
+    /// Larger messages are dropped (MQTT-3.1.2-25).
     pub packet_bytes_max: u32,
+    /// Set when the other side is a broker.
+    pub bridge: Option<Rc<dyn Bridge>>,
 }
 
-/// How far it is in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cursor {
-    pub place: PartitionHandle,
-    pub next: i64,
-    /// What stands below was sent before; it is sent again if it was not acknowledged.
-    pub new_from: i64,
-    /// It takes part in what is being read of the partition.
-    pub reads: bool,
+/// Adapts messages to the broker that a source publishes to.
+pub(crate) trait Bridge: std::fmt::Debug {
+    /// The topic under which a message is published there.
+    fn remote_topic(&self, topic: &str) -> String;
 }
 
 impl Subscriber {
-    /// It wants what a partition has from an offset on, up to `end`, where the new messages begin.
-    pub fn goes_back(&mut self, place: PartitionHandle, offset: i64, end: i64) {
-        match self.cursor(place) {
-            Some(cursor) => (cursor.next, cursor.reads) = (cursor.next.min(offset), false),
-            None => {
-                self.cursors.push(Cursor { place, next: offset, new_from: end, reads: false });
+    pub fn new(session: Key, client_id: Rc<str>, is_persistent: bool) -> Subscriber {
+        Subscriber {
+            session,
+            client_id,
+            is_persistent,
+            subscriptions: Subscriptions::default(),
+            queue: Queue::default(),
+            window: Window::default(),
+            parked_below: 0,
+            sent_below: 0,
+            stalled_bytes: 0,
+            online: None,
+        }
+    }
+
+    /// The memory of its messages, and whether it counts as connected.
+    pub fn memory(&self) -> (bool, usize) {
+        (self.online.is_some(), self.queue.memory_bytes() + self.window.memory_bytes())
+    }
+
+    pub fn has_window_room(&self) -> bool {
+        let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));
+        self.window.in_flight() < usize::from(max)
+    }
+
+    /// Whether a message at this offset of the log is sent although its QoS is 0.
+    pub fn was_online_at(&self, offset: i64) -> bool {
+        self.online.as_ref().is_some_and(|online| online.since <= offset)
+    }
+
+    /// Whether no message waits for it or for its acknowledgement.
+    pub fn is_drained(&self) -> bool {
+        self.queue.is_empty() && self.window.iter().next().is_none()
+    }
+
+    /// The lowest offset that the delivery log must keep for it.
+    pub fn pin(&self) -> Option<i64> {
+        let backlog = self.queue.backlog().map(|backlog| backlog.offsets.start);
+        let sent = self.window.unacknowledged().filter_map(|sent| sent.origin.log_offset());
+        let held = self.queue.items().filter_map(|item| item.logged_at());
+        let unparked = sent.chain(held).filter(|offset| *offset >= self.parked_below);
+        // A clean session gets nothing twice, so memory is enough for what it holds.
+        let stored = self.is_persistent.then(|| unparked.min()).flatten();
+        stored.into_iter().chain(backlog).min()
+    }
+
+    /// The record that has to be read before anything more can be sent.
+    pub fn blocking_read(&self) -> Option<Origin> {
+        self.online.as_ref()?;
+        if let Some(again) = self.window.first_again() {
+            return again.copy.is_none().then(|| again.origin.clone());
+        }
+        match self.queue.front()? {
+            Slot::Job(job) => job.next(),
+            Slot::Message(_) => None,
+        }
+    }
+
+    /// Notes that a live message with the retain flag is in the queue, behind all jobs.
+    pub fn supersede(&mut self, topic: &str) {
+        let Some(online) = &mut self.online else { return };
+        if let Some(job) = online.last_job.filter(|_| online.superseded.len() < SUPERSEDED_MAX) {
+            online.superseded.insert(topic.into(), job);
+        }
+    }
+
+    /// Adds a job behind the waiting messages.
+    pub fn push_job(&mut self, mut job: Box<Job>) {
+        if let (Task::Retained(task), Some(online)) = (&mut job.task, &mut self.online) {
+            task.number = online.last_job.map_or(0, |last| last + 1);
+            online.last_job = Some(task.number);
+        }
+        self.queue.push_job(job);
+    }
+
+    /// Attaches a connection. History comes first, because it is older than anything in the log.
+    /// Retained messages come last, so that no waiting message replaces a newer state.
+    pub fn connect(&mut self, link: Link, log_end: i64, mut sync: impl FnMut() -> u64) {
+        let (staged, superseded) = (VecDeque::new(), HashMap::new());
+        let online = Online { link, since: log_end, staged, last_job: None, superseded };
+        (self.online, self.stalled_bytes) = (Some(Box::new(online)), 0);
+        let mut history = Vec::new();
+        for mut job in self.queue.take_jobs() {
+            match &mut job.task {
+                Task::Retained(task) => {
+                    task.sync = sync();
+                    self.push_job(Box::new(job));
+                }
+                _ => history.push(Box::new(job)),
             }
         }
+        history.into_iter().rev().for_each(|job| self.queue.push_front(Slot::Job(job)));
     }
 
-    pub fn cursor(&mut self, place: PartitionHandle) -> Option<&mut Cursor> {
-        self.cursors.iter_mut().find(|cursor| cursor.place == place)
-    }
-
-    pub fn is_behind(&self, place: PartitionHandle) -> bool {
-        self.cursors.iter().any(|cursor| cursor.place == place)
-    }
-
-    /// A subscription is new. Of each partition that it may find messages in: how far everybody is
-    /// who is up to date, and up to where messages were published before.
-    pub fn begins(
-        &mut self,
-        filter: &str,
-        places: impl Iterator<Item = (PartitionHandle, i64, i64)>,
-    ) {
-        for (place, next, end) in places {
-            if end > next || self.is_behind(place) {
-                self.since.push(Since { filter: filter.into(), place, offset: end.max(next) });
-            }
-        }
-    }
-
-    /// A message is the newest of a partition: where that is up to date, what is said of older ones
-    /// is of no use any more.
-    pub fn is_at(&mut self, place: PartitionHandle, offset: i64) {
-        if !self.since.is_empty() && !self.is_behind(place) {
-            self.since.retain(|since| since.place != place || since.offset > offset);
-        }
-    }
-
-    /// Whether a message is older than one of its subscriptions.
-    pub fn has_newer(&self, place: PartitionHandle, offset: i64) -> bool {
-        self.since.iter().any(|since| since.place == place && offset < since.offset)
-    }
-
-    /// The subscriptions that match a message and are not newer.
-    pub fn older(
-        &self,
-        topic: &str,
-        place: PartitionHandle,
-        offset: i64,
-    ) -> impl Iterator<Item = Options> {
-        let is_newer = move |filter: &str| {
-            let mut since = self.since.iter().filter(|since| since.place == place);
-            since.any(|since| *since.filter == *filter && offset < since.offset)
-        };
-        let matches = |path: &str| is_match(replay::filter(path), topic);
-        let matching = self.subscriptions.iter().filter(move |(path, _)| matches(path));
-        matching.filter(move |(filter, _)| !is_newer(filter)).map(|(_, options)| *options)
-    }
-
-    /// Whether one more message may be sent that has to be acknowledged.
-    pub fn has_room(&mut self, room: &Room) -> bool {
-        room.output.saturating_add(self.held_bytes) < room.limits.each
-            && self.window.in_flight() < self.window_max()
-            && self.has_room_for_large(room)
-    }
-
-    /// Whether a message may go out that is large, if it is.
-    pub fn has_room_for_large(&mut self, room: &Room) -> bool {
-        let is_alone = room.output == 0 && self.held_bytes == 0;
-        let all = room.large.saturating_add(room.message);
-        let has_room = is_alone && (room.large == 0 || all <= room.limits.large);
-        self.wants_large = room.is_large() && !has_room;
-        !self.wants_large
-    }
-
-    /// Whether it is worth reading on for it: half of its window is free, or its client waits for
-    /// more before it acknowledges the rest, as those do who write in batches.
-    pub fn has_room_again(&self, room: &Room, now: Instant) -> bool {
-        let window = self.window_max();
-        let output = room.output.saturating_add(self.held_bytes);
-        let large = !self.wants_large || output == 0 && room.large <= room.limits.large / 2;
-        let in_flight = self.window.in_flight();
-        let rests =
-            self.acknowledged_at.is_some_and(|at| now.saturating_duration_since(at) >= REST);
-        window > 0
-            && output < room.limits.each / 2
-            && (in_flight <= window / 2 || in_flight < window && rests)
-            && large
-    }
-
-    fn window_max(&self) -> usize {
-        self.link.map_or(0, |link| usize::from(link.receive_maximum.min(WINDOW_MAX)))
-    }
-
-    /// Whether it is sent what it missed at an offset now. Where there is no room it stops there.
-    pub fn may_have(&mut self, place: PartitionHandle, offset: i64, room: &Room) -> bool {
-        let has_room = self.has_room(room);
-        let Some(cursor) = self.cursor(place).filter(|one| one.reads && one.next <= offset) else {
-            return false;
-        };
-        if !has_room {
-            (cursor.reads, cursor.next) = (false, offset);
-        }
-        has_room
-    }
-
-    /// Whether it had its turn there before: then it gets only what it has not acknowledged, or
-    /// wants to be replayed.
-    pub fn is_old(&self, place: PartitionHandle, offset: i64) -> bool {
-        self.cursors.iter().any(|cursor| cursor.place == place && offset < cursor.new_from)
-    }
-
-    pub fn is_replayed(&self, place: PartitionHandle, offset: i64) -> bool {
-        self.is_old(place, offset) && !self.window.is_again(place, offset)
-    }
-
-    /// From now on it is behind, from an offset on. What it did not acknowledge lies below.
-    pub fn falls_behind(&mut self, place: PartitionHandle, from: i64) {
-        match self.cursor(place) {
-            Some(cursor) => cursor.reads = false,
-            None => self.cursors.push(Cursor { place, next: from, new_from: from, reads: false }),
-        }
-    }
-
-    /// Its connection is gone: what was not acknowledged is looked for once more.
-    pub fn step_back(&mut self) {
+    /// Detaches the connection, and keeps at most `bytes_max` of messages in memory.
+    pub fn disconnect(&mut self, bytes_max: usize) {
+        (self.online, self.stalled_bytes) = (None, 0);
         self.window.disconnected();
-        self.held_bytes = 0;
-        let Subscriber { window, cursors, since, .. } = self;
-        for cursor in &mut *cursors {
-            cursor.reads = false;
-            cursor.new_from = cursor.new_from.max(cursor.next);
-            let again = window.first_again(cursor.place);
-            cursor.next = again.map_or(cursor.next, |again| again.min(cursor.next));
+        if !Guard::Window.holds() {
+            self.window = Window::default();
         }
-        since.retain(|since| {
-            cursors.iter().any(|cursor| cursor.place == since.place && cursor.next < since.offset)
-        });
+        let jobs = self.queue.take_jobs();
+        self.queue.retain(|item| item.logged_at().is_some());
+        self.queue.unload(bytes_max.min(OFFLINE_BYTES_MAX), self.parked_below);
+        jobs.into_iter().rev().for_each(|job| self.queue.push_front(Slot::Job(Box::new(job))));
+        if self.memory().1 > bytes_max {
+            let parked_below = self.parked_below;
+            self.window.retain(|sent| {
+                let is_parked =
+                    sent.origin.source == Source::Log && sent.origin.offset < parked_below;
+                sent.copy.take_if(|_| !is_parked);
+                true
+            });
+        }
     }
 }

@@ -1,5 +1,4 @@
-//! Messages in flight: sent with QoS 1 or 2 and not acknowledged. Each has a packet identifier and
-//! its offset in the log, from where it is sent again.
+//! Messages in flight: sent with QoS 1 or 2 and not yet acknowledged.
 //!
 //! | state | event | then |
 //! |---|---|---|
@@ -7,141 +6,156 @@
 //! | sent, QoS 2 | PUBREC | released: a PUBREL follows |
 //! | released | PUBCOMP | forgotten |
 //! | sent | the connection ends | to be sent again, with the same identifier (MQTT-4.4.0-1) |
-//! | to be sent again | the log has it no longer | QoS 1: forgotten; QoS 2: released |
-//! | released | the client comes back | its PUBREL is sent again |
+//! | to be sent again | its record is gone | QoS 1: forgotten; QoS 2: released |
+//! | released | the client reconnects | its PUBREL is sent again |
 
-use crate::ingest::PartitionHandle;
+use super::entry::{Entry, Origin};
+use super::queue::{ITEM_BYTES, Terms};
 use std::collections::VecDeque;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sent {
+#[derive(Clone, Debug)]
+pub(super) struct Sent {
     pub packet_identifier: u16,
-    pub qos: u8,
-    pub place: PartitionHandle,
-    pub offset: i64,
     pub state: State,
+    pub terms: Terms,
+    pub origin: Origin,
+    /// The message, if it is small. Otherwise it is read from its origin when it is needed again.
+    pub copy: Option<Entry>,
+    pub is_command: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(super) enum State {
     Sent,
-    /// The connection is gone on which it was sent.
+    /// The connection on which it was sent has ended.
     Again,
-    /// The client has it; its PUBCOMP is waited for.
+    /// The client has it, and its PUBCOMP is pending.
     Released,
 }
 
 /// In the order in which they were sent.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
+#[derive(Debug, Default)]
+pub(super) struct Window {
     sent: VecDeque<Sent>,
-    /// Packet identifiers of messages of shared subscriptions, which are sent again to anybody.
+    /// Packet identifiers of messages of shared subscriptions, which any member may get again.
     shared: Vec<u16>,
+    copies_bytes: u32,
+    again_count: u16,
     last: u16,
 }
 
-impl Window {
-    /// As it was stored.
-    pub fn restored(sent: impl IntoIterator<Item = Sent>) -> Window {
-        let sent: VecDeque<Sent> = sent.into_iter().collect();
-        let last = sent.back().map_or(0, |sent| sent.packet_identifier);
-        Window { sent, shared: Vec::new(), last }
+impl Sent {
+    fn copy_bytes(&self) -> u32 {
+        self.copy.as_ref().map_or(0, |entry| (entry.size() + ITEM_BYTES) as u32)
     }
+}
 
+impl Window {
     pub fn iter(&self) -> impl Iterator<Item = &Sent> {
         self.sent.iter()
     }
 
-    /// Those that count against the client's Receive Maximum.
+    /// Messages that the client may not have received yet.
+    pub fn unacknowledged(&self) -> impl Iterator<Item = &Sent> {
+        self.sent.iter().filter(|sent| sent.state != State::Released)
+    }
+
+    /// The number of messages that count against the client's Receive Maximum.
     pub fn in_flight(&self) -> usize {
-        self.shared.len() + self.sent.iter().filter(|sent| sent.state != State::Again).count()
+        self.shared.len() + self.sent.len() - usize::from(self.again_count)
     }
 
-    /// A message is sent for the first time; returns its packet identifier.
-    pub fn send(&mut self, place: PartitionHandle, offset: i64, qos: u8) -> u16 {
-        let packet_identifier = self.next_identifier();
-        let state = State::Sent;
-        self.sent.push_back(Sent { packet_identifier, qos, place, offset, state });
-        packet_identifier
+    pub fn memory_bytes(&self) -> usize {
+        self.copies_bytes as usize
     }
 
-    /// The same with QoS 1 for a message of a shared subscription.
-    pub fn send_shared(&mut self) -> u16 {
-        let packet_identifier = self.next_identifier();
-        self.shared.push(packet_identifier);
-        packet_identifier
-    }
-
-    fn next_identifier(&mut self) -> u16 {
-        let mut next = self.last;
+    pub fn next_identifier(&mut self) -> u16 {
         loop {
-            next = next.checked_add(1).unwrap_or(1);
-            let is_used = self.sent.iter().any(|sent| sent.packet_identifier == next);
-            if !is_used && !self.shared.contains(&next) {
-                break;
+            self.last = self.last.checked_add(1).unwrap_or(1);
+            let is_used = self.sent.iter().any(|sent| sent.packet_identifier == self.last);
+            if !is_used && !self.shared.contains(&self.last) {
+                return self.last;
             }
         }
-        self.last = next;
-        next
     }
 
-    /// A message that was sent on an earlier connection, if it was not acknowledged: its packet
-    /// identifier and QoS.
-    pub fn again(&mut self, place: PartitionHandle, offset: i64) -> Option<(u16, u8)> {
-        let is_it = |sent: &&mut Sent| (sent.place, sent.offset) == (place, offset);
-        let mut again = self.sent.iter_mut().filter(|sent| sent.state == State::Again);
-        // A retained message may have been sent for several subscriptions.
-        let sent = again.find(is_it)?;
+    pub fn push(&mut self, sent: Sent) {
+        self.last = sent.packet_identifier;
+        self.copies_bytes += sent.copy_bytes();
+        self.again_count += u16::from(sent.state == State::Again);
+        self.sent.push_back(sent);
+    }
+
+    pub fn push_shared(&mut self, packet_identifier: u16) {
+        self.shared.push(packet_identifier);
+    }
+
+    /// The next message to be sent again.
+    pub fn first_again(&self) -> Option<&Sent> {
+        (self.again_count > 0).then(|| self.iter().find(|sent| sent.state == State::Again))?
+    }
+
+    /// Marks [`Window::first_again`] as sent, and drops its copy unless `keeps` wants it.
+    pub fn resend(&mut self, keeps: impl Fn(&Entry) -> bool) {
+        let Some(sent) = self.sent.iter_mut().find(|sent| sent.state == State::Again) else {
+            return;
+        };
         sent.state = State::Sent;
-        Some((sent.packet_identifier, sent.qos))
+        sent.copy.take_if(|copy| !keeps(copy));
+        self.recount();
     }
 
-    /// PUBACK, or a PUBREC that refuses the message. Whether it was known.
+    /// Handles a PUBACK, or a PUBREC that rejects the message. Returns whether it was in flight.
     pub fn acknowledged(&mut self, packet_identifier: u16, qos: u8) -> bool {
         if let Some(at) = self.shared.iter().position(|shared| *shared == packet_identifier) {
             self.shared.remove(at);
             return true;
         }
-        let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier && sent.qos == qos;
-        let at = self.sent.iter().position(|sent| is_it(sent) && sent.state == State::Sent);
-        at.and_then(|at| self.sent.remove(at)).is_some()
+        self.remove(packet_identifier, |sent| sent.terms.qos == qos && sent.state == State::Sent)
     }
 
-    /// PUBREC. Whether the identifier is known.
+    /// Handles a PUBREC. Returns whether the identifier is known.
     pub fn received(&mut self, packet_identifier: u16) -> bool {
-        let known = |sent: &&mut Sent| sent.packet_identifier == packet_identifier && sent.qos == 2;
-        let known = self.sent.iter_mut().find(known);
-        known.map(|sent| sent.state = State::Released).is_some()
+        let is_it =
+            |sent: &&mut Sent| sent.packet_identifier == packet_identifier && sent.terms.qos == 2;
+        let Some(sent) = self.sent.iter_mut().find(is_it) else { return false };
+        self.copies_bytes -= sent.copy_bytes();
+        self.again_count -= u16::from(sent.state == State::Again);
+        (sent.state, sent.copy) = (State::Released, None);
+        true
     }
 
-    /// PUBCOMP. Whether the identifier was released.
+    /// Handles a PUBCOMP. Returns whether the identifier was released.
     pub fn completed(&mut self, packet_identifier: u16) -> bool {
-        let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier;
-        let at = self.sent.iter().position(|sent| is_it(sent) && sent.state == State::Released);
-        at.and_then(|at| self.sent.remove(at)).is_some()
+        self.remove(packet_identifier, |sent| sent.state == State::Released)
     }
 
-    /// The connection is gone.
     pub fn disconnected(&mut self) {
-        self.shared.clear();
-        for sent in self.sent.iter_mut().filter(|sent| sent.state == State::Sent) {
-            sent.state = State::Again;
-        }
+        self.shared = Vec::new();
+        self.retain(|sent| {
+            if sent.state == State::Sent {
+                sent.state = State::Again;
+            }
+            true
+        });
+        self.sent.shrink_to_fit();
     }
 
-    /// Where a partition has to be read from, so that everything that has to be sent again is.
-    pub fn first_again(&self, place: PartitionHandle) -> Option<i64> {
-        let again = self.sent.iter().filter(|sent| sent.state == State::Again);
-        again.filter(|sent| sent.place == place).map(|sent| sent.offset).min()
-    }
-
-    pub fn is_again(&self, place: PartitionHandle, offset: i64) -> bool {
-        let mut again = self.sent.iter().filter(|sent| sent.state == State::Again);
-        again.any(|sent| (sent.place, sent.offset) == (place, offset))
-    }
-
-    /// Keeps those that `stays` says.
+    /// Changes messages in place, and keeps those for which `stays` returns true.
     pub fn retain(&mut self, stays: impl FnMut(&mut Sent) -> bool) {
         self.sent.retain_mut(stays);
+        self.recount();
+    }
+
+    fn remove(&mut self, packet_identifier: u16, is_it: impl Fn(&Sent) -> bool) -> bool {
+        let at = self.iter().position(|it| it.packet_identifier == packet_identifier && is_it(it));
+        let Some(sent) = at.and_then(|at| self.sent.remove(at)) else { return false };
+        self.copies_bytes -= sent.copy_bytes();
+        true
+    }
+
+    fn recount(&mut self) {
+        self.copies_bytes = self.iter().map(Sent::copy_bytes).sum();
+        self.again_count = self.iter().filter(|sent| sent.state == State::Again).count() as u16;
     }
 }

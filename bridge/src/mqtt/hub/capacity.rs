@@ -20,12 +20,8 @@ impl Hub {
         if !publish.retain || publish.payload.is_empty() {
             return true;
         }
-        // Retained messages are counted by reading their topic.
-        if self.ingest.is_open(self.retained_topic) {
-            self.delivery.read_retained(self.ingest.place(self.retained_topic, b""));
-        }
         let (max, bytes_max) = (self.settings.retained_max, self.settings.memory.retained_bytes());
-        let retained = &mut self.delivery.retained;
+        let retained = self.delivery.retained_mut();
         if retained.has(topic) {
             return true;
         }
@@ -52,7 +48,7 @@ impl Hub {
 
     /// Answers an MQTT 5 publish of QoS 1 or 2 with "quota exceeded".
     pub(super) fn reject_over_quota(&mut self, key: Key, publish: &Publish) {
-        self.counters.publishes_refused.fetch_add(1, Relaxed);
+        self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
         let Some(connection) = self.connections.get_mut(key) else { return };
         let answer = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
         let number =
@@ -68,27 +64,27 @@ impl Hub {
         );
     }
 
-    /// Whether one more session may be kept. Where there are too many, the one that was left
-    /// longest makes room, if nothing is lost with it: its client finds a new one.
+    /// Whether one more session may be kept. At the limit an offline session makes room if no
+    /// message waits for it: the oldest without subscriptions, or else the oldest with some.
     pub(super) fn has_place_for_session(&mut self) -> bool {
-        if self.lasting_count < self.settings.sessions_max {
+        if self.sessions.persistent_count() < self.settings.sessions_max {
             return true;
         }
         limit_reached!(
             "mqtt: there are {} persistent sessions, which is mqtt.sessions_max: a new one \
-             replaces the one that has been offline longest, or is rejected if all are in use",
+             replaces an offline one for which no message waits, or is rejected if there is none",
             self.settings.sessions_max
         );
-        let left = self.sessions.iter_mut().filter(|(_, session)| {
-            session.lasts() && session.connection.is_none() && session.holds_nothing()
+        let unused = self.sessions.iter().filter(|(_, session)| {
+            session.lasts()
+                && session.connection.is_none()
+                && session.holds_nothing()
+                && session.subscriber.is_none_or(|it| self.delivery.is_drained(it))
+                && !super::republish::is_of_source(&session.client_id)
         });
-        let oldest = left.min_by_key(|(_, session)| session.ended);
-        let (ended, oldest) = oldest.map(|(key, session)| (session.ended, key)).unzip();
-        let oldest = self.wake_oldest(ended.flatten()).or(oldest);
-        if let Some(oldest) = oldest {
-            self.forget(oldest);
-        }
-        oldest.is_some()
+        let oldest =
+            unused.min_by_key(|(_, session)| (session.subscriber.is_some(), session.ended));
+        oldest.map(|(key, _)| key).inspect(|key| self.forget(*key)).is_some()
     }
 
     /// Checks that there is memory for a client's will, which replaces the one that it has.
@@ -97,7 +93,7 @@ impl Hub {
         if bytes <= SMALL_WILL_BYTES {
             return Ok(());
         }
-        let others = self.sessions.iter_mut().filter(|(_, one)| *one.client_id != *client_id);
+        let others = self.sessions.iter().filter(|(_, one)| *one.client_id != *client_id);
         let sizes = others.filter_map(|(_, one)| Some(one.will.as_ref()?.will.packet.len()));
         let held: usize = sizes.filter(|bytes| *bytes > SMALL_WILL_BYTES).sum();
         let max = self.settings.memory.wills_bytes();

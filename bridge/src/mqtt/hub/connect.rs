@@ -1,12 +1,12 @@
 //! How connections begin and end, and what that means for their sessions.
 
-use super::{Hub, Step, Trim};
+use super::{Hub, Step};
 use crate::ingest::Ticket;
-use crate::mqtt::clock::earlier;
 use crate::mqtt::connection::access::Owner;
 use crate::mqtt::connection::{Blocked, Phase};
 use crate::mqtt::packet::{Connack, Connect, Refusal, Version, Will, connack, disconnect, reason};
 use crate::mqtt::session::{Release, Session, SessionWill, WillState};
+use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,7 +50,7 @@ impl Hub {
         }
         let expiry_max = self.settings.session_expiry_max;
         let expiry = connect.session_expiry.unwrap_or(expiry_max).min(expiry_max);
-        let known = self.by_client.get(&*client_id).copied();
+        let known = self.sessions.find(&*client_id);
         let session_key = match known {
             Some(session) => session,
             None if expiry > 0 && !self.has_place_for_session() => {
@@ -84,8 +84,7 @@ impl Hub {
         if durable {
             self.connected(key);
         } else {
-            connection.blocked = Some(Blocked::Session);
-            self.blocked.push(key);
+            self.connections.block(key, Blocked::Session);
         }
         Ok(Step::Taken)
     }
@@ -104,16 +103,14 @@ impl Hub {
     fn is_rival(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
         const OFTEN: u32 = 5;
         const PAUSE: Duration = Duration::from_secs(2);
-        let session = self.by_client.get(client_id).and_then(|key| self.sessions.get(*key));
+        let session = self.sessions.of_client(client_id);
         let Some(old) = session.and_then(|session| session.connection) else { return false };
         match self.connections.get(key) {
             Some(connection) if connection.extras.slowed_until.is_some() => return true,
             Some(connection) if !connection.was_slowed => {}
             _ => return false,
         }
-        let rivals = self.rivals.entry(client_id.clone()).or_insert((0, now));
-        rivals.0 += 1;
-        let count = rivals.0;
+        let count = self.connections.count_takeover(client_id, now);
         if count <= OFTEN {
             return false;
         }
@@ -133,7 +130,7 @@ impl Hub {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.extras.slowed_until = Some(now + PAUSE);
         }
-        self.tick_before = earlier(self.tick_before, Some(now + PAUSE));
+        self.tick_by(Some(now + PAUSE));
         true
     }
 
@@ -153,12 +150,12 @@ impl Hub {
         if !self.is_session_here(client_id) {
             return Some(Blocked::Elsewhere);
         }
-        let known = self.by_client.get(client_id).copied();
+        let known = self.sessions.find(client_id);
         if let Some(old) = known.and_then(|session| self.sessions.get(session)?.connection) {
             self.take_over(old, connect, now);
         }
         // Taking over may have ended the session.
-        let known = self.by_client.get(client_id).copied();
+        let known = self.sessions.find(client_id);
         if let Some(session) = known.filter(|_| connect.clean_start) {
             let lasts = self.sessions.get(session).is_some_and(Session::lasts);
             self.forget(session);
@@ -166,12 +163,10 @@ impl Hub {
                 self.begins_anew(key, client_id);
             }
         }
-        let place = self.ingest.place(self.sessions_topic, b"");
-        let ended = self.sessions_ended.get(client_id);
-        if ended.is_some_and(|after| *after > self.ingest.done(place)) {
+        if self.sessions.is_ending(client_id, self.ingest.done(self.place(Internal::Sessions))) {
             self.begins_anew(key, client_id);
         }
-        let waits = self.wills_sent.contains(client_id) && !self.ingest.is_full(now);
+        let waits = self.wills.is_unfinished(client_id) && !self.ingest.is_full(now);
         waits.then_some(Blocked::Will)
     }
 
@@ -180,10 +175,8 @@ impl Hub {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.begins_anew = true;
         }
-        let place = self.ingest.place(self.sessions_topic, b"");
-        let (pushed, done) = (self.ingest.pushed(place), self.ingest.done(place));
-        self.sessions_ended.retain(|_, after| *after > done);
-        self.sessions_ended.entry(client_id.clone()).or_insert(pushed);
+        let place = self.place(Internal::Sessions);
+        self.sessions.note_ended(client_id, self.ingest.pushed(place), self.ingest.done(place));
     }
 
     /// The client's identifier, or one that is made for it.
@@ -204,14 +197,12 @@ impl Hub {
             let why = "it has no client identifier and wants its session kept";
             return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
-        Ok((format!("weir-{:016x}", self.ids.next()).into(), true))
+        Ok((format!("weir-{:016x}", self.sessions.next_id()).into(), true))
     }
 
     fn new_session(&mut self, client_id: &Rc<str>) -> Key {
-        let session = Session::new(client_id.clone(), self.ids.next());
-        let key = self.sessions.insert(session);
-        self.by_client.insert(client_id.clone(), key);
-        key
+        let id = self.sessions.next_id();
+        self.sessions.insert(Session::new(client_id.clone(), id))
     }
 
     /// Gives a session its connection; whether the session needs no record that is not durable yet.
@@ -227,7 +218,8 @@ impl Hub {
         let Some(connection) = self.connections.get(key) else { return true };
         let (begins_anew, owner) = (connection.begins_anew, Owner::of(&connection.peer));
         let Some(session) = self.sessions.get_mut(session_key) else { return true };
-        let will = will.map(|will| Box::new(SessionWill { will, state: WillState::Held }));
+        let will =
+            will.map(|will| Box::new(SessionWill { will, state: WillState::Held, missing: None }));
         let (first, has_will) = (!session.stored, will.is_some());
         let changed = session.expiry != expiry || session.will != will || session.owner != owner;
         (session.owner, session.address) = (owner, connection.peer.address);
@@ -236,29 +228,19 @@ impl Hub {
         // While the log is full a will alone is not worth waiting for. And a client that was told
         // that its session is over must not find it again after a cut.
         if first && (expiry > 0 || (has_will || begins_anew) && !is_full) {
-            session.stored = true;
-            self.stored_count += 1;
+            self.sessions.store(session_key);
         }
+        let Some(session) = self.sessions.get_mut(session_key) else { return true };
         let writes = session.stored && (first || changed);
         if writes && (first || has_will) {
             session.admits = session.next_version();
         }
         let durable = !session.stored || session.is_durable(session.admits);
-        self.recount(session_key);
+        self.sessions.recount(session_key);
         if writes {
-            self.write_session(Some(session_key));
+            self.sessions.mark_dirty(Some(session_key));
         }
         durable
-    }
-
-    /// Counts a session among those that outlive their connection, or no longer.
-    pub(crate) fn recount(&mut self, session_key: Key) {
-        let Some(session) = self.sessions.get_mut(session_key) else { return };
-        let lasts = session.lasts();
-        if std::mem::replace(&mut session.counted, lasts) != lasts {
-            self.lasting_count =
-                if lasts { self.lasting_count + 1 } else { self.lasting_count - 1 };
-        }
     }
 
     /// Lets a client in: its session is durable, or needs not be.
@@ -270,9 +252,9 @@ impl Hub {
         answer.auth = scram.map(|it| (it.mechanism.name(), std::mem::take(&mut it.answer)));
         connection.phase = Phase::Open;
         log::debug!("mqtt: client \"{}\" is connected", connection.client_id);
-        self.traffic.clients += 1;
-        let connections = self.counters.connections.load(Relaxed);
-        self.traffic.clients_max = self.traffic.clients_max.max(connections);
+        self.stats.traffic().clients += 1;
+        let connections = self.stats.counters().connections.load(Relaxed);
+        self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
         connack(version.unwrap_or(Version::V4), Ok(answer), self.output(key));
         self.tell_later(key);
         self.resume(key);
@@ -290,7 +272,7 @@ impl Hub {
         {
             // The session goes on before the will's delay is over, so the will is off.
             session.will = None;
-            self.write_session(session_key);
+            self.sessions.mark_dirty(session_key);
         }
         disconnect(version, reason::SESSION_TAKEN_OVER, self.output(old));
         self.end(old, now);
@@ -320,10 +302,10 @@ impl Hub {
         }
         session.expiry = expiry;
         if let Some(subscriber) = session.subscriber {
-            self.delivery.set_lasts(subscriber, session.stored && expiry > 0);
+            self.delivery.set_persistent(subscriber, session.stored && expiry > 0);
         }
-        self.write_session(session_key);
-        session_key.into_iter().for_each(|key| self.recount(key));
+        self.sessions.mark_dirty(session_key);
+        session_key.into_iter().for_each(|key| self.sessions.recount(key));
         Ok(())
     }
 
@@ -338,11 +320,12 @@ impl Hub {
         let was_let_in = !matches!(connection.phase, Phase::Connecting(_));
         connection.phase = Phase::Ended;
         connection.blocked = None;
-        connection.wake(key, &mut self.awake);
         if connection.extras.source.is_none() {
-            self.counters.connections.fetch_sub(1, Relaxed);
+            self.stats.counters().connections.fetch_sub(1, Relaxed);
         }
-        let Some(session_key) = connection.session else { return };
+        let session_key = connection.session;
+        self.connections.wake(key);
+        let Some(session_key) = session_key else { return };
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         (session.connection, session.ended) = (None, Some(now));
         if !session.releases.is_empty() {
@@ -352,42 +335,37 @@ impl Hub {
         let mut due = now + Duration::from_secs(expiry.into());
         if !was_let_in && session.will.take().is_some() {
             // Its client was never told that there is a will.
-            self.write_session(Some(session_key));
-        } else if let Some(SessionWill { will, state }) = session.will.as_deref_mut() {
+            self.sessions.mark_dirty(Some(session_key));
+        } else if let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() {
             due = now + Duration::from_secs(will.delay.min(expiry).into());
             *state = WillState::Due(due);
         }
-        // Its session may fall asleep.
-        let soon = (expiry > 0).then_some(now + Duration::from_secs(1));
-        let due = (due > now).then_some(due);
-        self.tick_before = earlier(earlier(self.tick_before, due), soon);
-        if let Some(subscriber) = subscriber {
-            self.delivery.disconnected(subscriber, &self.ingest);
-        }
+        self.tick_by((due > now).then_some(due));
+        subscriber.into_iter().for_each(|subscriber| self.delivery.disconnected(subscriber));
         if expiry == 0 {
             return self.forget(session_key);
         }
         if subscriber.is_some() && lasts {
-            self.write_session(Some(session_key));
+            self.sessions.mark_dirty(Some(session_key));
         }
         self.send_will(session_key, now);
-        self.settle(Some(session_key));
+        self.come_to_rest(Some(session_key));
     }
 
     /// The socket is closed, too.
     pub fn closed(&mut self, key: Key, now: Instant) {
         self.end(key, now);
         self.release_room(key);
-        let Some(connection) = self.connections.remove(key) else { return };
-        self.delivery.capacity.release_output(connection.counted_bytes);
-        self.delivery.large_bytes -= connection.extras.large_bytes;
+        let Some(mut connection) = self.connections.remove(key) else { return };
+        connection.out.clear();
+        self.delivery.count_output(&mut connection);
         if let Some(source) = connection.extras.source {
             self.sources[source].is_served = None;
         }
     }
 
     /// Once nothing of a session without connection is in flight, a start need not look for it.
-    pub(crate) fn settle(&mut self, session_key: Option<Key>) {
+    pub(super) fn come_to_rest(&mut self, session_key: Option<Key>) {
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         if let Some(session) = session
             && session.connection.is_none()
@@ -395,7 +373,7 @@ impl Hub {
             && session.all_durable()
         {
             session.positions.clear();
-            self.write_session(session_key);
+            self.sessions.mark_dirty(session_key);
         }
         let moving =
             session_key.filter(|key| self.sessions.get(*key).is_some_and(|s| s.moves_to.is_some()));
@@ -406,22 +384,15 @@ impl Hub {
     pub(crate) fn forget(&mut self, session_key: Key) {
         self.send_will_now(session_key);
         let Some(session) = self.sessions.get_mut(session_key) else { return };
-        session.expiry = 0;
-        if let Some(subscriber) = session.subscriber.take() {
-            self.delivery.remove(subscriber, &self.ingest);
-        }
+        session.subscriber.take().into_iter().for_each(|it| self.delivery.remove(it));
         let waits = session.stored && session.will.is_some();
         let client_id = session.client_id.clone();
-        self.delivery.gaps.forget(&client_id);
-        self.recount(session_key);
-        if self.by_client.get(&client_id) == Some(&session_key) {
-            self.by_client.remove(&client_id);
-        }
+        self.sessions.end(session_key);
         if !waits {
             self.clear_left_in(session_key, self.clock);
         }
         if !waits && self.drop_session(session_key) {
-            let next = self.by_client.get(&client_id).and_then(|next| self.sessions.get(*next));
+            let next = self.sessions.of_client(&client_id);
             // A later session of the client has a record in its place.
             if next.is_none_or(|next| !next.stored) {
                 self.push_record(&client_id, None, 0, &[], Ticket::Nobody, self.clock);
@@ -430,38 +401,15 @@ impl Hub {
     }
 
     /// Takes a session out of memory; returns whether it has a record.
-    pub(crate) fn drop_session(&mut self, session_key: Key) -> bool {
-        let Some(session) = self.sessions.get_mut(session_key) else { return false };
-        session.expiry = 0;
-        if let Some(subscriber) = session.subscriber.take() {
-            self.delivery.remove(subscriber, &self.ingest);
-        }
-        self.recount(session_key);
+    pub(super) fn drop_session(&mut self, session_key: Key) -> bool {
         let Some(session) = self.sessions.remove(session_key) else { return false };
-        if self.by_client.get(&session.client_id) == Some(&session_key) {
-            self.by_client.remove(&session.client_id);
-        }
-        self.by_client.shrink_to(4 * self.by_client.len());
-        if let (Some(trim), Some(_)) = (&mut self.trim, session.trim) {
-            *trim = Trim { waiting: trim.waiting.saturating_sub(1), ..*trim };
-        }
-        if session.stored {
-            self.stored_count -= 1;
-        }
+        session.subscriber.into_iter().for_each(|subscriber| self.delivery.remove(subscriber));
         session.stored
-    }
-
-    /// Nothing more is taken from anybody.
-    pub fn stop_reading(&mut self) {
-        for (_, connection) in self.connections.iter_mut() {
-            connection.blocked = Some(Blocked::Stopping);
-        }
-        self.blocked.clear();
     }
 
     /// Whether everything that was taken is in the log, wills included.
     pub fn is_idle(&self) -> bool {
-        self.wills.is_empty() && self.dirty_sessions.is_empty() && self.ingest.is_idle()
+        self.wills.is_empty() && !self.has_unwritten() && self.ingest.is_idle()
     }
 
     /// Everybody is told that the gateway stops. Nobody has taken a will back, so they are
@@ -478,6 +426,10 @@ impl Hub {
                 disconnect(version, reason::SERVER_SHUTTING_DOWN, self.output(key));
             }
             self.end(key, now);
+        }
+        let lagging = self.sessions.iter().filter(|(_, session)| session.record_before.is_some());
+        for key in lagging.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.sessions.mark_dirty(Some(key));
         }
     }
 }

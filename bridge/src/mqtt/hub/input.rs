@@ -11,9 +11,6 @@ use crate::mqtt::connection::{Blocked, OUTPUT_BYTES_MAX, Phase};
 use crate::mqtt::packet::{Framed, Publish, Refusal, Version, frame, reason};
 use crate::slab::Key;
 
-/// A packet up to this size gathers without asking.
-const SMALL_BYTES: usize = 16 << 10;
-
 impl Hub {
     /// Bytes of a connection; returns how many were used. The rest comes again, with more behind
     /// it, or as it is once the connection is no longer blocked.
@@ -34,7 +31,7 @@ impl Hub {
             }
             match self.next_packet(key, &bytes[used..], clock) {
                 Ok(Some((Step::Taken, len))) => used += len,
-                Ok(Some((Step::Wait(why), _))) => self.block(key, why),
+                Ok(Some((Step::Wait(why), _))) => self.connections.block(key, why),
                 Ok(None) => return used,
                 Err(refusal) => self.refuse(key, refusal, clock.now),
             }
@@ -69,7 +66,11 @@ impl Hub {
         let before_login_max = connection.peer.bytes_max().map_or(u32::MAX, |max| max as u32);
         let bytes_max = self.settings.packet_bytes_max.min(before_login_max);
         match frame(bytes, bytes_max) {
-            Ok(Framed::Incomplete(whole)) => match self.has_room_for(key, whole) {
+            Ok(Framed::Incomplete(whole)) => match self.connections.reserve_input(
+                key,
+                whole,
+                self.settings.memory.mqtt_input_bytes(),
+            ) {
                 true => Ok(None),
                 false => Ok(Some((Step::Wait(Blocked::Memory), 0))),
             },
@@ -87,7 +88,7 @@ impl Hub {
                     }
                     _ => self.packet(key, version, first, body, packet, clock.now),
                 }?;
-                self.traffic.packets_received += u64::from(step == Step::Taken);
+                self.stats.traffic().packets_received += u64::from(step == Step::Taken);
                 Ok(Some((step, packet.len())))
             }
             Err(refusal) => match version {
@@ -124,7 +125,7 @@ impl Hub {
         let is_over = oversize.is_over();
         if is_over {
             step = self.publish(key, version, &oversize.publish(version)?, clock)?;
-            self.traffic.packets_received += u64::from(step == Step::Taken);
+            self.stats.traffic().packets_received += u64::from(step == Step::Taken);
         } else {
             skipped = oversize.skip(bytes);
         }
@@ -136,27 +137,6 @@ impl Hub {
         Ok((is_over || skipped > 0).then_some((step, skipped)))
     }
 
-    /// Whether a packet of this size may gather; if so, room is set aside for it.
-    fn has_room_for(&mut self, key: Key, whole: usize) -> bool {
-        let Some(connection) = self.connections.get_mut(key) else { return true };
-        let others = self.partial_bytes - connection.extras.partial_bytes;
-        if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
-            return true;
-        }
-        let max = self.settings.memory.mqtt_input_bytes();
-        if others > 0 && others + whole > max {
-            weir_core::limit_reached!(
-                "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
-                 large ones wait until these have arrived",
-                max >> 20
-            );
-            return false;
-        }
-        connection.extras.partial_bytes = whole;
-        self.partial_bytes = others + whole;
-        true
-    }
-
     /// How much to read at once, where so many bytes are kept: little of those that may have to
     /// wait.
     pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
@@ -166,53 +146,32 @@ impl Hub {
         }
         let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
         let max = self.settings.memory.mqtt_input_bytes();
-        if begun || self.partial_bytes < max / 2 { usize::MAX } else { FEW }
+        if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
     }
 
     /// The packet is complete, or never will be.
-    pub(crate) fn release_room(&mut self, key: Key) {
-        let Some(connection) = self.connections.get_mut(key) else { return };
-        if connection.extras.partial_bytes > 0 {
-            self.partial_bytes -= std::mem::take(&mut connection.extras.partial_bytes);
+    pub(super) fn release_room(&mut self, key: Key) {
+        if self.connections.release_input(key) {
             self.unblock();
         }
     }
 
-    pub(crate) fn block(&mut self, key: Key, why: Blocked) {
-        if let Some(connection) = self.connections.get_mut(key) {
-            connection.blocked = Some(why);
-            // These two are woken by what they wait for.
-            if !matches!(why, Blocked::Output | Blocked::Login) {
-                self.blocked.push(key);
-            }
-        }
-    }
-
-    /// Lets those go on whose reason to wait is gone.
+    /// Resumes the connections that are no longer blocked.
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
-        let has_memory = self.partial_bytes < self.settings.memory.mqtt_input_bytes();
-        let Hub { blocked, connections, awake, ingest, wills, wills_sent, delivery, .. } = self;
-        blocked.retain(|key| {
-            let Some(connection) = connections.get_mut(*key) else { return false };
-            let goes_on = match connection.blocked {
-                Some(Blocked::Room(place)) => ingest.has_room_again(place),
-                Some(Blocked::Window) => connection.pending_count() <= window,
-                Some(Blocked::Session) => matches!(connection.phase, Phase::Open),
-                Some(Blocked::Rival) => connection.extras.slowed_until.is_none(),
-                Some(Blocked::Subscription) => delivery.is_placed(),
-                Some(Blocked::Memory) => has_memory,
-                Some(Blocked::Will) => match connection.phase {
-                    Phase::New => !wills_sent.contains(&connection.client_id),
-                    _ => !wills.iter().any(|will| will.client_id == connection.client_id),
-                },
-                _ => true,
-            };
-            if goes_on {
-                connection.blocked = None;
-                connection.wake(*key, awake);
-            }
-            !goes_on
+        let has_memory = self.connections.input_bytes() < self.settings.memory.mqtt_input_bytes();
+        self.connections.resume(|connection| match connection.blocked {
+            Some(Blocked::Room(place)) => self.ingest.has_room_again(place),
+            Some(Blocked::Window) => connection.pending_count() <= window,
+            Some(Blocked::Session) => matches!(connection.phase, Phase::Open),
+            Some(Blocked::Rival) => connection.extras.slowed_until.is_none(),
+            Some(Blocked::Subscription) => self.delivery.is_synced(connection.extras.sync),
+            Some(Blocked::Memory) => has_memory,
+            Some(Blocked::Will) => match connection.phase {
+                Phase::New => !self.wills.is_unfinished(&connection.client_id),
+                _ => !self.wills.is_due(&connection.client_id),
+            },
+            _ => true,
         });
     }
 }

@@ -16,8 +16,11 @@
 //! telling the password.
 
 use super::Hub;
+use crate::auth::Authority;
 use crate::listen::Admitted;
 use crate::mqtt::clock::earlier;
+use crate::mqtt::connection::Blocked;
+use crate::mqtt::connection::access::Access;
 use crate::mqtt::connection::login::{Login, PROOF_BYTES_MAX};
 use crate::mqtt::delivery::Guard;
 use crate::mqtt::packet::{Connect, Password, Refusal, reason};
@@ -42,31 +45,45 @@ pub(crate) struct Ask {
     pub password: Password,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Logins {
+/// Authenticates clients and authorizes what they do.
+#[derive(Debug)]
+pub(super) struct Auth {
+    access: Access,
     asked: VecDeque<Ask>,
-    under_way: usize,
-    /// That a password can be read on its way was said already.
-    is_plain_said: bool,
+    checks_count: usize,
+    /// Whether the warning about unencrypted passwords has been logged.
+    is_plain_logged: bool,
 }
 
-impl Logins {
-    pub fn has_next(&self) -> bool {
-        self.under_way < CHECKS_MAX && !self.asked.is_empty()
+impl Auth {
+    pub fn new(access: Access) -> Auth {
+        Auth { access, asked: VecDeque::new(), checks_count: 0, is_plain_logged: false }
+    }
+
+    pub fn access(&mut self) -> &mut Access {
+        &mut self.access
+    }
+
+    pub fn authority(&self) -> &Arc<Authority> {
+        self.access.authority()
     }
 
     fn next(&mut self) -> Option<Ask> {
-        let next = if self.has_next() { self.asked.pop_front()? } else { return None };
-        self.under_way += 1;
+        let next = self.asked.pop_front_if(|_| self.checks_count < CHECKS_MAX)?;
+        self.checks_count += 1;
         Some(next)
     }
 }
 
 impl Hub {
+    pub fn authority(&self) -> &Arc<Authority> {
+        self.auth.authority()
+    }
+
     /// Whether everybody has to log in. On the gateway itself, too: there may be a proxy, through
     /// which everybody comes.
     pub fn wants_logins(&self) -> bool {
-        let rights = self.delivery.access.authority().rights();
+        let rights = self.auth.authority().rights();
         !rights.lets_in(&Client { principal: &Principal::Anonymous, host: "" })
     }
 
@@ -92,7 +109,7 @@ impl Hub {
             Login::Refused => return Err(WRONG),
             Login::Unknown => {}
         }
-        let rights = self.delivery.access.rights();
+        let rights = self.auth.access().rights();
         let is_let_in = connection.peer.is_let_in(&rights);
         let user = connect.user.as_deref().filter(|user| !user.is_empty());
         match (user, &connect.password) {
@@ -100,7 +117,7 @@ impl Hub {
                 Some(password) if (1..=PROOF_BYTES_MAX).contains(&password.0.len()) => {
                     connection.peer.login = Login::Asked;
                     let (user, password) = (user.into(), password.clone());
-                    self.logins.asked.push_back(Ask { connection: key, user, password });
+                    self.auth.asked.push_back(Ask { connection: key, user, password });
                     self.is_readable(key);
                 }
                 _ => _ = self.judged(key, user, false, now),
@@ -119,49 +136,44 @@ impl Hub {
     }
 
     /// Whether the session of a client identifier belongs to a user, and that is not who connects.
-    /// Wakes the session.
     pub(crate) fn is_of_another(&mut self, key: Key, client_id: &str) -> bool {
-        self.wake(client_id);
-        let rights = self.delivery.access.rights();
-        let session = self.by_client.get(client_id).and_then(|key| self.sessions.get(*key));
+        let rights = self.auth.access().rights();
+        let session = self.sessions.of_client(client_id);
         let owner = session.map_or_else(|| self.elsewhere.owner(client_id), |s| s.owner.as_ref());
         let Some(connection) = self.connections.get(key) else { return false };
         owner.is_some_and(|owner| {
             let user = Principal::User((*owner.user).into());
-            connection.peer.principal != user
-                && owner.exists(&rights)
-                && self.delivery.has(Guard::Owner)
+            connection.peer.principal != user && owner.exists(&rights) && Guard::Owner.holds()
         })
     }
 
     /// The next password to check; then [`Hub::checked`]. Nobody waits for those of clients that
     /// have given up: after a power cut all devices try again and again.
     pub fn next_login(&mut self) -> Option<Ask> {
-        while let Some(ask) = self.logins.next() {
+        while let Some(ask) = self.auth.next() {
             if self.connections.get(ask.connection).is_some_and(|one| !one.has_ended()) {
                 return Some(ask);
             }
-            self.logins.under_way -= 1;
+            self.auth.checks_count -= 1;
         }
         None
     }
 
     /// A password was checked.
     pub fn checked(&mut self, ask: &Ask, is_right: bool, now: Instant) {
-        self.logins.under_way -= 1;
+        self.auth.checks_count -= 1;
         let connection = self.connections.get_mut(ask.connection);
         if connection.is_some_and(|one| one.peer.login == Login::Asked)
             && self.judged(ask.connection, &ask.user, is_right, now)
-            && let Some(connection) = self.connections.get_mut(ask.connection)
         {
-            connection.login_is_over(ask.connection, &mut self.awake);
+            self.connections.resume_from(ask.connection, Blocked::Login);
         }
     }
 
     /// A client has said all that it has to prove who it is. Whether it is known now; if not, the
     /// answer waits.
     pub(crate) fn judged(&mut self, key: Key, user: &str, is_right: bool, now: Instant) -> bool {
-        let pending = self.delivery.access.authority().pending();
+        let pending = self.auth.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let pause = pending.judged(connection.peer.address, user, is_right, now);
         if is_right {
@@ -178,7 +190,7 @@ impl Hub {
             );
         }
         connection.extras.login_paused_until = Some(now + pause);
-        self.tick_before = earlier(self.tick_before, Some(now + pause));
+        self.tick_by(Some(now + pause));
         false
     }
 
@@ -187,7 +199,7 @@ impl Hub {
         let Some(connection) = self.connections.get(key) else { return };
         let outside = connection.peer.address.filter(|one| !one.to_canonical().is_loopback());
         if let Some(address) = outside.filter(|_| !connection.peer.is_encrypted)
-            && !std::mem::replace(&mut self.logins.is_plain_said, true)
+            && !std::mem::replace(&mut self.auth.is_plain_logged, true)
         {
             log::warn!(
                 "mqtt: {address} sends its password unencrypted: set mqtt.listen_tls, and let \
@@ -198,10 +210,10 @@ impl Hub {
 
     /// Ends the connections of those that may no longer be here. Whether the rights have changed.
     pub fn look_at_rights(&mut self, now: Instant) -> bool {
-        if !self.delivery.access.has_changed() {
+        if !self.auth.access().has_changed() {
             return false;
         }
-        let rights = self.delivery.access.rights();
+        let rights = self.auth.access().rights();
         let others = self.connections.iter_mut().filter(|(_, connection)| {
             let peer = &connection.peer;
             let is_known = matches!(peer.login, Login::Known | Login::Right);
@@ -217,7 +229,7 @@ impl Hub {
 
     /// Answers whose pause is over. When to look again.
     pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
-        let mut next = None;
+        let (mut next, mut over) = (None, Vec::new());
         for (key, connection) in self.connections.iter_mut() {
             let until = connection.extras.login_paused_until;
             if until.is_none_or(|until| until > now) {
@@ -230,8 +242,9 @@ impl Hub {
                 Login::Wrong => Login::Refused,
                 _ => continue,
             };
-            connection.login_is_over(key, &mut self.awake);
+            over.push(key);
         }
+        over.into_iter().for_each(|key| self.connections.resume_from(key, Blocked::Login));
         next
     }
 }

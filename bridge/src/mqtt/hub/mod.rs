@@ -1,155 +1,102 @@
-//! Everything of the MQTT side but sockets: bytes in, packets out, records to the log.
+//! The MQTT broker without its I/O: bytes in, packets out, records to the log.
 //!
-//! One thread owns it. Whoever reads a socket gives the bytes to [`Hub::bytes`]; what a connection
-//! is to be sent gathers in its output, so that the acknowledgements of one moment go out in one
-//! write.
+//! One thread owns the hub. It passes what a socket has read to [`Hub::bytes`], and results to the
+//! method that their [`Action`] names. Then it calls [`Hub::settle`], writes the connections that
+//! have output, and performs the new actions. So the acknowledgements of one moment share a write.
+//!
+//! The hub only connects its components, each of which owns its state and never sees the hub.
 //!
 //! ```text
-//! input      bytes to packets             connect    CONNECT, DISCONNECT, and what ends a session
-//! login      user names and passwords     scram      AUTH
-//! publish    PUBLISH to record            target     which topic and partition a record goes to
-//! outcomes   durable record to PUBACK     subscribe  SUBSCRIBE, UNSUBSCRIBE, acknowledgements
+//! sockets    accepting and writing        input      bytes to packets
+//! connect    CONNECT and DISCONNECT       login      user names and passwords; scram: AUTH
+//! publish    PUBLISH; store: its records  outcomes   from a durable record to PUBACK
+//! subscribe  SUBSCRIBE, acknowledgements  sys        messages below `$SYS`
 //! wills      when a client vanishes       timers     time-outs, and sessions that expire
-//! asleep     sessions of absent clients   restore    sessions after a start
-//! sys        messages below `$SYS`        capacity   limits of retained messages and wills
-//! takeover   sessions that move between the gateways of a site
-//! source     subscriptions at existing brokers
-//! republish  what is published to existing brokers
+//! restore    sessions after a start       takeover   sessions that move between gateways
+//! actions    the I/O that it asks for     tails      partitions that it follows
+//! rounds     syncs and trimming           downlinks  messages from users' topics
+//! source     subscriptions at brokers     republish  messages to those brokers
+//! capacity   limits of sessions, retained messages and wills
 //! ```
 
-pub(super) mod asleep;
+mod actions;
 mod capacity;
-pub(super) mod connect;
-pub(super) mod input;
+mod connect;
+mod downlinks;
+mod input;
 pub(super) mod login;
-pub(super) mod outcomes;
-pub(super) mod publish;
-pub(super) mod republish;
+mod outcomes;
+mod publish;
+mod republish;
 pub(super) mod restore;
-pub(super) mod scram;
+mod rounds;
+mod scram;
+mod sockets;
 pub(super) mod source;
-pub(super) mod subscribe;
+mod store;
+mod subscribe;
 pub(super) mod sys;
+mod tails;
 pub(super) mod takeover;
-pub(super) mod target;
-pub(super) mod timers;
-pub(super) mod wills;
+mod timers;
+mod wills;
 
-use self::asleep::Asleep;
-use self::login::Logins;
-use self::source::Subscriber;
-use self::sys::{Sys, Traffic};
-use self::takeover::Elsewhere;
-use self::wills::DueWill;
-use super::clock::Clock;
-use super::connection::{Awake, Blocked, Connection, Phase};
-use super::delivery::{Capacity, Delivery, Guard};
+pub(crate) use actions::{Action, ReadResult};
+pub(crate) use downlinks::{Copies, Forward};
+pub(crate) use tails::Tail;
+
+use super::clock::{Clock, earlier};
+use super::connection::access::Access;
+use super::connection::{Blocked, Connections, Phase};
+use super::delivery::{Delivery, Outputs};
+use super::notices::Notices;
 use super::packet::{
     self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
 };
-use super::session::{self, Release, Session, SessionRecord};
+use super::session::{Release, Session, SessionRecord, SessionStore, Wills};
+use super::stats::Stats;
 use super::status::Counters;
-use crate::ingest::{Ingest, PartitionHandle, Ticket, TopicNumber};
-use crate::rules::{Downlinks, Mapped, Rules};
+use super::topics::{Internal, TopicMap};
+use crate::auth::Authority;
+use crate::ingest::{Ingest, PartitionHandle, Record, Ticket};
+use crate::rules::Rules;
 use crate::settings;
-use crate::slab::{Key, Slab};
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::rc::Rc;
+use crate::slab::Key;
+use login::Auth;
+use rounds::Rounds;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
+use takeover::Elsewhere;
 
 pub(crate) struct Hub {
-    /// What the clocks said when something happened last.
-    pub clock: Clock,
-    pub settings: settings::Mqtt,
+    /// The time of the most recent event.
+    clock: Clock,
+    settings: settings::Mqtt,
+    connections: Connections,
+    auth: Auth,
+    sessions: SessionStore,
+    elsewhere: Elsewhere,
+    wills: Wills,
+    sources: Vec<source::Subscriber>,
+    topics: TopicMap,
+    ingest: Ingest,
+    delivery: Delivery,
+    notices: Notices,
+    rounds: Rounds,
+    stats: Stats,
+    /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
+    tick_before: Option<Instant>,
+}
+
+/// What a hub is made of besides its settings.
+pub(crate) struct Parts {
     pub rules: Rules,
     pub counters: Arc<Counters>,
-    /// Some stored sessions predate a restore, and may hold packet identifiers that are free again.
-    pub has_sessions_from_backup: bool,
+    pub authority: Arc<Authority>,
     pub ingest: Ingest,
-    pub connections: Slab<Connection>,
-    pub awake: Awake,
-    pub sessions: Slab<Session>,
-    pub by_client: HashMap<Rc<str>, Key>,
-    /// Sessions whose clients are away.
-    pub asleep: HashSet<Asleep>,
-    /// What they are subscribed to: ordinary subscriptions, and shared ones.
-    pub asleep_subscriptions: [u64; 2],
-    /// How often connections of these clients took over from each other, and since when.
-    pub rivals: HashMap<Rc<str>, (u32, Instant)>,
-    /// The topics of rules that always have the same.
-    pub rule_topics: Vec<Option<TopicNumber>>,
-    pub default_topic: TopicNumber,
-    pub sessions_topic: TopicNumber,
-    pub retained_topic: TopicNumber,
-    pub delivery: Delivery,
-    pub elsewhere: Elsewhere,
-    pub logins: Logins,
-    /// Topics that were there when the gateway started: rules may use them beyond `topics_max`, so
-    /// that a name keeps its topic over a restart. Empty where no rule makes names.
-    pub existing_topics: HashSet<String>,
-    /// Since when, and how often, messages were said to be too large.
-    pub left_out_said: (Option<Instant>, u32),
-    /// That there are as many topics as rules may make was said already.
-    pub topics_max_said: bool,
-    /// Sessions that are stored, those of them that outlive their connection, and records written
-    /// since their topic was trimmed.
-    pub stored_count: usize,
-    pub lasting_count: usize,
-    pub written_count: usize,
-    pub trim: Option<Trim>,
-    pub dirty_sessions: Vec<Key>,
-    /// Connections with output that nobody has tried to write yet.
-    pub dirty: Vec<Key>,
-    pub blocked: Vec<Key>,
-    /// When the log answered last.
-    pub answered: Option<Instant>,
-    /// What packets take up that have come only in part, as soon as they are complete.
-    pub partial_bytes: usize,
-    pub wills: VecDeque<DueWill>,
-    /// Clients whose wills are due, or on their way to the log.
-    pub wills_sent: HashSet<Rc<str>>,
-    /// Clients that have ended their sessions, until so many records of sessions are durable.
-    pub sessions_ended: HashMap<Rc<str>, u64>,
-    /// Those that are left wait at least until then.
-    pub wills_wait_until: Option<Instant>,
-    /// Something is due that [`Hub::tick`] did not know of.
-    pub tick_before: Option<Instant>,
-    pub sources: Vec<Subscriber>,
-    /// Where sources are remembered; `None` without any.
-    pub sources_topic: Option<TopicNumber>,
-    /// Kept from message to message, so that nothing is allocated for it.
-    pub mapped: Mapped,
-    pub ids: Ids,
-    pub traffic: Traffic,
-    pub sys: Sys,
-    nobody: Rc<str>,
-}
-
-/// The sessions' topic is being trimmed: every session is written again, then what lies below goes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Trim {
-    pub below: i64,
-    /// Sessions whose new record is not durable yet.
-    pub waiting: usize,
-    /// So many records have to be durable, those of sessions that are asleep.
-    pub after: u64,
-}
-
-/// Numbers that do not come again, for names of sessions and clients.
-#[derive(Debug, Default)]
-pub(crate) struct Ids {
-    random: std::hash::RandomState,
-    count: u64,
-}
-
-impl Ids {
-    pub fn next(&mut self) -> u64 {
-        use std::hash::BuildHasher;
-        self.count += 1;
-        self.random.hash_one(self.count)
-    }
+    /// Whether other gateways may share the cluster.
+    pub is_site: bool,
 }
 
 /// What became of a packet that is no error.
@@ -160,87 +107,90 @@ pub(crate) enum Step {
 }
 
 impl Hub {
-    pub fn new(
-        settings: &settings::Mqtt,
-        rules: Rules,
-        counters: Arc<Counters>,
-        mut ingest: Ingest,
-        clock: Clock,
-    ) -> Hub {
-        let sessions_topic = ingest.topic(&session::topic(ingest.node()), 1, true);
-        let retained_topic = Hub::retained_topic(&mut ingest);
-        let rule_topics: Vec<_> = (0..rules.len())
-            .map(|rule| {
-                rules.topic(rule).map(|name| ingest.topic(name, rules.partitions(rule), false))
-            })
-            .collect();
-        let default_topic = rule_topics.last().copied().flatten();
-        let default_topic = default_topic.expect("the default rule has a topic of its own");
-        ingest.set_default(default_topic);
-        let mut delivery = Delivery::default();
-        delivery.capacity = Capacity::new(settings.memory);
-        delivery.downlink.rules =
-            Downlinks::new(&settings.downlink).expect("settings are checked before");
+    pub fn new(settings: &settings::Mqtt, parts: Parts, clock: Clock) -> Hub {
+        let Parts { rules, counters, authority, mut ingest, is_site } = parts;
         Hub {
             clock,
             settings: settings.clone(),
-            rules,
-            counters,
-            has_sessions_from_backup: false,
-            ingest,
-            connections: Slab::default(),
-            awake: Awake::default(),
-            sessions: Slab::default(),
-            by_client: HashMap::new(),
-            asleep: HashSet::new(),
-            asleep_subscriptions: [0; 2],
-            rivals: HashMap::new(),
-            rule_topics,
-            default_topic,
-            sessions_topic,
-            retained_topic,
-            delivery,
+            connections: Connections::default(),
+            auth: Auth::new(Access::new(authority).with_rules(rules.clone())),
+            sessions: SessionStore::default(),
             elsewhere: Elsewhere::default(),
-            logins: Logins::default(),
-            existing_topics: HashSet::new(),
-            left_out_said: (None, 0),
-            topics_max_said: false,
-            stored_count: 0,
-            lasting_count: 0,
-            written_count: 0,
-            trim: None,
-            dirty_sessions: Vec::new(),
-            dirty: Vec::new(),
-            blocked: Vec::new(),
-            answered: None,
-            partial_bytes: 0,
-            wills: VecDeque::new(),
-            wills_sent: HashSet::new(),
-            sessions_ended: HashMap::new(),
-            wills_wait_until: None,
-            tick_before: None,
+            wills: Wills::default(),
             sources: Vec::new(),
-            sources_topic: None,
-            mapped: Mapped::default(),
-            ids: Ids::default(),
-            traffic: Traffic::default(),
-            sys: Sys::new(clock.now),
-            nobody: Rc::from(""),
+            topics: TopicMap::new(rules, settings, &mut ingest),
+            notices: Notices::new(ingest.node(), is_site),
+            ingest,
+            delivery: Delivery::new(settings),
+            rounds: Rounds::new(clock.now),
+            stats: Stats::new(counters, clock.now),
+            tick_before: None,
         }
     }
 
-    /// A new socket. `None`: there are so many that it is not even asked what it wants.
-    pub fn accepted(&mut self, now: Instant) -> Option<Key> {
-        // These many more may wait to be told that there are too many.
-        const SURPLUS_MAX: usize = 64;
-        let count = self.connections.len();
-        if count >= self.settings.connections_max + SURPLUS_MAX {
-            return None;
+    /// The queues of Produce requests, for the tasks that carry them.
+    pub fn ingest(&mut self) -> &mut Ingest {
+        &mut self.ingest
+    }
+
+    pub fn delivery(&mut self) -> &mut Delivery {
+        &mut self.delivery
+    }
+
+    pub fn notices(&mut self) -> &mut Notices {
+        &mut self.notices
+    }
+
+    pub fn counters(&self) -> &Counters {
+        self.stats.counters()
+    }
+
+    /// Does the work that the last events have made possible.
+    pub fn settle(&mut self, clock: Clock) {
+        self.clock = clock;
+        if !self.wills.is_empty() {
+            self.publish_wills(clock);
+            self.tick_by(
+                self.wills.deadline().map(|_| clock.now + std::time::Duration::from_secs(1)),
+            );
         }
-        self.counters.connected.fetch_add(1, Relaxed);
-        self.counters.connections.fetch_add(1, Relaxed);
-        let surplus = count >= self.settings.connections_max;
-        Some(self.connections.insert(Connection::new(now, surplus, self.nobody.clone())))
+        self.advance_sync();
+        let (delivery, mut outputs) = self.outputs();
+        delivery.settle(&mut outputs);
+        self.collect_unwritten();
+        self.tick_by(self.upkeep_deadline());
+        let (counters, counts) = (self.stats.counters(), self.delivery.counts());
+        for (counter, value) in [
+            (&counters.sessions, self.sessions.persistent_count() as u64),
+            (&counters.queued_bytes, self.ingest.queued_bytes() as u64),
+            (&counters.subscribers, self.delivery.subscribers_count() as u64),
+            (&counters.retained, self.delivery.retained().len() as u64),
+            (&counters.delivered, counts.delivered),
+            (&counters.dropped, counts.dropped),
+            (&counters.too_large, counts.too_large),
+            (&counters.withheld, counts.withheld),
+            (&counters.overtaken, counts.missed),
+        ] {
+            counter.store(value, Relaxed);
+        }
+    }
+
+    /// Takes the time before which [`Hub::tick`] has to be called, if something new is due.
+    pub fn take_deadline(&mut self) -> Option<Instant> {
+        self.tick_before.take()
+    }
+
+    fn tick_by(&mut self, when: Option<Instant>) {
+        self.tick_before = earlier(self.tick_before, when);
+    }
+
+    fn place(&self, topic: Internal) -> PartitionHandle {
+        self.topics.place(topic, &self.ingest)
+    }
+
+    fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
+        let (connections, access) = (&mut self.connections, self.auth.access());
+        (&mut self.delivery, Outputs { connections, access, clock: self.clock })
     }
 
     /// Any packet but a PUBLISH.
@@ -267,8 +217,7 @@ impl Hub {
             Packet::Acknowledgement(what) => self.acknowledged(key, version, what, now),
             Packet::PingReq => pingresp(self.output(key)),
             Packet::Subscribe { packet_identifier, filters } => {
-                let clock = self.clock;
-                return Ok(self.subscribe(key, version, packet_identifier, &filters, clock));
+                return Ok(self.subscribe(key, version, packet_identifier, &filters));
             }
             Packet::Unsubscribe { packet_identifier, filters } => {
                 self.unsubscribe(key, version, packet_identifier, &filters);
@@ -288,14 +237,8 @@ impl Hub {
 
     /// The output of a connection, for one more packet.
     pub fn output(&mut self, key: Key) -> &mut Vec<u8> {
-        self.traffic.packets_sent += 1;
-        let connection =
-            self.connections.get_mut(key).expect("who is answered has sent something just now");
-        if !connection.dirty {
-            connection.dirty = true;
-            self.dirty.push(key);
-        }
-        &mut connection.out
+        self.stats.traffic().packets_sent += 1;
+        &mut self.connections.mark_dirty(key).expect("the connection has just sent a packet").out
     }
 
     /// Ends a connection for what it sent, or for what was thought of it, and says why if MQTT has
@@ -310,7 +253,7 @@ impl Hub {
         let new = matches!(connection.phase, Phase::New);
         let host = connection.peer.host();
         log::info!("mqtt: client \"{client}\" from {host} is refused: {}", refusal.why);
-        self.counters.refused.fetch_add(1, Relaxed);
+        self.stats.counters().refused.fetch_add(1, Relaxed);
         match version {
             Some(version) if new && refusal.reason != 0 => {
                 packet::connack(version, Err(refusal.reason), self.output(key));
@@ -329,7 +272,7 @@ impl Hub {
         if known && session.lasts() {
             let version = session.next_version();
             session.releases.push_back((version, Release::Pubcomp(packet_identifier)));
-            self.write_session(session_key);
+            self.sessions.mark_dirty(session_key);
             return;
         }
         let is_it = |release: &Release| *release == Release::Pubcomp(packet_identifier);
@@ -341,46 +284,86 @@ impl Hub {
             _ => reason::SUCCESS,
         };
         response::write(response::PUBCOMP, packet_identifier, reason, self.output(key));
-        self.counters.acks.fetch_add(1, Relaxed);
+        self.stats.counters().acks.fetch_add(1, Relaxed);
     }
 
-    /// Puts a session on the list of those that are written next.
-    pub fn write_session(&mut self, key: Option<Key>) {
-        if let Some(key) = key
-            && let Some(session) = self.sessions.get_mut(key)
-            && !session.dirty
-        {
-            session.dirty = true;
-            self.dirty_sessions.push(key);
+    fn collect_unwritten(&mut self) {
+        while let Some(key) = self.delivery.next_unwritten() {
+            self.sessions.mark_dirty(Some(key));
         }
     }
 
-    /// Makes the records of sessions that have changed. Call before a request is sent.
-    pub fn flush_sessions(&mut self, clock: Clock) {
-        for key in std::mem::take(&mut self.dirty_sessions) {
+    /// Has a session's record written with all its pages.
+    fn rewrite_session(&mut self, key: Key) {
+        self.subscriber_of(Some(key)).into_iter().for_each(|it| self.delivery.rewrite_pages(it));
+        self.sessions.mark_dirty(Some(key));
+    }
+
+    /// Whether [`Hub::flush_records`] has anything to write.
+    pub fn has_unwritten(&self) -> bool {
+        self.sessions.has_dirty() || self.notices.has_unwritten()
+    }
+
+    /// Whether everything that this gateway has told the others is durable.
+    pub fn are_notices_stored(&self) -> bool {
+        let place = self.place(Internal::Notices);
+        !self.notices.has_unwritten() && self.ingest.done(place) == self.ingest.pushed(place)
+    }
+
+    /// Makes the records of the sessions and notices that have changed. Call it before a request is
+    /// sent, so that many changes share one record.
+    pub fn flush_records(&mut self, clock: Clock) {
+        self.collect_unwritten();
+        for key in self.sessions.take_dirty() {
             let Some(session) = self.sessions.get_mut(key) else { continue };
-            session.dirty = false;
-            session.written = session.next_version();
+            (session.dirty, session.written) = (false, session.next_version());
             (session.acknowledged, session.record_before) = (0, None);
-            let ticket = Ticket::Session { session: key, version: session.written };
+            let (version, subscriber) = (session.written, session.subscriber);
             let (client_id, epoch) = (session.client_id.clone(), session.epoch);
-            let value = self.sessions.get(key).map(|session| self.session_record(session).encode());
-            self.push_record(&client_id, value.as_deref(), epoch, &[], ticket, clock);
+            let record = self.sessions.get(key).map(|session| self.session_record(session));
+            let ticket = Ticket::Session { session: key, version };
+            self.push_record(&client_id, record.as_ref(), epoch, &[], ticket, clock);
+            let Some(subscriber) = subscriber else { continue };
+            self.delivery.record_written(subscriber, version);
+            if self.delivery.is_ahead_of_log(subscriber) {
+                self.record_soon(key, clock.now);
+            }
+        }
+        for (key, value) in self.notices.take_unwritten() {
+            let (place, retained) = (self.place(Internal::Notices), self.place(Internal::Retained));
+            let (key, value) = (key.as_bytes(), value.as_deref());
+            let record = Record { timestamp: clock.wall_ms, key, value, headers: &[] };
+            self.ingest.hurry(place);
+            // A retained message without an entry must be stored before a new filter is
+            // acknowledged, or that subscription would get neither.
+            match self.notices.is_site()
+                && self.ingest.done(retained) < self.ingest.pushed(retained)
+            {
+                true => self.ingest.push_behind(
+                    retained,
+                    false,
+                    place,
+                    &record,
+                    Ticket::Nobody,
+                    clock.now,
+                ),
+                false => self.ingest.push(place, &record, Ticket::Nobody, clock.now),
+            }
         }
     }
 
     /// A session as it is now.
-    pub(super) fn session_record(&self, session: &Session) -> SessionRecord {
+    fn session_record(&self, session: &Session) -> SessionRecord {
+        let log = self.place(Internal::Log);
         let end = |place: PartitionHandle| {
             let (topic, index) = self.ingest.name(place);
-            (topic, index, self.ingest.end(place))
+            let read = if place == log { self.delivery.log_durable() } else { 0 };
+            // On a site, an entry can be read before its own request is answered.
+            let is_answered = self.ingest.done(place) == self.ingest.pushed(place);
+            (topic, index, self.ingest.end(place).max(if is_answered { read } else { 0 }))
         };
         let subscriber = session.subscriber.filter(|_| session.lasts());
-        let mut subscriber = subscriber.and_then(|one| self.delivery.record(one, &self.ingest));
-        if let Some(subscriber) = &mut subscriber {
-            subscriber.owed.extend(session.owed_with_suback());
-            subscriber.owed.retain(|_| self.delivery.has(Guard::Owed));
-        }
+        let subscriber = subscriber.and_then(|one| self.delivery.record(one)).map(Box::new);
         SessionRecord { subscriber, ..session.record(end) }
     }
 }

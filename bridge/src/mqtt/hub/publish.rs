@@ -1,18 +1,15 @@
 //! From a PUBLISH to a record in the open batch.
 
-use super::target::{Target, record_key};
+use super::store::Storing;
 use super::{Hub, Step};
-use crate::ingest::{LEFT_OUT, PartitionHandle, Record, Ticket};
+use crate::ingest::{PartitionHandle, Ticket};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::connection::Blocked;
 use crate::mqtt::delivery::Guard;
-use crate::mqtt::headers;
-use crate::mqtt::packet::{
-    Incoming, Publish, Refusal, Value, Version, is_reserved, property, reason, response,
-};
+use crate::mqtt::packet::{Incoming, Publish, Refusal, Version, is_reserved, reason, response};
 use crate::mqtt::session::{Exchange, Position, exchange};
+use crate::mqtt::topics::{Internal, Target};
 use crate::slab::Key;
-use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -50,7 +47,7 @@ impl Hub {
             self.answer_at_once(key, version, publish, may);
             return Ok(Step::Taken);
         }
-        if self.delivery.has(Guard::Publish) && !self.may_publish(key, topic, publish) {
+        if Guard::Publish.holds() && !self.may_publish(key, topic, publish) {
             return Ok(self.deny(key, version, publish));
         }
         let unretained = Publish { retain: false, ..*publish };
@@ -79,7 +76,7 @@ impl Hub {
         if !self.wills.is_empty() {
             let client_id = connection.client_id.clone();
             self.publish_wills(clock);
-            if self.wills.iter().any(|will| will.client_id == client_id) {
+            if self.wills.is_due(&client_id) {
                 return Ok(Step::Wait(Blocked::Will));
             }
         }
@@ -100,26 +97,31 @@ impl Hub {
             Ok(target) => target,
             Err(why) => return Ok(Step::Wait(why)),
         };
+        let of_source = source.map(|_| super::republish::session_name(&client_id));
+        let publisher = of_source.as_deref().unwrap_or(&client_id);
+        let ticket = Ticket::Nobody;
+        let storing = Storing { target, publisher, identity: None, missing: None, ticket };
         match publish.qos {
-            0 => self.push(target, &message, None, [Ticket::Nobody; 2], clock),
-            1 => {
-                let Some(connection) = self.connections.get_mut(key) else {
-                    return Ok(Step::Taken);
-                };
-                let number =
-                    connection.owe(response::PUBACK, publish.packet_identifier, records(publish));
-                let ticket = Ticket::Publish { connection: key, number };
-                if connection.answered.is_some_and(|at| clock.now < at + AT_ONCE) {
-                    self.ingest.hurry(target.place);
-                }
-                self.push(target, &message, None, [ticket; 2], clock);
-            }
-            _ => return Ok(self.exactly(key, target, &message, clock)),
+            0 => _ = self.push(&message, storing, clock),
+            1 => self.at_least_once(key, &message, storing, clock),
+            _ => return Ok(self.exactly(key, &message, storing, clock)),
         }
         if let Some(source) = source {
-            self.counters.source(source, |status| status.messages += 1);
+            self.stats.counters().source(source, |status| status.messages += 1);
         }
         Ok(Step::Taken)
+    }
+
+    fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let number = connection.owe(response::PUBACK, message.publish.packet_identifier, 1);
+        if connection.answered.is_some_and(|at| clock.now < at + AT_ONCE) {
+            self.ingest.hurry(storing.target.place);
+            self.ingest.hurry(self.place(Internal::Log));
+        }
+        let ticket = Ticket::Publish { connection: key, number };
+        let records = self.push(message, Storing { ticket, ..storing }, clock);
+        self.connections.get_mut(key).into_iter().for_each(|it| it.set_records(number, records));
     }
 
     /// The topic that an alias stands for, or `None` if the packet names its topic.
@@ -143,13 +145,14 @@ impl Hub {
     }
 
     fn may_publish(&mut self, key: Key, topic: &str, publish: &Publish) -> bool {
-        let (access, connection) = (&mut self.delivery.access, self.connections.get(key));
+        let (access, connection) = (self.auth.access(), self.connections.get(key));
         connection.is_some_and(|one| access.allows_publish((key, one), topic, publish.properties))
     }
 
     /// A message that cannot go to its rule's topic must not be denied the default topic either.
-    fn may_divert(&self, key: Key, target: Target) -> bool {
-        let (access, topic) = (&self.delivery.access, self.diverted_to(target));
+    fn may_divert(&mut self, key: Key, target: Target) -> bool {
+        let topic = target.diverted.map(|_| self.settings.default_topic.as_str());
+        let access = self.auth.access();
         let both = self.connections.get(key).zip(topic);
         both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
     }
@@ -159,14 +162,14 @@ impl Hub {
     }
 
     fn deny(&mut self, key: Key, version: Version, publish: &Publish) -> Step {
-        self.counters.publishes_denied.fetch_add(1, Relaxed);
+        self.stats.counters().publishes_denied.fetch_add(1, Relaxed);
         self.answer_at_once(key, version, publish, false);
         Step::Taken
     }
 
     /// Answers a publish that is not for the log.
     fn answer_at_once(&mut self, key: Key, version: Version, publish: &Publish, may: bool) {
-        self.counters.publishes_refused.fetch_add(u64::from(!may), Relaxed);
+        self.stats.counters().publishes_refused.fetch_add(u64::from(!may), Relaxed);
         let answer = match publish.qos {
             0 => return,
             1 => response::PUBACK,
@@ -195,7 +198,7 @@ impl Hub {
             // After a restore the client may have released the stored ones long ago.
             Some(session)
                 if publish.qos == 2
-                    && self.has_sessions_from_backup
+                    && self.sessions.is_from_backup()
                     && session.open.len() >= window =>
             {
                 session.open.values().filter(|exchange| !exchange.is_restored).count()
@@ -219,6 +222,7 @@ impl Hub {
     fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let (session_key, identifier) = (connection.session, publish.packet_identifier);
+        let is_from_backup = self.sessions.is_from_backup();
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else {
             return false;
         };
@@ -226,14 +230,17 @@ impl Hub {
         // A client sets DUP when it sends a publish again (MQTT-3.3.1-1). If the session may come
         // from a backup, a publish without it is taken for a new one. Otherwise the flag does not
         // matter (MQTT-4.3.3-10).
-        if exchange.is_restored && !publish.dup && self.has_sessions_from_backup {
+        if exchange.is_restored && !publish.dup && is_from_backup {
             session.open.remove(&identifier);
-            self.write_session(session_key);
+            self.sessions.mark_dirty(session_key);
             return false;
         }
-        self.counters.duplicates.fetch_add(1, Relaxed);
+        if exchange.missing.is_some() && exchange.pending == 0 {
+            return false;
+        }
+        self.stats.counters().duplicates.fetch_add(1, Relaxed);
         let number = connection.owe(response::PUBREC, identifier, 1);
-        if exchange.durable {
+        if exchange.pending == 0 {
             self.answer(key, number);
         } else {
             exchange.waiting = Some((key, number));
@@ -241,176 +248,55 @@ impl Hub {
         true
     }
 
-    /// A QoS 2 publish that is new: its session remembers it, and its record says which it is.
-    fn exactly(&mut self, key: Key, target: Target, message: &Incoming, clock: Clock) -> Step {
-        let session_key = self.connections.get(key).and_then(|connection| connection.session);
-        let Some((session_key, session)) =
-            session_key.and_then(|key| Some((key, self.sessions.get_mut(key)?)))
-        else {
+    /// Stores a QoS 2 publish, or the part of it that a power cut has lost. Its session remembers
+    /// it, and its records say which it is.
+    fn exactly(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) -> Step {
+        let Some(session_key) = self.connections.get(key).and_then(|it| it.session) else {
             return Step::Taken;
         };
-        let lasts = session.lasts();
-        if lasts && !self.has_position(session_key, target.place) {
+        let lasts = self.sessions.get(session_key).is_some_and(|session| session.lasts());
+        if lasts && !self.has_positions(session_key, storing.target.place) {
             return Step::Wait(Blocked::Session);
         }
-        let Some(session) = self.sessions.get_mut(session_key) else { return Step::Taken };
+        let both = self.sessions.get_mut(session_key).zip(self.connections.get_mut(key));
+        let Some((session, connection)) = both else { return Step::Taken };
         let packet_identifier = message.publish.packet_identifier;
+        let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
         let identity = lasts.then(|| exchange(session.id, session.next, packet_identifier));
-        let Some(connection) = self.connections.get_mut(key) else { return Step::Taken };
-        let records = records(message.publish);
-        let number = connection.owe(response::PUBREC, packet_identifier, records);
-        let waiting = Some((key, number));
+        let waiting = Some((key, connection.owe(response::PUBREC, packet_identifier, 1)));
         let exchange =
-            Exchange { sequence: session.next, durable: false, is_restored: false, waiting };
-        session.open.insert(packet_identifier, exchange);
+            Exchange { sequence: session.next, pending: 1, missing, is_restored: false, waiting };
         session.next += 1;
         let ticket = Ticket::Exactly { session: session_key, packet_identifier };
-        let retained = Ticket::Publish { connection: key, number };
-        self.push(target, message, identity.as_deref(), [ticket, retained], clock);
+        let storing = Storing { identity: identity.as_deref(), missing, ticket, ..storing };
+        let records = self.push(message, storing, clock);
+        if let Some(session) = self.sessions.get_mut(session_key) {
+            session
+                .open
+                .insert(packet_identifier, Exchange { pending: records.max(1), ..exchange });
+        }
+        if records == 0 {
+            self.exactly_done(session_key, packet_identifier, None, clock.now);
+        }
         Step::Taken
     }
 
-    /// Whether a start would look for what a session publishes to a partition; if not yet, the
-    /// session's record is on its way.
-    pub(crate) fn has_position(&mut self, session_key: Key, place: PartitionHandle) -> bool {
+    /// Whether a start would search a partition and the delivery log for a session's publishes. If
+    /// not, the record that makes it so is on its way.
+    pub(super) fn has_positions(&mut self, session_key: Key, place: PartitionHandle) -> bool {
+        let places = [place, self.place(Internal::Log)];
         let Some(session) = self.sessions.get_mut(session_key) else { return true };
-        if let Some(position) = session.positions.iter().find(|one| one.place == place) {
-            return session.is_durable(position.version);
-        }
-        let version = session.next_version();
-        session.positions.push(Position { place, version });
-        self.write_session(Some(session_key));
-        false
-    }
-
-    /// Appends the record to the open batch of its partition, behind a copy if it is retained; each
-    /// has a ticket. What has QoS 0 goes to those who listen at once.
-    pub(crate) fn push(
-        &mut self,
-        target: Target,
-        message: &Incoming,
-        identity: Option<&str>,
-        [ticket, retained]: [Ticket; 2],
-        clock: Clock,
-    ) {
-        let publish = message.publish;
-        if publish.qos == 0 && publish.left_out.is_none() {
-            self.publish_now(message);
-        }
-        self.counters.publishes[usize::from(publish.qos)].fetch_add(1, Relaxed);
-        self.traffic.payload_bytes_received += publish.payload.len() as u64;
-        if let Some(bytes) = publish.left_out {
-            self.left_out(message.topic, bytes, "mqtt.packet_bytes_max", clock.now);
-        }
-        if let Some(why) = target.diverted {
-            self.counters.diverted[why as usize].fetch_add(1, Relaxed);
-        }
-        let copy = publish.retain.then(|| self.retain(message, retained, clock));
-        let copy = copy.filter(|_| self.delivery.has(Guard::CopyFirst));
-        let (key, place) = (record_key(&self.mapped.key, message), target.place);
-        let (ingest, is_alone) = (&mut self.ingest, self.delivery.is_alone());
-        let identity = identity.map(|identity| (headers::EXCHANGE, identity));
-        with_headers(message, identity, |headers| {
-            let value = (!target.tombstone).then_some(publish.payload);
-            let record = Record { timestamp: clock.wall_ms, key, value, headers };
-            match copy {
-                Some(copy) => {
-                    ingest.push_behind(copy, is_alone, place, &record, ticket, clock.now);
+        let (version, mut is_new, mut is_durable) = (session.next_version(), false, true);
+        for place in places {
+            match session.positions.iter().find(|known| known.place == place) {
+                Some(position) => is_durable &= session.is_durable(position.version),
+                None => {
+                    session.positions.push(Position { place, version });
+                    is_new = true;
                 }
-                None => ingest.push(place, &record, ticket, clock.now),
             }
-        });
-    }
-
-    /// A retained message takes the place of the last one of its topic; an empty one takes it away
-    /// (MQTT-3.3.1-6). Returns where it stands.
-    fn retain(&mut self, message: &Incoming, ticket: Ticket, clock: Clock) -> PartitionHandle {
-        let place = self.ingest.place(self.retained_topic, message.topic.as_bytes());
-        retained_record(message, None, clock.wall_ms, |record| {
-            self.ingest.push(place, record, ticket, clock.now);
-        });
-        place
-    }
-}
-
-/// Makes the record of a retained message. `copied` is a header that says which record it comes
-/// from.
-pub(crate) fn retained_record(
-    message: &Incoming,
-    copied: Option<(&str, &str)>,
-    timestamp: i64,
-    push: impl FnOnce(&Record),
-) {
-    let (publish, key) = (message.publish, message.topic.as_bytes());
-    let is_there = !publish.payload.is_empty() && publish.left_out.is_none();
-    with_headers(message, copied, |headers| {
-        let value = is_there.then_some(publish.payload);
-        push(&Record { timestamp, key, value, headers });
-    });
-}
-
-/// How many records a publish becomes.
-pub(crate) fn records(publish: &Publish) -> u8 {
-    if publish.retain { 2 } else { 1 }
-}
-
-type Header<'a> = (&'a str, Option<&'a [u8]>);
-
-/// Makes a record's headers: where it came from, what MQTT said about it, then the user properties.
-/// Those that say no or nothing are left out: `mqtt.retain` and `mqtt.dup` are there when they are
-/// set.
-fn with_headers(message: &Incoming, identity: Option<(&str, &str)>, push: impl FnOnce(&[Header])) {
-    let publish = message.publish;
-    let mut fixed: [Header; 8] = [("", None); 8];
-    let left_out = publish.left_out.map(|bytes| bytes.to_string());
-    let mut count = 0;
-    let mut add = |name, value| {
-        fixed[count] = (name, Some(value));
-        count += 1;
-    };
-    add(headers::TOPIC, message.topic.as_bytes());
-    add(headers::CLIENT_ID, message.client_id.as_bytes());
-    add(headers::QOS, [&b"0"[..], b"1", b"2"][usize::from(publish.qos)]);
-    if let Some(user) = message.user {
-        add(headers::USER, user.as_bytes());
-    }
-    if publish.retain {
-        add(headers::RETAIN, b"1");
-    }
-    if publish.dup {
-        add(headers::DUP, b"1");
-    }
-    if let Some((name, identity)) = identity {
-        add(name, identity.as_bytes());
-    }
-    if let Some(left_out) = &left_out {
-        add(LEFT_OUT, left_out.as_bytes());
-    }
-    if publish.properties.is_empty() {
-        return push(&fixed[..count]);
-    }
-    let mut all = fixed[..count].to_vec();
-    let expiry = publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL);
-    let expiry = expiry.map(|seconds| seconds.to_string());
-    if let Some(expiry) = &expiry {
-        all.push((headers::EXPIRY, Some(expiry.as_bytes())));
-    }
-    let properties: Vec<_> = publish.properties.iter().filter_map(property_header).collect();
-    all.extend(properties.iter().map(|(name, value)| (&**name, Some(*value))));
-    push(&all);
-}
-
-/// Returns the header that stores a property, if subscribers are to get it.
-fn property_header((id, value): (u8, Value<'_>)) -> Option<(Cow<'_, str>, &[u8])> {
-    let (name, value): (&str, &[u8]) = match (id, value) {
-        (property::PAYLOAD_FORMAT, Value::Number(1)) => (headers::PAYLOAD_FORMAT, b"1"),
-        (property::CONTENT_TYPE, Value::Text(text)) => (headers::CONTENT_TYPE, text.as_bytes()),
-        (property::RESPONSE_TOPIC, Value::Text(text)) => (headers::RESPONSE_TOPIC, text.as_bytes()),
-        (property::CORRELATION_DATA, Value::Binary(data)) => (headers::CORRELATION_DATA, data),
-        (_, Value::Pair(name, value)) => {
-            return Some((headers::of_property(name), value.as_bytes()));
         }
-        _ => return None,
-    };
-    Some((name.into(), value))
+        self.sessions.mark_dirty(is_new.then_some(session_key));
+        is_durable && !is_new
+    }
 }

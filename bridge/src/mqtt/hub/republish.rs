@@ -6,9 +6,8 @@
 //! know Mosquitto's bridges a bit in the protocol level of 3.1.1.
 
 use super::Hub;
-use crate::mqtt::connection::Outputs;
-use crate::mqtt::delivery::Link;
 use crate::mqtt::delivery::filters::Options;
+use crate::mqtt::delivery::{Bridge, Link};
 use crate::mqtt::packet::{Acknowledgement, Refusal, Version, acknowledgement};
 use crate::mqtt::session::Session;
 use crate::slab::Key;
@@ -19,9 +18,19 @@ use std::time::Instant;
 /// identifier (MQTT-1.5.4-2).
 const SESSION: &str = "\0source/";
 
-/// Who the messages of a session's client come from, as their records say.
-pub(crate) fn publisher(client_id: &Rc<str>) -> Rc<str> {
-    client_id.strip_prefix(SESSION).map_or_else(|| client_id.clone(), Rc::from)
+/// The session of a source. Its messages have this name as their publisher, which no client can.
+pub(super) fn session_name(source: &str) -> Rc<str> {
+    format!("{SESSION}{source}").into()
+}
+
+/// Puts a prefix in front of the topics that go to a broker.
+#[derive(Debug)]
+struct Prefixed(String);
+
+impl Bridge for Prefixed {
+    fn remote_topic(&self, topic: &str) -> String {
+        format!("{}{topic}", self.0)
+    }
 }
 
 /// Whether a session is a source's, and not a client's.
@@ -42,13 +51,8 @@ impl Hub {
         if settings.publish.is_empty() || connection.session.is_some() {
             return;
         }
-        let client_id: Rc<str> = format!("{SESSION}{}", settings.name).into();
+        let client_id = session_name(&settings.name);
         if !self.is_session_here(&client_id) {
-            return;
-        }
-        let topics = self.topics_of(settings.publish.iter().map(String::as_str));
-        let needed = topics.iter().chain([&self.retained_topic]);
-        if needed.filter(|topic| !self.ingest.is_open(**topic)).count() > 0 {
             return;
         }
         let session_key = self.source_session(&client_id);
@@ -57,55 +61,45 @@ impl Hub {
             version,
             receive_maximum: u16::MAX,
             packet_bytes_max: u32::MAX,
+            bridge: Some(Rc::new(Prefixed(settings.remote_prefix.clone()))),
         };
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         (session.connection, session.ended) = (Some(key), None);
         if let Some(connection) = self.connections.get_mut(key) {
             connection.session = Some(session_key);
         }
-        let known = session.subscriber;
-        let subscriber = known.unwrap_or_else(|| {
-            self.delivery.insert(session_key, publisher(&client_id), link, true)
-        });
-        session.subscriber = Some(subscriber);
-        let Hub { delivery, ingest, connections, dirty, .. } = self;
-        delivery.set_prefix(subscriber, &settings.remote_prefix);
-        if known.is_some() {
-            let mut outputs = Outputs { connections, dirty };
-            delivery.connected(subscriber, link, topics.clone(), ingest, &mut outputs);
-        }
-        delivery.follow(subscriber, &topics, ingest);
+        let new = || self.delivery.insert(session_key, client_id, true);
+        let subscriber = *session.subscriber.get_or_insert_with(new);
         self.subscribe_source(subscriber, &settings.publish, settings.qos);
-        self.write_session(Some(session_key));
+        let (delivery, mut outputs) = self.outputs();
+        delivery.connected(subscriber, link, &mut outputs);
+        self.sessions.mark_dirty(Some(session_key));
         log::debug!("mqtt: source \"{}\" is published to since {now:?}", settings.name);
     }
 
     /// The session of a source, which has no end.
     fn source_session(&mut self, client_id: &Rc<str>) -> Key {
-        if let Some(known) = self.by_client.get(client_id) {
-            return *known;
+        if let Some(known) = self.sessions.find(client_id) {
+            return known;
         }
-        let id = self.ids.next();
+        let id = self.sessions.next_id();
         let session =
             Session { stored: true, expiry: u32::MAX, ..Session::new(client_id.clone(), id) };
-        let key = self.sessions.insert(session);
-        self.by_client.insert(client_id.clone(), key);
-        self.stored_count += 1;
-        self.recount(key);
-        key
+        self.sessions.insert(session)
     }
 
     /// Subscribes to what is configured, and to nothing else.
     fn subscribe_source(&mut self, subscriber: Key, filters: &[String], qos: u8) {
-        for old in self.delivery.filters_of(subscriber) {
-            if !filters.iter().any(|filter| **filter == *old) {
+        for old in self.delivery.paths_of(subscriber).map(String::from).collect::<Vec<_>>() {
+            if !filters.iter().any(|filter| *filter == old) {
                 self.delivery.unsubscribe(subscriber, &old);
             }
         }
         let options = Options { qos, no_local: true, as_published: true, ..Options::default() };
         for filter in filters {
-            if self.delivery.subscribe(subscriber, filter, options, &self.ingest) {
-                self.want_retained(subscriber, filter, options);
+            self.notices.cover(filter);
+            if self.delivery.subscribe(subscriber, filter, options) {
+                self.delivery.send_retained(subscriber, filter, self.is_retained_synced());
             }
         }
     }

@@ -1,118 +1,29 @@
-//! Sessions as they were when the gateway stopped or was cut off: read back from their topic, and
-//! from the ends of the partitions that they were publishing to. See [`crate::mqtt::session`].
+//! Takes up the state of an earlier run: sessions from their topic, and their unreleased QoS 2
+//! publishes from the partitions that they were writing to. See [`crate::mqtt::session`].
 
 use super::Hub;
-use super::republish::{is_of_source, publisher};
 use crate::client::OwnedRecord;
-use crate::ingest::{PartitionHandle, Ticket};
+use crate::ingest::{PartitionHandle, Ticket, Wanted};
+use crate::mqtt::delivery::{Ends, LOG, plain_filter};
 use crate::mqtt::headers;
-use crate::mqtt::session::{Session, SessionRecord, parse_exchange};
+use crate::mqtt::packet::is_sys;
+use crate::mqtt::session::{Found, Missing, PageRecord, Session, SessionRecord, parse_exchange};
 use crate::slab::Key;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// What was found: sessions, and publishes of theirs that still wait for a PUBREL.
+/// Sessions that were read, and publishes of theirs that still wait for a PUBREL.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
     /// With their epochs.
-    sessions: BTreeMap<String, (Stored, u32)>,
-    open: BTreeMap<String, Vec<(u16, u64)>>,
-    /// What subscribers were reading.
-    topics: BTreeSet<String>,
-    /// Records in the sessions' topic.
+    sessions: BTreeMap<String, (SessionRecord, u32)>,
+    /// The newest pages of subscriptions, by client and number.
+    pages: BTreeMap<(String, u16), PageRecord>,
+    open: BTreeMap<String, Vec<Found>>,
     records_count: usize,
-    /// Some of these records were written before the site was restored from a backup.
+    /// Some of the records were written before the site was restored from a backup.
     pub is_from_backup: bool,
-}
-
-/// A session's record. There may be thousands, so most stay as they came.
-#[derive(Debug)]
-enum Stored {
-    Asleep(Box<[u8]>),
-    Awake(Box<SessionRecord>),
-}
-
-impl Restored {
-    /// Of a single session.
-    pub(crate) fn one(client_id: &str, record: SessionRecord) -> Restored {
-        let stored = Stored::Awake(Box::new(record));
-        let sessions = BTreeMap::from([(client_id.into(), (stored, 0))]);
-        Restored { sessions, ..Restored::default() }
-    }
-
-    /// Publishes of a client that still wait for a PUBREL.
-    pub(crate) fn open_of(&self, client_id: &str) -> Vec<(u16, u64)> {
-        self.open.get(client_id).cloned().unwrap_or_default()
-    }
-
-    pub(crate) fn session(&mut self, record: &OwnedRecord) {
-        self.records_count += 1;
-        let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
-        let Some(client_id) = key else { return };
-        let Some(value) = record.value.as_deref() else {
-            self.sessions.remove(client_id);
-            return;
-        };
-        let Some(session) = SessionRecord::decode(value) else {
-            return log::error!("mqtt: the session of \"{client_id}\" cannot be read");
-        };
-        for topic in session.subscriber.iter().flat_map(|subscriber| subscriber.topics()) {
-            if !self.topics.contains(topic) {
-                self.topics.insert(topic.into());
-            }
-        }
-        let stored = match session.can_sleep() && !is_of_source(client_id) {
-            true => Stored::Asleep(value.into()),
-            false => Stored::Awake(Box::new(session)),
-        };
-        self.sessions.insert(client_id.into(), (stored, epoch_of(record)));
-    }
-
-    /// Topics that subscribers were reading.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
-        self.topics.iter().map(String::as_str)
-    }
-
-    /// Those of which something may be in flight.
-    fn awake(&self) -> impl Iterator<Item = &SessionRecord> {
-        self.sessions.values().filter_map(|(stored, _)| match stored {
-            Stored::Awake(record) => Some(&**record),
-            Stored::Asleep(_) => None,
-        })
-    }
-
-    /// From which offset on each partition has to be looked at.
-    pub(crate) fn positions(&self) -> BTreeMap<(String, i32), i64> {
-        let mut least = BTreeMap::new();
-        for (topic, index, offset) in self.awake().flat_map(|session| &session.positions) {
-            let known = least.entry((topic.clone(), *index)).or_insert(*offset);
-            *known = (*known).min(*offset);
-        }
-        least
-    }
-
-    pub(crate) fn publish(&mut self, record: &OwnedRecord) {
-        if record.is_external {
-            return;
-        }
-        let header = |name: &str| {
-            let found = record.headers.iter().find(|(key, _)| key == name);
-            found.and_then(|(_, value)| value.as_deref())
-        };
-        let Some((id, sequence, identifier)) = header(headers::EXCHANGE).and_then(parse_exchange)
-        else {
-            return;
-        };
-        let client_id = header(headers::CLIENT_ID).and_then(|id| std::str::from_utf8(id).ok());
-        let Some(client_id) = client_id else { return };
-        let Some((Stored::Awake(session), _)) = self.sessions.get(client_id) else { return };
-        if session.id == id && session.is_open(identifier, sequence) {
-            let open = self.open.entry(client_id.into()).or_default();
-            open.retain(|(other, _)| *other != identifier);
-            open.push((identifier, sequence));
-        }
-    }
 }
 
 /// Where a session comes from: see [`Session`].
@@ -120,6 +31,108 @@ impl Restored {
 pub(crate) struct Origin {
     pub epoch: u32,
     pub left_in: Option<PartitionHandle>,
+}
+
+impl Restored {
+    /// Begins with a single session.
+    pub fn one(client_id: &str, record: SessionRecord) -> Restored {
+        Restored { sessions: [(client_id.into(), (record, 0))].into(), ..Restored::default() }
+    }
+
+    /// Ends [`Restored::one`]: returns the session, and its publishes that wait for a PUBREL.
+    pub fn into_one(mut self) -> Option<(SessionRecord, Vec<Found>)> {
+        self.join_pages();
+        let (client_id, (record, _)) = self.sessions.pop_first()?;
+        Some((record, self.open.remove(&client_id).unwrap_or_default()))
+    }
+
+    /// Takes the next record of the sessions' topic.
+    pub fn session(&mut self, record: &OwnedRecord) {
+        self.records_count += 1;
+        let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
+        let Some(client_id) = key else { return self.page(record, |_| true) };
+        match record.value.as_deref().map(SessionRecord::decode) {
+            None => _ = self.sessions.remove(client_id),
+            Some(None) => log::error!("mqtt: the session of \"{client_id}\" cannot be read"),
+            Some(Some(it)) => _ = self.sessions.insert(client_id.into(), (it, epoch_of(record))),
+        }
+    }
+
+    /// Takes a record if it is a page of subscriptions for a client that `is_wanted`.
+    pub fn page(&mut self, record: &OwnedRecord, is_wanted: impl Fn(&str) -> bool) {
+        let both = record.key.as_deref().zip(record.value.as_deref());
+        let page = both.and_then(|(key, value)| PageRecord::decode(key, value));
+        if let Some((client_id, number, page)) = page.filter(|(client_id, ..)| is_wanted(client_id))
+        {
+            self.pages.insert((client_id.into(), number), page);
+        }
+    }
+
+    fn join_pages(&mut self) {
+        for ((client_id, number), page) in std::mem::take(&mut self.pages) {
+            if let Some((session, _)) = self.sessions.get_mut(&client_id) {
+                session.add_page(number, page);
+            }
+        }
+    }
+
+    /// The topics that subscribers of an earlier release were reading. `None`: there are no such
+    /// subscribers.
+    pub fn legacy_topics(&self) -> Option<Vec<String>> {
+        let mut legacy = self.sessions.values().filter_map(|it| it.0.legacy.as_ref()).peekable();
+        legacy.peek()?;
+        let topics: std::collections::BTreeSet<&str> = legacy.flat_map(|it| it.topics()).collect();
+        Some(topics.into_iter().map(String::from).collect())
+    }
+
+    /// The offset from which each partition has to be searched for publishes.
+    pub fn positions(&self) -> BTreeMap<(String, i32), i64> {
+        let mut least = BTreeMap::new();
+        for (topic, index, offset) in self.sessions.values().flat_map(|(it, _)| &it.positions) {
+            let known = least.entry((topic.clone(), *index)).or_insert(*offset);
+            *known = (*known).min(*offset);
+        }
+        least
+    }
+
+    /// Takes a record that was found in `topic` after a position.
+    pub fn publish(&mut self, topic: &str, record: &OwnedRecord) {
+        let header = |name: &str| {
+            let found = record.headers.iter().find(|(key, _)| key == name);
+            found.and_then(|(_, value)| value.as_deref()).filter(|_| !record.is_external)
+        };
+        let Some((id, sequence, identifier)) = header(headers::EXCHANGE).and_then(parse_exchange)
+        else {
+            return;
+        };
+        let client_id = header(headers::CLIENT_ID).and_then(|id| std::str::from_utf8(id).ok());
+        let Some((client_id, (session, _))) =
+            client_id.and_then(|it| self.sessions.get_key_value(it))
+        else {
+            return;
+        };
+        if session.id != id || !session.is_open(identifier, sequence) {
+            return;
+        }
+        // Earlier releases wrote no entries, and their sessions have no position in the log.
+        let has_entries = session.positions.iter().any(|(topic, ..)| topic == LOG);
+        let other = if topic == LOG { Missing::Record } else { Missing::Entry };
+        // Its other part was found by an earlier start.
+        let is_completion = session.open.contains(&(identifier, sequence, false))
+            && session.partial.iter().any(|(partial, _)| *partial == identifier);
+        let open = self.open.entry(client_id.clone()).or_default();
+        match open.iter_mut().find(|found| found.packet_identifier == identifier) {
+            Some(found) if found.sequence == sequence => {
+                _ = found.missing.take_if(|it| *it != other)
+            }
+            Some(found) if found.sequence > sequence => {}
+            _ => {
+                open.retain(|found| found.packet_identifier != identifier);
+                let missing = (has_entries && !is_completion).then_some(other);
+                open.push(Found { packet_identifier: identifier, sequence, missing });
+            }
+        }
+    }
 }
 
 /// How often a session has moved, as its record says.
@@ -130,16 +143,44 @@ pub(crate) fn epoch_of(record: &OwnedRecord) -> u32 {
 }
 
 impl Hub {
+    /// The topics that must be open before anything else happens.
+    pub fn internal_topics(&mut self) -> Vec<Wanted> {
+        let all = self.topics.internal().into_iter().chain(self.sources_topic());
+        all.map(|topic| self.ingest.wanted(topic)).collect()
+    }
+
+    /// The topics of the rules that always name the same one.
+    pub fn rule_topics(&self) -> Vec<Wanted> {
+        let fixed: std::collections::BTreeSet<_> = self.topics.fixed().collect();
+        fixed.into_iter().map(|topic| self.ingest.wanted(topic)).collect()
+    }
+
+    /// Begins with the topics that exist and a delivery log that ends at `log_end`. The notices
+    /// have been read.
+    pub fn start<'a>(&mut self, topics: impl Iterator<Item = &'a str>, log_end: i64) {
+        topics.for_each(|name| self.topics.exists(name));
+        self.log_opened(log_end);
+    }
+
+    /// Converts the subscribers of earlier releases. `ends` were found after `log_end`.
+    pub fn upgrade(&self, restored: &mut Restored, ends: &Ends, log_end: i64) {
+        for (record, _) in restored.sessions.values_mut() {
+            let Some(legacy) = record.legacy.take() else { continue };
+            let is_made = |topic: &str, filter: &str| self.topics.is_made(topic, filter);
+            record.subscriber = Some(Box::new(legacy.upgrade(ends, log_end, is_made)));
+            record.is_upgraded = true;
+        }
+    }
+
     /// Takes up the sessions again. Those that were connected get records without positions, so
-    /// that a later start need not look at the same place.
-    pub fn restored(&mut self, restored: Restored, now: Instant) {
+    /// that a later start need not search the same records.
+    pub fn restored(&mut self, mut restored: Restored, now: Instant) {
         self.clock.go_on(now);
+        restored.join_pages();
         let Restored { sessions, open, records_count, is_from_backup, .. } = restored;
-        self.has_sessions_from_backup = is_from_backup;
-        let count = sessions.len();
-        // What was read is freed in one piece afterwards: the system would never get back the holes
-        // between sessions.
-        for (client_id, (stored, epoch)) in &sessions {
+        self.sessions.set_from_backup(is_from_backup);
+        self.sessions.count_written(records_count);
+        for (client_id, (record, epoch)) in &sessions {
             let found = open.get(client_id).map_or(&[][..], Vec::as_slice);
             let (client_id, epoch): (Rc<str>, u32) = (client_id.as_str().into(), *epoch);
             if self.elsewhere.has_newer(&client_id, epoch) {
@@ -148,54 +189,43 @@ impl Hub {
                 continue;
             }
             self.elsewhere.is_here(&client_id);
-            let record = match stored {
-                Stored::Awake(record) => record,
-                Stored::Asleep(record) => {
-                    let record = SessionRecord::decode(record).expect("it was read before");
-                    self.lay_down(&client_id, record, epoch, now);
-                    continue;
-                }
-            };
-            let origin = Origin { epoch, left_in: None };
-            self.restore_session(client_id, record, found, now, origin);
+            self.restore_session(client_id, record, found, now, Origin { epoch, left_in: None });
         }
-        self.place_restored();
-        self.written_count = records_count;
-        if count > 0 {
-            let open: usize = open.values().map(Vec::len).sum();
+        if !sessions.is_empty() {
+            let (count, open) = (sessions.len(), open.values().map(Vec::len).sum::<usize>());
             log::info!(
                 "mqtt: restored {count} sessions and {open} QoS 2 publishes without a PUBREL"
             );
         }
     }
 
-    /// Takes up a session as it was stored, without a connection; `None`: it is over.
-    pub(crate) fn restore_session(
+    /// Takes up a stored session, without a connection. Returns `None` if it is over.
+    pub(super) fn restore_session(
         &mut self,
         client_id: Rc<str>,
         record: &SessionRecord,
-        found: &[(u16, u64)],
+        found: &[Found],
         now: Instant,
         Origin { epoch, left_in }: Origin,
     ) -> Option<Key> {
         let session = Session::restored(client_id.clone(), record, found, now);
-        let session = Session { epoch, left_in, ..session };
-        let key = self.sessions.insert(session);
-        if let (Some(stored), 1..) = (&record.subscriber, record.expiry) {
-            let (delivery, ingest) = (&mut self.delivery, &self.ingest);
-            let subscriber = delivery.restore(key, publisher(&client_id), stored, ingest);
-            self.sessions.get_mut(key)?.subscriber = Some(subscriber);
-        }
-        self.by_client.insert(client_id, key);
-        self.stored_count += 1;
-        self.recount(key);
+        let key = self.sessions.insert(Session { epoch, left_in, ..session });
         if record.expiry == 0 {
             // It ended with its connection; only its client's will is left of it.
             self.forget(key);
             return None;
         }
-        if !record.positions.is_empty() {
-            self.write_session(Some(key));
+        if let Some(stored) = &record.subscriber {
+            let subscriber = self.delivery.restore((key, client_id), stored, self.clock);
+            self.sessions.get_mut(key)?.subscriber = Some(subscriber);
+            for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {
+                self.notices.cover(plain_filter(path));
+            }
+            let pin = self.delivery.pin_of(subscriber);
+            self.notices.set_keep_from(pin.min(self.notices.own_keep_from()));
+        }
+        if !record.positions.is_empty() || record.is_upgraded {
+            self.rewrite_session(key);
         }
         self.send_will(key, now);
         Some(key)

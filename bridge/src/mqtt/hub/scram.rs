@@ -45,7 +45,7 @@ impl Hub {
     }
 
     fn asks_for_proof(&mut self, key: Key, message: &[u8]) -> Result<Step, Refusal> {
-        let authority = self.delivery.access.authority();
+        let authority = self.auth.authority();
         let scram = self.connections.get_mut(key).and_then(|one| one.peer.scram.as_mut());
         let Some(scram) = scram else { return Ok(Step::Taken) };
         let begun = authority.begin_scram(scram.mechanism, message).map_err(|_| MALFORMED)?;

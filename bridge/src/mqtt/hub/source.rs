@@ -15,7 +15,7 @@
 //! configuration is always found, whatever was killed when.
 
 use super::{Hub, Step};
-use crate::ingest::{Record as LogRecord, Ticket};
+use crate::ingest::{Kind, Record as LogRecord, Ticket, TopicNumber};
 use crate::mqtt::connection::source::Source;
 use crate::mqtt::connection::{Connection, Phase};
 use crate::mqtt::packet::client::{self, Answer, Login};
@@ -140,7 +140,20 @@ impl Subscriber {
 impl Hub {
     pub fn set_sources(&mut self, sources: &[Source]) {
         self.sources = sources.iter().cloned().map(Subscriber::new).collect();
-        self.sources_topic = (!sources.is_empty()).then(|| self.ingest.topic(TOPIC, 1, true));
+    }
+
+    /// The topic in which sources are remembered, if there are any.
+    pub(super) fn sources_topic(&mut self) -> Option<TopicNumber> {
+        (!self.sources.is_empty()).then(|| self.ingest.topic(TOPIC, 1, Kind::Compacted))
+    }
+
+    pub fn source(&mut self, number: usize) -> &mut Subscriber {
+        &mut self.sources[number]
+    }
+
+    /// A random number, to spread reconnects.
+    pub fn random(&mut self) -> u64 {
+        self.sessions.next_id()
     }
 
     /// A source has a socket: it introduces itself.
@@ -247,7 +260,9 @@ impl Hub {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.silence_ms_max = keep_alive * 1_500;
         }
-        self.counters.source(number, |status| (status.connected, status.error) = (true, None));
+        self.stats
+            .counters()
+            .source(number, |status| (status.connected, status.error) = (true, None));
         self.republish(key, now);
         if differences.is_empty() {
             return;
@@ -288,7 +303,7 @@ impl Hub {
                 let name = &subscriber.source.settings.name;
                 log::warn!("mqtt: source \"{name}\": the broker refuses the filter \"{filter}\"");
                 let why = format!("the broker refuses the filter \"{filter}\"");
-                self.counters.source(number, |status| status.error = Some(why));
+                self.stats.counters().source(number, |status| status.error = Some(why));
                 subscriber.record.filters.remove(&filter);
             }
             Some(Asked::Unsubscribe(filter)) => drop(subscriber.record.filters.remove(&filter)),
@@ -301,7 +316,7 @@ impl Hub {
     }
 
     fn write_source(&mut self, number: usize, ticket: Ticket) {
-        let Some(topic) = self.sources_topic else { return };
+        let Some(topic) = self.sources_topic() else { return };
         let subscriber = &self.sources[number];
         let (value, clock) = (subscriber.record.encode(), self.clock);
         let key = subscriber.source.settings.name.as_bytes();
@@ -340,7 +355,7 @@ impl Hub {
         let known = subscriber.error.take();
         let why = known.or_else(|| result.err().map(|error| error.to_string()));
         let why = why.unwrap_or_else(|| "the connection has ended".into());
-        self.counters.source(number, |status| {
+        self.stats.counters().source(number, |status| {
             (status.connected, status.error) = (false, Some(why.clone()));
             status.reconnects += 1;
         });

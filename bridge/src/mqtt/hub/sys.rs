@@ -11,9 +11,6 @@
 //! in the log, not in memory.
 
 use super::Hub;
-use crate::mqtt::clock::earlier;
-use crate::mqtt::connection::Outputs;
-use crate::mqtt::delivery::filters::Options;
 use crate::mqtt::packet::is_sys;
 use crate::slab::Key;
 use std::collections::BTreeMap;
@@ -40,21 +37,6 @@ const MINUTES: [u32; 3] = [1, 5, 15];
 /// Bridges whose states are kept, and what one may say: Mosquitto says 0 or 1.
 const BRIDGES_MAX: usize = 100;
 const STATE_BYTES_MAX: usize = 16;
-
-/// What has crossed the sockets since the start, as far as nothing else counts it.
-#[derive(Debug, Default)]
-pub(crate) struct Traffic {
-    pub bytes_received: u64,
-    pub bytes_sent: u64,
-    pub packets_received: u64,
-    /// All but messages to subscribers.
-    pub packets_sent: u64,
-    pub payload_bytes_received: u64,
-    /// Clients that were let in, and how many there were at the same time.
-    pub clients: u64,
-    pub clients_max: u64,
-    pub sessions_expired: u64,
-}
 
 #[derive(Debug)]
 pub(crate) struct Sys {
@@ -111,35 +93,33 @@ impl Loads {
 impl Hub {
     /// A connected client has subscribed to this.
     pub(crate) fn listens(&mut self, filter: &str) {
-        if is_sys(filter) && self.sys.due.is_none() {
-            self.sys.due = Some(self.clock.now + EVERY);
-            self.tick_before = earlier(self.tick_before, self.sys.due);
+        if is_sys(filter) && self.stats.sys().due.is_none() {
+            self.stats.sys().due = Some(self.clock.now + EVERY);
+            self.tick_by(Some(self.clock.now + EVERY));
         }
     }
 
     /// Gives a client the figures that match a new subscription.
-    pub(crate) fn tell_figures(&mut self, subscriber: Key, filter: &str, options: Options) {
+    pub(crate) fn tell_figures(&mut self, subscriber: Key, filter: &str) {
         let figures = self.figures(self.clock.now);
-        let Hub { delivery, connections, dirty, .. } = self;
-        let mut outputs = Outputs { connections, dirty };
+        let (delivery, mut outputs) = self.outputs();
         for (topic, value) in &figures {
-            delivery.tell_one(subscriber, (filter, options), topic, value, &mut outputs);
+            delivery.tell_one((subscriber, filter), topic, value, &mut outputs);
         }
     }
 
     /// Gives the figures to everybody who listens, if it is time; returns when it is again.
     pub(crate) fn tell_all_figures(&mut self, now: Instant) -> Option<Instant> {
-        if self.sys.due? <= now {
+        if self.stats.sys().due? <= now {
             let listened = self.delivery.is_sys_wanted();
-            self.sys.due = listened.then(|| now + EVERY);
+            self.stats.sys().due = listened.then(|| now + EVERY);
             let figures = if listened { self.figures(now) } else { Vec::new() };
-            let Hub { delivery, connections, dirty, .. } = self;
-            let mut outputs = Outputs { connections, dirty };
+            let (delivery, mut outputs) = self.outputs();
             for (topic, value) in &figures {
                 delivery.tell(topic, value, &mut outputs);
             }
         }
-        self.sys.due
+        self.stats.sys().due
     }
 
     /// A client publishes below `$SYS/`. Whether it may: then everybody who listens is told.
@@ -147,7 +127,7 @@ impl Hub {
         if !is_of_bridge(topic) {
             return false;
         }
-        let Hub { delivery, connections, dirty, sys, .. } = self;
+        let sys = self.stats.sys();
         let state = std::str::from_utf8(payload).ok().filter(|it| it.len() <= STATE_BYTES_MAX);
         if state.is_none_or(str::is_empty) {
             sys.bridges.remove(topic);
@@ -155,7 +135,8 @@ impl Hub {
             && (sys.bridges.len() < BRIDGES_MAX || sys.bridges.contains_key(topic))
         {
             sys.bridges.insert(topic.into(), state.into());
-            delivery.tell(topic, state, &mut Outputs { connections, dirty });
+            let (delivery, mut outputs) = self.outputs();
+            delivery.tell(topic, state, &mut outputs);
         }
         true
     }
@@ -163,43 +144,39 @@ impl Hub {
     /// Topics and what they say.
     fn figures(&mut self, now: Instant) -> Vec<(String, String)> {
         let sums = self.sums();
-        self.sys.loads.go_on(now, sums);
+        self.stats.sys().loads.go_on(now, sums);
         let [received, sent, published, delivered, dropped, bytes_received, bytes_sent, ..] = sums;
-        let total = self.by_client.len() + self.asleep.len();
-        let connected = self.by_client.values().filter(|key| {
-            self.sessions.get(**key).is_some_and(|session| session.connection.is_some())
-        });
-        let connected = connected.count();
-        let asleep = super::asleep::cursors(self.asleep.iter());
-        let waiting = self.delivery.waiting(asleep, &self.ingest);
-        let awake = [false, true].map(|shared| self.delivery.subscriptions(shared) as u64);
-        let [ordinary, shared] = self.asleep_subscriptions;
-        let stored = waiting + self.delivery.retained.len() as u64;
+        let total = self.sessions.current().len();
+        let current = self.sessions.current().filter_map(|key| self.sessions.get(key));
+        let connected = current.filter(|session| session.connection.is_some()).count();
+        let (retained, sent_counts) =
+            (self.delivery.retained().len() as u64, self.delivery.counts());
+        let stored = self.delivery.waiting_count() + retained;
         let counts = [
             ("clients/connected", connected as u64),
             ("clients/active", connected as u64),
             ("clients/disconnected", (total - connected) as u64),
             ("clients/inactive", (total - connected) as u64),
             ("clients/total", total as u64),
-            ("clients/maximum", self.traffic.clients_max),
-            ("clients/expired", self.traffic.sessions_expired),
+            ("clients/maximum", self.stats.traffic().clients_max),
+            ("clients/expired", self.stats.traffic().sessions_expired),
             ("messages/received", received),
             ("messages/sent", sent),
             ("messages/stored", stored),
             ("publish/messages/received", published),
             ("publish/messages/sent", delivered),
             ("publish/messages/dropped", dropped),
-            ("publish/messages/overtaken", self.delivery.overtaken),
-            ("publish/bytes/received", self.traffic.payload_bytes_received),
-            ("publish/bytes/sent", self.delivery.delivered_bytes),
+            ("publish/messages/overtaken", sent_counts.missed),
+            ("publish/bytes/received", self.stats.traffic().payload_bytes_received),
+            ("publish/bytes/sent", sent_counts.delivered_bytes),
             ("bytes/received", bytes_received),
             ("bytes/sent", bytes_sent),
-            ("subscriptions/count", awake[0] + ordinary),
-            ("shared_subscriptions/count", awake[1] + shared),
-            ("retained messages/count", self.delivery.retained.len() as u64),
+            ("subscriptions/count", self.delivery.subscriptions_count(false) as u64),
+            ("shared_subscriptions/count", self.delivery.subscriptions_count(true) as u64),
+            ("retained messages/count", retained),
             ("store/messages/count", stored),
         ];
-        let uptime = now.saturating_duration_since(self.sys.started).as_secs();
+        let uptime = now.saturating_duration_since(self.stats.sys().started).as_secs();
         let mut figures = vec![
             (
                 "$SYS/broker/version".into(),
@@ -209,12 +186,12 @@ impl Hub {
         ];
         let figure = |(name, count)| (format!("$SYS/broker/{name}"), u64::to_string(&count));
         figures.extend(counts.map(figure));
-        figures.extend(self.sys.bridges.clone());
-        let missed = self.delivery.gaps.iter().map(|(client_id, records)| {
+        figures.extend(self.stats.sys().bridges.clone());
+        let missed = self.delivery.missed().map(|(client_id, records)| {
             (format!("$SYS/broker/session/{client_id}/overtaken"), records.to_string())
         });
-        figures.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#'])));
-        for (name, averages) in LOADS.iter().zip(&self.sys.loads.averages) {
+        figures.extend(missed.filter(|(topic, _)| !topic.contains(['+', '#', '\0'])));
+        for (name, averages) in LOADS.iter().zip(&self.stats.sys().loads.averages) {
             for (average, minutes) in averages.iter().zip(MINUTES) {
                 let topic = format!("$SYS/broker/load/{name}/{minutes}min");
                 figures.push((topic, format!("{average:.2}")));
@@ -224,18 +201,18 @@ impl Hub {
     }
 
     /// In the order of [`LOADS`].
-    fn sums(&self) -> [u64; LOADS.len()] {
-        let published = self.counters.publishes.each_ref().map(|count| count.load(Relaxed));
+    fn sums(&mut self) -> [u64; LOADS.len()] {
+        let published = self.stats.counters().publishes.each_ref().map(|count| count.load(Relaxed));
         [
-            self.traffic.packets_received,
-            self.traffic.packets_sent + self.delivery.delivered,
+            self.stats.traffic().packets_received,
+            self.stats.traffic().packets_sent + self.delivery.counts().delivered,
             published.iter().sum(),
-            self.delivery.delivered,
-            self.delivery.dropped,
-            self.traffic.bytes_received,
-            self.traffic.bytes_sent,
-            self.counters.connected.load(Relaxed),
-            self.traffic.clients,
+            self.delivery.counts().delivered,
+            self.delivery.counts().dropped,
+            self.stats.traffic().bytes_received,
+            self.stats.traffic().bytes_sent,
+            self.stats.counters().connected.load(Relaxed),
+            self.stats.traffic().clients,
         ]
     }
 }

@@ -29,13 +29,13 @@
 
 use super::Hub;
 use super::restore::Origin;
-use crate::ingest::{PartitionHandle, Record, Ticket, TopicNumber, Wanted};
+use crate::ingest::{PartitionHandle, Record, Ticket};
 use crate::mqtt::clock::{Clock, earlier};
 use crate::mqtt::connection::Phase;
 use crate::mqtt::connection::access::Owner;
-use crate::mqtt::delivery::Seen;
 use crate::mqtt::headers;
-use crate::mqtt::session::{Session, SessionRecord};
+use crate::mqtt::session::{Found, Session, SessionRecord};
+use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
@@ -51,12 +51,15 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Sessions of a lost gateway that are taken up at the same time.
 const CLAIMS_MAX: usize = 100;
 
+/// Sessions that are read at the same time.
+const READS_MAX: usize = 8;
+
 #[derive(Debug, Default)]
 pub(crate) struct Elsewhere {
     known: HashMap<Rc<str>, Entry>,
     claims: BTreeMap<Rc<str>, Claim>,
-    /// Whose sessions stand in these partitions.
-    pub nodes: BTreeMap<PartitionHandle, NodeId>,
+    /// The partition with each gateway's sessions, and how far it has been read.
+    nodes: BTreeMap<NodeId, (PartitionHandle, i64)>,
     /// Gateways that are not there.
     away: BTreeSet<NodeId>,
     /// Sessions that were given away, until their new gateway has them.
@@ -65,6 +68,7 @@ pub(crate) struct Elsewhere {
     left: Vec<(Rc<str>, Entry)>,
     /// Claims that wait for something to be read.
     to_read: Vec<Rc<str>>,
+    reads_count: usize,
 }
 
 /// The newest record of a session in the topic of another gateway.
@@ -101,7 +105,44 @@ pub(crate) enum ToRead {
     /// The record of a session; then [`Hub::session_read`].
     Session(Entry),
     /// The publishes behind its positions; then [`Hub::take_up`].
-    Publishes(SessionRecord),
+    Publishes(Entry, SessionRecord),
+}
+
+/// A record of a session, as another gateway has written it.
+#[derive(Clone, Debug)]
+pub(crate) struct Seen<'a> {
+    node: NodeId,
+    offset: i64,
+    client_id: &'a str,
+    epoch: u32,
+    claims: bool,
+    given_to: Option<NodeId>,
+    /// The client is there without a stored session, as this user; empty if it is anonymous.
+    is_here: Option<&'a str>,
+    value: Option<&'a [u8]>,
+}
+
+impl<'a> Seen<'a> {
+    pub fn new(
+        record: &weir_core::batch::Record<'a>,
+        node: NodeId,
+        offset: i64,
+    ) -> Option<Seen<'a>> {
+        let header = |wanted: &str| {
+            let found = record.headers.iter().find(|(name, _)| *name == wanted);
+            found.and_then(|(_, value)| std::str::from_utf8(value?).ok())
+        };
+        Some(Seen {
+            node,
+            offset,
+            client_id: std::str::from_utf8(record.key?).ok()?,
+            epoch: header(headers::SESSION_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+            claims: header(headers::SESSION_CLAIMED).is_some(),
+            is_here: header(headers::CLIENT_HERE),
+            given_to: header(headers::SESSION_GIVEN).and_then(|node| node.parse().ok()).map(NodeId),
+            value: record.value,
+        })
+    }
 }
 
 impl Elsewhere {
@@ -143,30 +184,52 @@ impl Elsewhere {
         self.known.get(client_id)?.owner.as_ref()
     }
 
-    pub fn has_to_read(&self) -> bool {
-        !self.to_read.is_empty()
+    /// The gateways whose sessions are read.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().copied()
+    }
+
+    pub fn watch(&mut self, node: NodeId, place: PartitionHandle, from: i64) {
+        self.nodes.insert(node, (place, from));
+    }
+
+    pub fn read_to(&self, node: NodeId) -> i64 {
+        self.nodes.get(&node).map_or(0, |(_, offset)| *offset)
+    }
+
+    pub fn set_read_to(&mut self, node: NodeId, next: i64) {
+        self.nodes.get_mut(&node).into_iter().for_each(|(_, offset)| *offset = next);
+    }
+
+    /// Ends a read that [`Elsewhere::next_to_read`] has asked for.
+    pub fn read_done(&mut self) {
+        self.reads_count -= 1;
     }
 
     /// What is to be read next, and for whose session.
     pub fn next_to_read(&mut self) -> Option<(Rc<str>, ToRead)> {
-        while let Some(client_id) = self.to_read.pop() {
-            match self.claims.get(&client_id).map(|claim| (&claim.entry, &claim.state)) {
-                Some((entry, State::Reading)) => {
-                    let entry = entry.clone();
-                    return Some((client_id, ToRead::Session(entry)));
+        while self.reads_count < READS_MAX {
+            let client_id = self.to_read.pop()?;
+            let to_read = match self.claims.get(&client_id).map(|it| (it.entry.clone(), &it.state))
+            {
+                Some((entry, State::Reading)) => ToRead::Session(entry),
+                Some((entry, State::Looking { record })) => {
+                    ToRead::Publishes(entry, record.clone())
                 }
-                Some((_, State::Looking { record })) => {
-                    let record = record.clone();
-                    return Some((client_id, ToRead::Publishes(record)));
-                }
-                _ => {}
-            }
+                _ => continue,
+            };
+            self.reads_count += 1;
+            return Some((client_id, to_read));
         }
         None
     }
 }
 
 impl Hub {
+    pub fn elsewhere(&mut self) -> &mut Elsewhere {
+        &mut self.elsewhere
+    }
+
     /// Whether the session of a client that connects is here, or nowhere. If not, it is on its way.
     pub(crate) fn is_session_here(&mut self, client_id: &Rc<str>) -> bool {
         if self.elsewhere.claims.contains_key(client_id) {
@@ -199,11 +262,10 @@ impl Hub {
         };
         let (node, epoch) = (claim.entry.node, claim.epoch);
         let until = clock.now + GIVEN_WITHIN;
-        let value = record.encode();
-        claim.state = State::Claimed { until, record };
+        claim.state = State::Claimed { until, record: record.clone() };
         self.push_record(
             client_id,
-            Some(&value),
+            Some(&record),
             epoch,
             &[(headers::SESSION_CLAIMED, Some(b"1"))],
             Ticket::Nobody,
@@ -212,7 +274,7 @@ impl Hub {
         if self.elsewhere.away.contains(&node) {
             return self.look_for_publishes(client_id, None);
         }
-        self.tick_before = earlier(self.tick_before, Some(until));
+        self.tick_by(Some(until));
     }
 
     fn look_for_publishes(&mut self, client_id: &Rc<str>, given: Option<SessionRecord>) {
@@ -223,21 +285,17 @@ impl Hub {
         self.elsewhere.to_read.push(client_id.clone());
     }
 
-    /// Topics that a session's subscriber was reading, and that are not open here. What it has not
-    /// acknowledged of them would be forgotten.
-    pub fn unopened_of(&mut self, record: &SessionRecord) -> Vec<Wanted> {
-        let names: BTreeSet<&str> = record.subscriber.iter().flat_map(|one| one.topics()).collect();
-        let topics = names.into_iter().map(|name| self.ingest.topic(name, 1, false));
-        let topics: Vec<TopicNumber> = topics.collect();
-        let unopened = topics.into_iter().filter(|topic| self.ingest.places(*topic).count() == 0);
-        unopened.map(|topic| self.ingest.wanted(topic)).collect()
-    }
-
     /// A session is here; `found` are its client's QoS 2 publishes that were not released.
-    pub fn take_up(&mut self, client_id: &Rc<str>, found: &[(u16, u64)], now: Instant) {
+    pub fn take_up(
+        &mut self,
+        client_id: &Rc<str>,
+        record: &SessionRecord,
+        found: &[Found],
+        now: Instant,
+    ) {
         self.clock.go_on(now);
         let Some(claim) = self.elsewhere.claims.remove(client_id) else { return };
-        let State::Looking { record } = claim.state else { return };
+        let State::Looking { .. } = claim.state else { return };
         self.elsewhere.known.remove(client_id);
         log::info!(
             "mqtt: the session of \"{client_id}\" has moved here from gateway {}",
@@ -246,32 +304,31 @@ impl Hub {
         let away = self.elsewhere.away.contains(&claim.entry.node);
         let left_in = away.then_some(claim.entry.place);
         let origin = Origin { epoch: claim.epoch, left_in };
-        let key = self.restore_session(client_id.clone(), &record, found, now, origin);
-        self.write_session(key);
+        let key = self.restore_session(client_id.clone(), record, found, now, origin);
+        key.into_iter().for_each(|key| self.rewrite_session(key));
         self.unblock();
     }
 
     /// Something new stands in the topic of another gateway's sessions.
     pub fn session_seen(&mut self, seen: Seen, clock: Clock) {
-        let Some(node) = self.elsewhere.nodes.get(&seen.place).copied() else { return };
-        let client_id: Rc<str> = seen.client_id.as_ref().into();
+        let Seen { node, offset, epoch, .. } = seen;
+        let Some((place, _)) = self.elsewhere.nodes.get(&node).copied() else { return };
+        let client_id: Rc<str> = seen.client_id.into();
         let Some(value) = seen.value else {
-            if let Some(user) = &seen.is_here {
+            if let Some(user) = seen.is_here {
                 self.client_is_at(&client_id, (node, user), clock.now);
             }
             return self.session_gone(&client_id, node);
         };
-        let Seen { place, offset, epoch, .. } = seen;
-        let owner = SessionRecord::split_owner(&value).and_then(|(owner, _)| owner);
+        let owner = SessionRecord::split_owner(value).and_then(|(owner, _)| owner);
         if seen.given_to == Some(self.ingest.node()) {
-            return self.look_for_publishes(&client_id, SessionRecord::decode(&value));
+            return self.look_for_publishes(&client_id, SessionRecord::decode(value));
         }
         if seen.given_to.is_some() {
             return;
         }
-        self.wake(&client_id);
-        let rights = self.delivery.access.rights();
-        let own = self.by_client.get(&client_id).and_then(|key| self.sessions.get(*key));
+        let rights = self.auth.access().rights();
+        let own = self.sessions.of_client(&client_id);
         let own = own.and_then(|session| session.owner.as_ref());
         if own.is_some_and(|own| owner.as_ref() != Some(own) && own.exists(&rights)) {
             // Somebody else has taken the name there before he could know of this one.
@@ -279,7 +336,7 @@ impl Hub {
         }
         self.elsewhere.put(&client_id, Entry { node, epoch, place, offset, owner });
         if !seen.claims && self.elsewhere.given.remove(&client_id) {
-            let own = self.by_client.get(&client_id);
+            let own = self.sessions.find(&client_id);
             if own.is_none() {
                 self.push_record(&client_id, None, 0, &[], Ticket::Nobody, clock);
             }
@@ -291,7 +348,7 @@ impl Hub {
             self.elsewhere.claims.remove(&client_id);
             self.unblock();
         }
-        let session_key = self.by_client.get(&client_id).copied();
+        let session_key = self.sessions.find(&client_id);
         if let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key))
             && ((epoch, other) > (session.epoch, own) || !session.stored)
         {
@@ -305,15 +362,15 @@ impl Hub {
 
     /// A client is let in: the other gateways may have to be told.
     pub(crate) fn tell_later(&mut self, key: Key) {
-        if let Some(connection) = self.connections.get(key).filter(|_| !self.delivery.is_alone()) {
+        if let Some(connection) = self.connections.get(key).filter(|_| self.notices.is_site()) {
             let when = Some(connection.since + TOLD_AFTER);
-            self.tick_before = earlier(self.tick_before, when);
+            self.tick_by(when);
         }
     }
 
     /// Tells the other gateways of clients that have no stored session. When to look again.
     pub(crate) fn tell_of_clients(&mut self, clock: Clock) -> Option<Instant> {
-        if self.delivery.is_alone() {
+        if !self.notices.is_site() {
             return None;
         }
         let (mut next, mut told) = (None, Vec::new());
@@ -343,8 +400,8 @@ impl Hub {
     /// A client has been connected to another gateway for a while: an older connection ends. One
     /// that nobody was told of is younger, and one of another user has nothing to do with it.
     fn client_is_at(&mut self, client_id: &Rc<str>, (node, user): (NodeId, &str), now: Instant) {
-        let rights = self.delivery.access.rights();
-        let session = self.by_client.get(client_id).and_then(|key| self.sessions.get(*key));
+        let rights = self.auth.access().rights();
+        let session = self.sessions.of_client(client_id);
         let owner = session.and_then(|session| session.owner.as_ref());
         if owner.is_some_and(|owner| *owner.user != *user && owner.exists(&rights)) {
             return;
@@ -375,11 +432,11 @@ impl Hub {
         let Some(session) = self.sessions.get(key) else { return };
         let Some(node) = session.moves_to.filter(|_| session.is_at_rest()) else { return };
         let (client_id, epoch) = (session.client_id.clone(), session.epoch);
-        let value = self.session_record(session).encode();
+        let (record, subscriber) = (self.session_record(session), session.subscriber);
         let node = node.0.to_string();
         let given = [(headers::SESSION_GIVEN, Some(node.as_bytes()))];
-        self.push_record(&client_id, Some(&value), epoch, &given, Ticket::Nobody, clock);
-        self.delivery.gaps.forget(&client_id);
+        self.push_record(&client_id, Some(&record), epoch, &given, Ticket::Nobody, clock);
+        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, clock.now));
         self.elsewhere.given.insert(client_id);
         self.drop_session(key);
     }
@@ -387,7 +444,8 @@ impl Hub {
     /// Which gateways are there. Sessions of those that stay away are taken up by the first of
     /// those that are left.
     pub fn gateways_are(&mut self, there: &BTreeSet<NodeId>, clock: Clock) {
-        let nodes: BTreeSet<NodeId> = self.elsewhere.nodes.values().copied().collect();
+        let nodes: BTreeSet<NodeId> = self.elsewhere.nodes().collect();
+        self.notices.set_present(there, clock.now);
         let away: BTreeSet<NodeId> = nodes.difference(there).copied().collect();
         let before = std::mem::replace(&mut self.elsewhere.away, away);
         let gone: BTreeSet<NodeId> = before.intersection(&self.elsewhere.away).copied().collect();
@@ -428,21 +486,27 @@ impl Hub {
     pub(crate) fn push_record(
         &mut self,
         client_id: &str,
-        value: Option<&[u8]>,
+        session: Option<&SessionRecord>,
         epoch: u32,
         more: &[(&str, Option<&[u8]>)],
         ticket: Ticket,
         clock: Clock,
     ) {
         let key = client_id.as_bytes();
-        let place = self.ingest.place(self.sessions_topic, key);
+        let place = self.place(Internal::Sessions);
+        let pages = session.map(|session| session.encode_pages(client_id)).unwrap_or_default();
+        for (key, value) in &pages {
+            let page = Record { timestamp: clock.wall_ms, key, value: Some(value), headers: &[] };
+            self.ingest.push(place, &page, Ticket::Nobody, clock.now);
+        }
+        let value = session.map(SessionRecord::encode);
         let epoch = epoch.to_string();
         let mut headers = vec![(headers::SESSION_EPOCH, Some(epoch.as_bytes()))];
         headers.extend_from_slice(more);
         let headers = if epoch == "0" { more } else { &headers };
-        let record = Record { timestamp: clock.wall_ms, key, value, headers };
+        let record = Record { timestamp: clock.wall_ms, key, value: value.as_deref(), headers };
         self.ingest.push(place, &record, ticket, clock.now);
-        self.written_count += 1;
+        self.sessions.count_written(1 + pages.len());
     }
 
     /// A session that came from a gateway that is away is durable here: its record there goes.

@@ -1,15 +1,13 @@
 //! Everything that is due by the clock: keep-alive, delayed wills, session expiry.
 
-use super::{Hub, Trim};
+use super::Hub;
 use crate::mqtt::clock::{Clock, earlier};
 use crate::mqtt::connection::{Phase, silence_ends};
 use crate::mqtt::packet::{Refusal, reason};
 use crate::mqtt::session::WillState;
+use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
-
-/// How long it is counted how often connections took over from each other.
-const RIVALS_AGE: Duration = Duration::from_secs(60);
 
 impl Hub {
     /// Looks at everybody; returns when to look again.
@@ -32,15 +30,14 @@ impl Hub {
                 connection.shrink();
             }
         }
-        self.rivals.retain(|_, (_, since)| now.saturating_duration_since(*since) < RIVALS_AGE);
+        self.connections.forget_old_takeovers(now);
         next = earlier(next, self.look_at_logins(now));
         self.unblock();
         for key in silent {
             self.silent(key, now);
         }
-        next = earlier(next, self.wake_expired(now));
         let (mut over, mut due, mut late) = (Vec::new(), Vec::new(), Vec::new());
-        for (key, session) in self.sessions.iter_mut() {
+        for (key, session) in self.sessions.iter() {
             match session.record_before {
                 Some(before) if before <= now => late.push(key),
                 before => next = earlier(next, before),
@@ -67,17 +64,21 @@ impl Hub {
         next = earlier(next, self.look_at_claims(now));
         next = earlier(next, self.tell_of_clients(clock));
         for key in late {
-            self.write_session(Some(key));
+            self.sessions.mark_dirty(Some(key));
         }
         for key in over {
             log::info!("mqtt: a session has expired");
-            self.traffic.sessions_expired += 1;
+            self.stats.traffic().sessions_expired += 1;
             self.forget(key);
         }
-        self.publish_all_wills(clock);
-        self.begin_trim();
-        next = earlier(next, self.fall_asleep(now));
-        earlier(earlier(next, self.wills_wait_until), self.tell_all_figures(now))
+        self.wills.retry_now();
+        self.publish_wills(clock);
+        for key in self.sessions.begin_trim(self.ingest.end(self.place(Internal::Sessions))) {
+            self.rewrite_session(key);
+        }
+        self.run_upkeep(clock);
+        next = earlier(next, self.upkeep_deadline());
+        earlier(earlier(next, self.wills.deadline()), self.tell_all_figures(now))
     }
 
     fn silent(&mut self, key: Key, now: Instant) {
@@ -85,7 +86,7 @@ impl Hub {
         if connection.has_ended() {
             // It does not even take what it is sent.
             connection.out.clear();
-            connection.wake(key, &mut self.awake);
+            self.connections.wake(key);
             return;
         }
         let reason = match connection.phase {
@@ -93,38 +94,5 @@ impl Hub {
             _ => 0,
         };
         self.refuse(key, Refusal::new(reason, "nothing was heard of it for too long"), now);
-    }
-
-    /// Begins to trim the sessions' topic when most of it is history: all sessions are written
-    /// again, then what lies below is deleted. Compaction alone would not bound it: of each session
-    /// that is over it leaves a tombstone, for a day, and without a trusted clock for ever.
-    fn begin_trim(&mut self) {
-        const WRITTEN_MIN: usize = 10_000;
-        let many = self.written_count >= WRITTEN_MIN.max(4 * self.stored_count);
-        if self.trim.is_some() || !many || !self.ingest.is_open(self.sessions_topic) {
-            return;
-        }
-        self.written_count = 0;
-        let place = self.ingest.place(self.sessions_topic, b"");
-        let below = self.ingest.end(place);
-        let mut keys = Vec::new();
-        for (key, session) in self.sessions.iter_mut() {
-            if session.stored && self.by_client.get(&session.client_id) == Some(&key) {
-                session.trim = Some(session.next_version());
-                keys.push(key);
-            }
-        }
-        self.write_asleep();
-        let after = self.ingest.pushed(place);
-        self.trim = Some(Trim { below, waiting: keys.len(), after });
-        keys.into_iter().for_each(|key| self.write_session(Some(key)));
-    }
-
-    /// Up to where the sessions' topic can be deleted; asked once for each trimming.
-    pub fn trimmed(&mut self) -> Option<i64> {
-        let place = self.ingest.place(self.sessions_topic, b"");
-        let durable = self.ingest.done(place);
-        let done = self.trim.take_if(|trim| trim.waiting == 0 && trim.after <= durable);
-        done.map(|trim| trim.below)
     }
 }

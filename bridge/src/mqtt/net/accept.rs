@@ -39,7 +39,7 @@ impl Net {
         transport: Transport,
     ) -> io::Result<()> {
         let mut hub = self.hub.borrow_mut();
-        let authority = hub.delivery.access.authority();
+        let authority = hub.authority();
         let admitted = listener.admit((&socket, from), hub.wants_logins(), authority);
         let Some(admitted) = admitted else { return Ok(()) };
         let Some(key) = hub.accepted(Instant::now()) else {
@@ -47,7 +47,7 @@ impl Net {
             return Ok(());
         };
         hub.arrived(key, from.ip(), admitted);
-        if let Some(connection) = hub.connections.get_mut(key) {
+        if let Some(connection) = hub.connections().get_mut(key) {
             connection.asks = transport.is_websocket();
         }
         drop(hub);

@@ -1,8 +1,9 @@
 //! A gateway's place in the consumer group of a shared subscription. To Kafka's tools it is a
-//! member like any other, but each member reads all partitions, and the group's leader divides
-//! their stripes, see [`crate::mqtt::delivery::stripes`].
+//! member like any other, but each member reads the delivery log, and the group's leader divides
+//! its stripes, see [`crate::mqtt::delivery::stripes`].
 
 use crate::client::{Broker, Client, CommittedOffset, Error, GroupTimeouts, Membership, forgive};
+use crate::mqtt::delivery::LOG;
 use crate::mqtt::delivery::stripes::Stripes;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use weir_core::wire::consumer_protocol::{
 };
 use weir_core::wire::group::JoinGroupResponseMember;
 
-/// What the members agree on.
-const PROTOCOL: &str = "weir.stripes";
+/// Earlier releases divided the users' topics, as `weir.stripes`, and cannot share a group.
+const PROTOCOL: &str = "weir.log-stripes";
 
 /// So long after it has died, a gateway's messages go to the others.
 const TIMEOUTS: GroupTimeouts =
@@ -25,11 +26,8 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A gateway's share follows the number of its clients, but not each that comes and goes.
 const WEIGHED_EVERY: Duration = Duration::from_secs(5);
 
-/// Topic and index.
-pub(crate) type Partitions = Vec<(String, i32)>;
-
 pub(crate) struct Member {
-    pub client: Client,
+    client: Client,
     membership: Membership,
     /// `None` outside of the group.
     joined: Option<Joined>,
@@ -38,7 +36,6 @@ pub(crate) struct Member {
 
 /// What it has joined with, and what it got.
 struct Joined {
-    partitions: Partitions,
     clients: usize,
     at: Instant,
     stripes: Stripes,
@@ -60,9 +57,9 @@ impl Member {
     }
 
     /// Sends the heartbeat that is due. `false`: it has to join, for the first time or again.
-    pub async fn stays(&mut self, partitions: &Partitions, clients: usize) -> Result<bool, Error> {
+    pub async fn stays(&mut self, clients: usize) -> Result<bool, Error> {
         let Some(joined) = &self.joined else { return Ok(false) };
-        if joined.partitions == *partitions && !joined.is_outgrown(clients) {
+        if !joined.is_outgrown(clients) {
             if Instant::now() < self.heartbeat_due {
                 return Ok(true);
             }
@@ -78,36 +75,27 @@ impl Member {
     }
 
     /// Joins, and returns which stripes are this gateway's.
-    pub async fn join(
-        &mut self,
-        partitions: &Partitions,
-        clients: usize,
-    ) -> Result<Stripes, Error> {
+    pub async fn join(&mut self, clients: usize) -> Result<Stripes, Error> {
         let (client, group) = (self.client.clone(), self.membership.group.clone());
         let join = async || {
             loop {
-                match self.join_once(partitions, clients).await {
+                match self.join_once(clients).await {
                     Ok(stripes) => return Ok(stripes),
                     Err(error) => forgive(&mut self.membership, error)?,
                 }
             }
         };
         let stripes = client.retry(Broker::Group(&group), join).await?;
-        let (partitions, at) = (partitions.clone(), Instant::now());
-        self.joined = Some(Joined { partitions, clients, at, stripes });
+        let at = Instant::now();
+        self.joined = Some(Joined { clients, at, stripes });
         self.heartbeat_due = at + HEARTBEAT;
         Ok(stripes)
     }
 
-    async fn join_once(
-        &mut self,
-        partitions: &Partitions,
-        clients: usize,
-    ) -> Result<Stripes, Error> {
-        let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|topic| topic[0].0.clone());
+    async fn join_once(&mut self, clients: usize) -> Result<Stripes, Error> {
         let weight = u32::try_from(clients).unwrap_or(u32::MAX).to_be_bytes();
         let subscription = ConsumerProtocolSubscription {
-            topics: topics.collect(),
+            topics: vec![LOG.into()],
             user_data: Some(Bytes::copy_from_slice(&weight)),
             ..Default::default()
         };
@@ -124,7 +112,7 @@ impl Member {
         let is_leader = answer.leader == answer.member_id && !answer.skip_assignment;
         self.membership.member_id = answer.member_id;
         self.membership.generation_id = answer.generation_id;
-        let divided = if is_leader { divide(&answer.members, partitions) } else { Vec::new() };
+        let divided = if is_leader { divide(&answer.members) } else { Vec::new() };
         let assignment = client.sync(&self.membership, TIMEOUTS, PROTOCOL, divided).await?;
         let assignment = decode::<ConsumerProtocolAssignment>(assignment).ok();
         let bits = assignment.and_then(|one| one.user_data?.as_ref().try_into().ok());
@@ -154,19 +142,15 @@ impl Member {
     }
 }
 
-/// What the leader of the group does: everybody reads all partitions, and has some stripes.
-fn divide(members: &[JoinGroupResponseMember], partitions: &Partitions) -> Vec<(String, Bytes)> {
+/// What the leader of the group does: everybody reads the log, and has some stripes.
+fn divide(members: &[JoinGroupResponseMember]) -> Vec<(String, Bytes)> {
     let weight = |member: &JoinGroupResponseMember| {
         let subscription = decode::<ConsumerProtocolSubscription>(member.metadata.clone()).ok();
         let weight = subscription.and_then(|one| one.user_data?.as_ref().try_into().ok());
         weight.map_or(1, u32::from_be_bytes)
     };
     let weights: Vec<u32> = members.iter().map(weight).collect();
-    let assigned = partitions.chunk_by(|a, b| a.0 == b.0).map(|topic| TopicPartition {
-        topic: topic[0].0.clone(),
-        partitions: topic.iter().map(|(_, index)| *index).collect(),
-    });
-    let assigned: Vec<TopicPartition> = assigned.collect();
+    let assigned = vec![TopicPartition { topic: LOG.into(), partitions: vec![0] }];
     let divided = members.iter().zip(Stripes::divide(&weights)).map(|(member, stripes)| {
         let user_data = Some(Bytes::copy_from_slice(&stripes.to_bits().to_be_bytes()));
         let assignment =

@@ -5,8 +5,7 @@
 
 use super::Net;
 use super::clock;
-use crate::ingest::topics;
-use crate::mqtt::hub::Hub;
+use crate::ingest::Ingest;
 use crate::{LocalNode, MemoryConnection};
 use futures_lite::future;
 use smol::Timer;
@@ -34,16 +33,15 @@ impl Net {
 
     /// Spawns a task for each gateway that has none yet.
     pub fn connect_brokers(self: &Rc<Net>) {
-        let hub = self.hub.borrow();
+        let mut hub = self.hub.borrow_mut();
+        let ingest = hub.ingest();
         let begun = self.brokers.borrow().len();
-        for (broker, node) in hub.ingest.brokers().enumerate().skip(begun) {
+        for (broker, node) in ingest.brokers().enumerate().skip(begun) {
             self.brokers.borrow_mut().push(Rc::default());
-            if node != hub.ingest.node() {
-                self.begin(self.clone().broker(broker, node));
+            if node != ingest.node() {
+                self.context.spawn(self.clone().broker(broker, node));
             }
         }
-        drop(hub);
-        self.start_fetchers();
     }
 
     /// Sends to another gateway: connected while there is something to send, and then until the
@@ -51,11 +49,11 @@ impl Net {
     async fn broker(self: Rc<Net>, broker: usize, node: NodeId) {
         let signal = self.brokers.borrow()[broker].clone();
         loop {
-            while !self.hub.borrow().ingest.has_request(broker) {
+            while !self.hub.borrow_mut().ingest().has_request(broker) {
                 signal.wait().await;
             }
             let serve = async {
-                match self.client.frames(node).await {
+                match self.context.client().frames(node).await {
                     Ok(connection) => self.carry(broker, &connection).await,
                     Err(error) => log::debug!("mqtt: {error}"),
                 }
@@ -73,7 +71,7 @@ impl Net {
     }
 
     fn disconnected(&self, broker: usize) {
-        self.hub.borrow_mut().ingest.disconnected(broker, Instant::now());
+        self.hub.borrow_mut().ingest().disconnected(broker, Instant::now());
         self.settle();
     }
 
@@ -83,16 +81,16 @@ impl Net {
             let (request, deadline) = {
                 let mut hub = self.hub.borrow_mut();
                 let clock = clock();
-                hub.flush_sessions(clock);
-                hub.ingest.resume(clock.now);
+                hub.flush_records(clock);
+                hub.ingest().resume(clock.now);
                 for (other, signal) in self.brokers.borrow().iter().enumerate() {
-                    if other != broker && self.sends_now(&hub, other) {
+                    if other != broker && self.sends_now(hub.ingest(), other) {
                         signal.notify();
                     }
                 }
-                let sends = self.sends_now(&hub, broker);
-                let request = if sends { hub.ingest.request(broker, clock.now) } else { None };
-                (request, hub.ingest.deadline())
+                let sends = self.sends_now(hub.ingest(), broker);
+                let request = if sends { hub.ingest().request(broker, clock.now) } else { None };
+                (request, hub.ingest().deadline())
             };
             match request {
                 Some(request) => {
@@ -107,11 +105,11 @@ impl Net {
 
     /// Whether a request to a broker leaves now. One that waits for more records is looked at again
     /// when it has waited.
-    pub(super) fn sends_now(&self, hub: &Hub, broker: usize) -> bool {
-        if !hub.ingest.has_request(broker) {
+    pub(super) fn sends_now(&self, ingest: &Ingest, broker: usize) -> bool {
+        if !ingest.has_request(broker) {
             return false;
         }
-        let later = hub.ingest.sends_at(broker).filter(|at| *at > Instant::now());
+        let later = ingest.sends_at(broker).filter(|at| *at > Instant::now());
         later.into_iter().for_each(|at| self.reactor.wake_at(at));
         later.is_none()
     }
@@ -137,29 +135,11 @@ impl Net {
     async fn look_at(&self, broker: usize) {
         loop {
             Timer::after(LOOK).await;
-            let given_up = self.hub.borrow_mut().ingest.look_at(broker, Instant::now());
+            let given_up = self.hub.borrow_mut().ingest().look_at(broker, Instant::now());
             self.settle();
             if given_up {
                 return;
             }
-        }
-    }
-
-    /// Learns who leads what was sent to the wrong one, for ever.
-    pub async fn seek_leaders(self: Rc<Net>) {
-        loop {
-            let sought = self.hub.borrow_mut().ingest.take_sought();
-            if sought.is_empty() {
-                self.seek.wait().await;
-                continue;
-            }
-            for (topic, leaders) in topics::leaders(&self.client, sought).await {
-                self.hub.borrow_mut().ingest.found(topic, &leaders, Instant::now());
-            }
-            // What is read for subscribers may have to be asked of somebody else.
-            self.hub.borrow_mut().delivery.changed = true;
-            self.connect_brokers();
-            self.settle();
         }
     }
 }

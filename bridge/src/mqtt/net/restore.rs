@@ -1,6 +1,10 @@
 //! Reads the sessions of an earlier run back from the log.
 
+use super::actions::all_topics;
+use super::context::Context;
+use super::start::end_of;
 use crate::client::{Client, Error, OwnedRecord};
+use crate::mqtt::delivery::Ends;
 use crate::mqtt::hub::restore::Restored;
 use crate::mqtt::session;
 use std::time::{Duration, Instant};
@@ -46,7 +50,7 @@ pub(crate) async fn find_publishes(
     patience: Instant,
 ) -> Result<(), Error> {
     for ((topic, index), offset) in restored.positions() {
-        let each = |record| restored.publish(&record);
+        let each = |record| restored.publish(&topic, &record);
         match client.read_to_end(&topic, index, Some(offset), each).await {
             Err(error) if Instant::now() > patience => log::warn!(
                 "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the start may be \
@@ -58,4 +62,31 @@ pub(crate) async fn find_publishes(
         }
     }
     Ok(())
+}
+
+/// Converts the subscribers of earlier releases. They read the users' topics up to where these end
+/// now, or where a new feed begins, and continue in the delivery log at `log_end`.
+pub(super) async fn upgrade(
+    context: &Context,
+    restored: &mut Restored,
+    (mut ends, log_end): (Ends, i64),
+) {
+    let Some(named) = restored.legacy_topics() else { return };
+    let patience = Instant::now() + AWAY_MAX;
+    for topic in all_topics(context.client()).await {
+        if !named.contains(&topic.name) && !context.peek().has_rule_for(&topic.name) {
+            continue;
+        }
+        for index in topic.partitions.iter().map(|partition| partition.index) {
+            let is_fed = context.peek().delivery().downlinks().of(&topic.name).is_some();
+            let end = match ends.get(&(topic.name.clone(), index)) {
+                Some(_) => continue,
+                None if is_fed => end_of(context, (&topic.name, index), patience).await,
+                // An open transaction must not hide the publishes that were stored after it.
+                None => context.client().log_end(&topic.name, index).await.ok(),
+            };
+            ends.insert((topic.name.clone(), index), end.unwrap_or(i64::MAX));
+        }
+    }
+    context.peek().upgrade(restored, &ends, log_end);
 }

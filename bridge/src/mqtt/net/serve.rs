@@ -5,8 +5,7 @@
 
 use super::{Net, READ_BYTES, clock};
 use crate::mqtt::connection::login::Login;
-use crate::mqtt::connection::{Blocked, Connection, OUTPUT_BYTES_MAX, Server, silence_ends};
-use crate::mqtt::hub::Hub;
+use crate::mqtt::connection::{Connection, Server, silence_ends};
 use crate::slab::Key;
 use crate::tls;
 use futures_lite::future;
@@ -103,10 +102,10 @@ impl Net {
     /// Serves connections for ever.
     pub async fn serve(self: Rc<Net>) {
         loop {
-            future::poll_fn(|cx| self.hub.borrow_mut().awake.poll(cx)).await;
+            future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
             let mut turns = 0;
             while turns < TURNS
-                && let Some(key) = self.next()
+                && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
             {
                 self.attend(key);
                 turns += 1;
@@ -118,28 +117,14 @@ impl Net {
         }
     }
 
-    /// The next connection that has something to do, if it is still there.
-    fn next(&self) -> Option<Key> {
-        let mut hub = self.hub.borrow_mut();
-        loop {
-            let key = hub.awake.next()?;
-            if let Some(connection) = hub.connections.get_mut(key)
-                && let Server::All(is_told) = &mut connection.server
-            {
-                *is_told = false;
-                return Some(key);
-            }
-        }
-    }
-
     /// Does one thing for a connection.
     fn attend(self: &Rc<Net>, key: Key) {
-        let event = self.hub.borrow().connections.get(key).and_then(Connection::event);
+        let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
         let lives = match event {
             None => return,
             Some(Event::Over) => false,
             Some(Event::Writable) => {
-                write(&mut self.hub.borrow_mut(), key);
+                self.hub.borrow_mut().write(key, Instant::now());
                 true
             }
             Some(Event::Unblocked) => self.with_kept(key, |net, kept| {
@@ -154,13 +139,12 @@ impl Net {
             return self.leave(key);
         }
         let mut hub = self.hub.borrow_mut();
-        let Hub { connections, awake, .. } = &mut *hub;
-        let Some(connection) = connections.get_mut(key) else { return };
+        let Some(connection) = hub.connections().get_mut(key) else { return };
         connection.stalled = connection.blocked.is_some();
-        if connection.event().is_some() {
-            connection.wake(key, awake);
-        }
         let silence = silence_ends(connection);
+        if connection.event().is_some() {
+            hub.connections().wake(key);
+        }
         drop(hub);
         if let Some(end) = silence {
             self.look_before(end);
@@ -170,11 +154,11 @@ impl Net {
     /// Takes what a connection has kept, and gives it back what is left of it.
     fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections.get_mut(key) else { return false };
+        let Some(connection) = hub.connections().get_mut(key) else { return false };
         let mut kept = connection.take_kept();
         drop(hub);
         let lives = act(self, &mut kept);
-        if let Some(connection) = self.hub.borrow_mut().connections.get_mut(key) {
+        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
             connection.keep(kept);
         }
         lives
@@ -209,9 +193,9 @@ impl Net {
             }
             Err(_) => return false,
         };
-        self.hub.borrow_mut().traffic.bytes_received += read as u64;
+        self.hub.borrow_mut().count_received(read);
         let mut end = len + read;
-        if let Some(connection) = self.hub.borrow_mut().connections.get_mut(key) {
+        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
             // Less than there was room for means that there is no more now, but for an end.
             connection.readable = read == space || (connection.hung_up && read > 0);
             if let Some(frames) = &mut connection.frames {
@@ -241,7 +225,7 @@ impl Net {
     /// Reads what has come on a connection. A client that has shown a certificate is known then.
     pub(super) fn read_socket(&self, key: Key, bytes: &mut [u8]) -> io::Result<usize> {
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections.get_mut(key) else { return Ok(0) };
+        let Some(connection) = hub.connections().get_mut(key) else { return Ok(0) };
         let result = connection.read_socket(bytes);
         let peer = &mut connection.peer;
         if peer.login == Login::Unknown
@@ -263,17 +247,17 @@ impl Net {
     /// away.
     fn leave(self: &Rc<Net>, key: Key) {
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections.get_mut(key) else { return };
+        let Some(connection) = hub.connections().get_mut(key) else { return };
         if connection.has_ended() && connection.says_goodbye() {
             connection.server = Server::Own;
             drop(hub);
-            return self.begin(self.clone().linger(key));
+            return self.context.spawn(self.clone().linger(key));
         }
         hub.closed(key, Instant::now());
     }
 
     async fn linger(self: Rc<Net>, key: Key) {
-        let stops = self.is_stopping.get();
+        let stops = self.hub.borrow_mut().connections().is_stopping();
         let patience = if stops { STOPPING_PATIENCE } else { Duration::from_secs(1) };
         let patience = async {
             Timer::after(patience).await;
@@ -286,7 +270,7 @@ impl Net {
     /// Waits until a client has hung up.
     fn poll_end(&self, cx: &Context<'_>, key: Key) -> Poll<()> {
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections.get_mut(key) else { return Poll::Ready(()) };
+        let Some(connection) = hub.connections().get_mut(key) else { return Poll::Ready(()) };
         let mut discarded = [0; 1024];
         for _ in 0..64 {
             let Some(mut socket) = connection.socket.as_ref() else { break };
@@ -302,41 +286,5 @@ impl Net {
         }
         // Who sends that much more does not listen anyway.
         Poll::Ready(())
-    }
-}
-
-/// Writes what a connection is owed, as much as its socket takes.
-pub(super) fn write(hub: &mut Hub, key: Key) {
-    let Hub { connections, awake, delivery, .. } = hub;
-    let Some(connection) = connections.get_mut(key) else { return };
-    connection.dirty = false;
-    if connection.socket.is_none() {
-        return;
-    }
-    if let Some(frames) = &mut connection.frames {
-        frames.frame(&mut connection.out);
-    }
-    let (written, result) = connection.write_socket();
-    hub.traffic.bytes_sent += written as u64;
-    match result {
-        Ok(()) => {}
-        Err(error) if error.kind() == ErrorKind::WouldBlock => connection.writable = false,
-        Err(_) => {
-            connection.out.clear();
-            hub.end(key, Instant::now());
-            return;
-        }
-    }
-    delivery.capacity.count_output(connection);
-    if connection.out.is_empty() && connection.extras.large_bytes > 0 {
-        delivery.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
-    }
-    delivery.changed |= delivery.is_anybody_behind();
-    if connection.blocked == Some(Blocked::Output) && connection.out.len() <= OUTPUT_BYTES_MAX / 2 {
-        connection.blocked = None;
-        connection.wake(key, awake);
-    }
-    if connection.has_ended() {
-        connection.wake(key, awake);
     }
 }

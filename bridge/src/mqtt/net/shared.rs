@@ -1,233 +1,231 @@
-//! The consumer groups of shared subscriptions: who is in them, and how far they are.
+//! The consumer groups of shared subscriptions.
 //!
-//! Why each of them is a Kafka consumer group, named as the subscription is
-//! (`$share/GROUP/FILTER`): the gateways that have members of it are the group's members, and
-//! divide its messages, see [`super::membership`]; each hands out its own among its clients. The
-//! offsets that the group commits are its place: kept while nobody is connected, over restarts, and
-//! by all gateways of a site; Kafka's tools show and reset them. Nothing of that is written again
-//! here.
+//! Each is a Kafka consumer group with the subscription's name, `$share/GROUP/FILTER`. The gateways
+//! that have its clients are the members, and divide its messages: see [`super::membership`]. Its
+//! offset in the delivery log is its place, which outlasts clients, restarts and single gateways.
 //!
 //! | event | then |
 //! |---|---|
-//! | the first client ever subscribes | the ends of all partitions are committed, then SUBACK |
+//! | the first client ever subscribes | the end of the log is committed, then SUBACK is sent |
 //! | a client subscribes, or comes back | the gateway joins the group, if it has not |
-//! | messages are done | their offset is committed, within five seconds |
+//! | messages are done | their offset is committed within five seconds |
 //! | the last client of a gateway goes | the same at once, and the gateway leaves |
 //! | a gateway joins or leaves | messages are divided again, after a moment for PUBACKs |
 //! | a gateway has many more clients, or fewer | the same |
 //! | all clients of a gateway are full, and silent for a minute | the same: it counts as none |
 //! | a gateway dies | the same after six seconds; what was out there is sent once more |
 //!
-//! A topic that comes into being later is read from its begin.
+//! A group may also have offsets in users' topics, from an earlier release or from
+//! `kafka-consumer-groups`. The messages from there on are copied into the log for that group.
 
-use super::Net;
-use super::membership::{Member, Partitions};
-use crate::client::{Client, CommittedOffset, Error, LATEST};
-use crate::ingest::TopicNumber;
-use crate::mqtt::connection::Outputs;
-use crate::mqtt::delivery::groups::{is_shared, shared_filter};
-use crate::mqtt::hub::Hub;
+use super::context::{Context, fetch_one, log_start};
+use super::copier::{Copier, Purpose};
+use super::membership::Member;
+use super::start::end_of;
+use super::unfinished::in_log;
+use crate::client::{Broker, Client, CommittedOffset, Error, FetchFrom};
+use crate::mqtt::delivery::LOG;
+use crate::mqtt::delivery::groups::shared_filter;
+use crate::mqtt::notices::Cursor;
+use futures_lite::future;
 use smol::Timer;
-use std::rc::Rc;
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
 use weir_core::limit_reached;
+use weir_core::wire::offsets::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 
-/// How often offsets are committed at most while messages are done: each time is a write to the
-/// flash.
+/// How often the offset is committed at most: each time is a write to the flash.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
 
-/// How often a group is looked at.
-const LOOK: Duration = Duration::from_millis(200);
-
-/// Between two looks whether members have acknowledged everything.
-const PAUSE: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// After an error.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long members have to acknowledge messages before others may get them.
 const SETTLED_WITHIN: Duration = Duration::from_millis(500);
 
-/// For how long a group is read for that a client wanted to join and then did not.
+/// For how long a group is served that a client wanted to join and then did not.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-impl Hub {
-    /// Gives messages of shared subscriptions to members that have room.
-    pub fn hand_out(&mut self, now: Instant) {
-        let Hub { delivery, connections, dirty, .. } = self;
-        delivery.hand_out(now, &mut Outputs { connections, dirty });
-    }
-
-    /// The topics of the log that are read for a shared subscription, if they are open.
-    pub fn topics_of_group(&self, name: &str) -> Option<Vec<TopicNumber>> {
-        let mut topics = self.topics_of(shared_filter(name).into_iter());
-        topics.sort_unstable();
-        let is_open = |topic: &_| self.ingest.places(*topic).next().is_some();
-        topics.iter().all(is_open).then_some(topics)
-    }
-
-    fn partitions(&self, topics: &[TopicNumber]) -> Partitions {
-        let places = topics.iter().flat_map(|topic| self.ingest.places(*topic));
-        let names = places.map(|place| self.ingest.name(place));
-        names.map(|(topic, index)| (topic.to_string(), index)).collect()
-    }
-
-    /// Whether anybody is, or is about to be, a member of a group here.
-    fn is_group_wanted(&self, name: &str, begun: Instant) -> bool {
-        let groups = &self.delivery.groups;
-        groups.members_count(name) > 0 || !groups.is_over(name) && begun.elapsed() < PATIENCE
-    }
+struct Group<'a> {
+    context: &'a Context,
+    name: &'a str,
+    begun: Instant,
+    /// Whether this gateway has the first stripe, and so copies from users' topics.
+    copies: Cell<bool>,
 }
 
-impl Net {
-    /// Reads for all shared subscriptions that have members here, for ever.
-    pub(crate) async fn share(self: Rc<Net>) {
-        loop {
-            for name in self.hub.borrow_mut().delivery.groups.take_new() {
-                debug_assert!(is_shared(&name));
-                self.begin(self.clone().read_for(name));
+/// Serves a shared subscription until it has no members here.
+pub(super) async fn serve(context: &Context, name: &str) {
+    let group = Group { context, name, begun: Instant::now(), copies: Cell::new(false) };
+    while group.is_wanted() {
+        let Err(error) = group.serve().await else { continue };
+        match error.code() {
+            Some(ErrorCode::GROUP_MAX_SIZE_REACHED) => {
+                limit_reached!("mqtt: {name:.100} is rejected: its coordinator is at a limit");
+                let mut hub = context.hub();
+                hub.delivery().groups_mut().reject(name);
+                hub.unblock();
             }
-            self.share.wait().await;
+            // Its members at gateways with an earlier release get all messages until they leave.
+            Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => group.admit(),
+            _ => log::warn!("mqtt: shared subscription {name}: {error}; trying again"),
         }
+        Timer::after(PAUSE).await;
+    }
+    context.hub().delivery().groups_mut().end(name);
+}
+
+impl Group<'_> {
+    /// Whether anybody is, or is about to be, a member here.
+    fn is_wanted(&self) -> bool {
+        let mut hub = self.context.peek();
+        let groups = hub.delivery().groups();
+        groups.members_count(self.name) > 0
+            || !groups.is_over(self.name) && self.begun.elapsed() < PATIENCE
     }
 
-    /// Until a group has no members here.
-    async fn read_for(self: Rc<Net>, name: Rc<str>) {
-        let begun = Instant::now();
-        loop {
-            if let Err(error) = self.read_as_member(&name, begun).await {
-                if error.code() == Some(ErrorCode::GROUP_MAX_SIZE_REACHED) {
-                    limit_reached!("mqtt: {name:.100} is rejected: its coordinator is at a limit");
-                    self.hub.borrow_mut().delivery.groups.reject(&name);
-                    self.hub.borrow_mut().unblock();
-                    self.settle();
-                } else {
-                    log::warn!("mqtt: shared subscription {name}: {error}; trying again");
-                }
-                Timer::after(PAUSE_MAX).await;
-            }
-            let mut hub = self.hub.borrow_mut();
-            if !hub.is_group_wanted(&name, begun) {
-                let Hub { delivery, ingest, .. } = &mut *hub;
-                return delivery.end_group(&name, ingest);
-            }
-        }
+    /// Lets in the clients that wait for the group.
+    fn admit(&self) {
+        let mut hub = self.context.hub();
+        hub.delivery().groups_mut().placed(self.name);
+        hub.unblock();
     }
 
-    /// Until a group has no members here.
-    async fn read_as_member(&self, name: &str, begun: Instant) -> Result<(), Error> {
-        let Some(topics) = self.hub.borrow().topics_of_group(name) else {
-            Timer::after(PAUSE_MAX / 10).await;
-            return Ok(());
+    async fn serve(&self) -> Result<(), Error> {
+        let mut member = Member::new(self.context.new_client(), self.name);
+        let committed = member.committed().await?;
+        let is_stored = self.context.peek().notices().groups().contains(self.name);
+        if is_stored && committed.iter().any(|committed| committed.topic == LOG) {
+            self.admit();
+        } else {
+            let filter = shared_filter(self.name).unwrap_or_default();
+            self.context.hub().notices().cover(filter);
+            self.context.sync().await;
+        }
+        let first = self.context.peek().delivery().log_durable();
+        let copy = async {
+            self.copy_from_topics(&committed).await?;
+            future::pending().await
         };
-        // On a connection of its own: whoever waits for others to join holds up nobody else.
-        let client = Client::new(self.client.settings().clone());
-        if !self.place_group(&client, name, &topics).await? {
-            self.placed(name);
-        }
-        let mut member = Member::new(client, name);
-        let result = self.share_with(&mut member, name, begun).await;
+        let result = future::or(self.take_part(&mut member, first), copy).await;
+        self.copies.set(false);
         result.and(member.leave().await)
     }
 
-    /// Lets clients in that wait for a group.
-    fn placed(&self, name: &str) {
-        let mut hub = self.hub.borrow_mut();
-        hub.delivery.groups.placed(name);
-        hub.unblock();
-        drop(hub);
-        self.settle();
-    }
-
-    async fn share_with(
-        &self,
-        member: &mut Member,
-        name: &str,
-        begun: Instant,
-    ) -> Result<(), Error> {
+    /// Until the group has no members here. A group without an offset begins at `first`.
+    async fn take_part(&self, member: &mut Member, first: i64) -> Result<(), Error> {
+        let (context, name) = (self.context, self.name);
         let mut committed_at = Instant::now();
-        while self.hub.borrow().is_group_wanted(name, begun) {
-            let (topics, partitions, clients) = {
-                let hub = self.hub.borrow();
-                let Some(topics) = hub.topics_of_group(name) else { break };
-                let partitions = hub.partitions(&topics);
-                (topics, partitions, hub.delivery.groups.weight(name, Instant::now()))
-            };
-            if !member.stays(&partitions, clients).await? {
-                self.settle_group(member, name).await;
-                let stripes = member.join(&partitions, clients).await?;
-                let committed = member.committed().await?;
-                let mut hub = self.hub.borrow_mut();
-                let Hub { delivery, ingest, .. } = &mut *hub;
-                delivery.divided(name, stripes, &topics, &committed, ingest);
-                drop(hub);
-                self.placed(name);
+        while self.is_wanted() {
+            let clients = context.peek().delivery().groups().weight(name, Instant::now());
+            if !member.stays(clients).await? {
+                self.settle(member).await;
+                let stripes = member.join(clients).await?;
+                let committed = match offset_in_log(member).await? {
+                    Some(committed) => committed,
+                    None => member.commit(&[in_log(first)]).await.map(|()| in_log(first))?,
+                };
+                self.store().await;
+                context.hub().delivery().groups_mut().divided(name, stripes, &committed);
+                self.copies.set(stripes.to_bits() & 1 == 1);
+                self.admit();
             }
             if committed_at.elapsed() >= COMMIT_EVERY {
-                self.commit_group(member, name).await?;
+                self.commit(member).await?;
+                self.store().await;
                 committed_at = Instant::now();
             }
-            Timer::after(LOOK).await;
+            Timer::after(CHECK_EVERY).await;
         }
-        self.commit_group(member, name).await
+        self.commit(member).await
     }
 
-    /// Commits what is done, if that is new. Of the others' messages it says what they have said
-    /// last: should one of them say more at this moment, that is sent again after a loss.
-    async fn commit_group(&self, member: &Member, name: &str) -> Result<(), Error> {
-        if !self.hub.borrow().delivery.groups.has_news(name) {
+    /// Has the group's messages logged while it has no members.
+    async fn store(&self) {
+        if !self.context.peek().notices().groups().contains(self.name) {
+            self.context.hub().notices().write_group(self.name, true);
+            let is_stored = self.context.until(|hub| hub.notices().groups().contains(self.name));
+            future::or(is_stored, async { _ = Timer::after(COMMIT_EVERY).await }).await;
+        }
+    }
+
+    /// Commits what is done, if that is new. For the others' messages it repeats what they
+    /// committed last; if one of them commits more at this moment, that is sent again after a loss.
+    async fn commit(&self, member: &Member) -> Result<(), Error> {
+        if !self.context.peek().delivery().groups().has_news(self.name) {
             return Ok(());
         }
-        let known = if member.is_alone() { Vec::new() } else { member.committed().await? };
-        let offsets = {
-            let mut hub = self.hub.borrow_mut();
-            let Hub { delivery, ingest, .. } = &mut *hub;
-            delivery.groups.uncommitted(name, &known, ingest)
-        };
-        member.commit(&offsets).await
+        let known = if member.is_alone() { None } else { offset_in_log(member).await? };
+        let offset =
+            self.context.peek().delivery().groups_mut().uncommitted(self.name, known.as_ref());
+        member.commit(offset.as_slice()).await
     }
 
-    /// The group is being divided again: members have a moment to acknowledge what they have, so
-    /// that no other gateway sends it again.
-    async fn settle_group(&self, member: &Member, name: &str) {
+    /// Gives members a moment to acknowledge what they have before the messages are divided again.
+    async fn settle(&self, member: &Member) {
         let until = Instant::now() + SETTLED_WITHIN;
-        while !self.hub.borrow_mut().delivery.groups.pause(name) && Instant::now() < until {
-            Timer::after(PAUSE).await;
-        }
-        if let Err(error) = self.commit_group(member, name).await {
+        let is_settled = |hub: &mut crate::mqtt::hub::Hub| {
+            hub.delivery().groups_mut().pause(self.name) || Instant::now() >= until
+        };
+        self.context.until(is_settled).await;
+        if let Err(error) = self.commit(member).await {
             log::debug!("mqtt: {error}");
         }
     }
 
-    /// Gives a group that has no place yet the ends of all partitions. Whether it had none.
-    async fn place_group(
-        &self,
-        client: &Client,
-        name: &str,
-        topics: &[TopicNumber],
-    ) -> Result<bool, Error> {
-        if !client.committed(name, None, true).await?.is_empty() {
-            return Ok(false);
+    /// Copies what the group has not read of users' topics, and deletes its offsets there.
+    async fn copy_from_topics(&self, committed: &[CommittedOffset]) -> Result<(), Error> {
+        let (context, client) = (self.context, self.context.client());
+        let mut ranges = Vec::new();
+        for from in committed.iter().filter(|committed| committed.topic != LOG) {
+            let end =
+                end_of(context, (&from.topic, from.partition), Instant::now() + PATIENCE).await;
+            ranges.extend(end.map(|end| (from, end)));
         }
-        let places: Vec<_> = {
-            let ingest = &self.hub.borrow().ingest;
-            let places = topics.iter().flat_map(|topic| ingest.places(*topic));
-            let named = places.map(|place| (place, ingest.name(place)));
-            named.map(|(place, (topic, index))| (place, topic.to_string(), index)).collect()
-        };
-        let mut offsets = Vec::new();
-        for (place, topic, partition) in places {
-            // Where nobody leads now, it goes on from where this gateway has written last.
-            let end = self.offset_since(client, place, LATEST).await;
-            let offset = end.unwrap_or_else(|| self.hub.borrow().ingest.end(place));
-            let (leader_epoch, metadata) = (-1, String::new());
-            offsets.push(CommittedOffset { topic, partition, offset, leader_epoch, metadata });
+        if ranges.is_empty() {
+            return Ok(());
         }
-        // Refused if another gateway is a member by now: it has done the same.
-        if let Err(error) = client.commit(name, &offsets).await {
-            log::debug!("mqtt: {error}");
+        context.until(|_| self.copies.get()).await;
+        let mut copier = Copier::start(context, None).await?;
+        for (from, end) in ranges {
+            let (topic, partition) = (&from.topic, from.partition);
+            let mut cursor = Cursor { next: from.offset, live_from: 0 };
+            while cursor.next < end {
+                let at = FetchFrom { topic: topic.clone(), partition, offset: cursor.next };
+                let fetched = fetch_one(client, at, Duration::ZERO, 256 << 10).await?;
+                if fetched.records.is_empty() {
+                    let start = log_start(client, (topic, partition)).await?;
+                    cursor.next = if start > cursor.next { start } else { end };
+                }
+                copier
+                    .copy(context, Purpose::Group(self.name), &fetched, (&mut cursor, end))
+                    .await?;
+            }
+            let mark = context.peek().flush_mark();
+            context.until(|hub| hub.is_flushed(mark)).await;
+            delete_offset(client, self.name, from).await?;
         }
-        Ok(true)
+        Ok(())
     }
+}
+
+async fn offset_in_log(member: &Member) -> Result<Option<CommittedOffset>, Error> {
+    Ok(member.committed().await?.into_iter().find(|committed| committed.topic == LOG))
+}
+
+async fn delete_offset(
+    client: &Client,
+    group: &str,
+    offset: &CommittedOffset,
+) -> Result<(), Error> {
+    let partitions = vec![OffsetDeleteRequestPartition { partition_index: offset.partition }];
+    let topics = vec![OffsetDeleteRequestTopic { name: offset.topic.clone(), partitions }];
+    let request = OffsetDeleteRequest { group_id: group.into(), topics };
+    let response = client.request(Broker::Group(group), &request).await?;
+    Error::check(response.error_code, || format!("deleting an offset of {group}"))
 }

@@ -45,7 +45,7 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, upgraded: bool) {
     loop {
         let first = first_of(&net).await;
         let standby = matches!(first, Ok(None));
-        net.hub.borrow().counters.source(number, |status| status.standby = standby);
+        net.hub.borrow_mut().counters().source(number, |status| status.standby = standby);
         let Ok(Some(site)) = first else {
             Timer::after(LOOK).await;
             continue;
@@ -59,10 +59,10 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, upgraded: bool) {
         if begun.elapsed() > GOOD {
             pause = PAUSE;
         }
-        let name = net.hub.borrow().sources[number].source.settings.name.clone();
+        let name = net.hub.borrow_mut().source(number).source.settings.name.clone();
         log::warn!("mqtt: source \"{name}\": {error}; connecting again in {} s", pause.as_secs());
         // A quarter at random, so that gateways that lost the same broker do not return together.
-        let jitter = net.hub.borrow_mut().ids.next() % (pause.as_millis() as u64 / 4 + 1);
+        let jitter = net.hub.borrow_mut().random() % (pause.as_millis() as u64 / 4 + 1);
         Timer::after(pause + Duration::from_millis(jitter)).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
@@ -70,21 +70,21 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, upgraded: bool) {
 
 /// What the site remembers of a source.
 pub(crate) async fn read(net: &Net, number: usize) -> Result<Option<Record>, Error> {
-    let name = net.hub.borrow().sources[number].source.settings.name.clone();
+    let name = net.hub.borrow_mut().source(number).source.settings.name.clone();
     let mut found = None;
     let each = |record: OwnedRecord| {
         if record.key.as_deref() == Some(name.as_bytes()) {
             found = record.value.as_deref().and_then(Record::decode);
         }
     };
-    net.client.read_to_end(TOPIC, 0, None, each).await?;
+    net.context.client().read_to_end(TOPIC, 0, None, each).await?;
     Ok(found)
 }
 
 /// The site's name, if this gateway is the first of those that serve it.
 async fn first_of(net: &Net) -> Result<Option<String>, Error> {
-    let cluster = net.client.cluster(Some(&[])).await?;
-    let first = cluster.is_first(&net.client.settings().bootstrap);
+    let cluster = net.context.client().cluster(Some(&[])).await?;
+    let first = cluster.is_first(&net.context.client().settings().bootstrap);
     Ok(first.then(|| cluster.cluster_id.unwrap_or_default()))
 }
 
@@ -96,9 +96,9 @@ async fn follow(
     site: &str,
     upgraded: bool,
 ) -> io::Result<()> {
-    let source = net.hub.borrow().sources[number].source.clone();
+    let source = net.hub.borrow_mut().source(number).source.clone();
     let password = source.read_password()?;
-    net.hub.borrow_mut().sources[number].source.password = password;
+    net.hub.borrow_mut().source(number).source.password = password;
     let connect = connect(&source);
     let late = async {
         Timer::after(CONNECT_WITHIN).await;
@@ -108,7 +108,7 @@ async fn follow(
     let record = record.unwrap_or_else(|| Record::new(&source, site, upgraded));
     let key = net.hub.borrow_mut().source_connected(number, record, site, Instant::now());
     let (is_served, over) = async_channel::bounded(1);
-    net.hub.borrow_mut().sources[number].is_served = Some(is_served);
+    net.hub.borrow_mut().source(number).is_served = Some(is_served);
     net.register(key, socket)?;
     net.settle();
     let look_after = async {

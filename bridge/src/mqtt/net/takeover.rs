@@ -1,12 +1,11 @@
 //! Reads the sessions of other gateways for [`crate::mqtt::hub::takeover`], and learns which
 //! gateways there are.
 
-use super::Net;
-use super::clock;
-use super::restore;
-use crate::client::{Client, Cluster, FetchFrom, FetchLimits, Fetched, OwnedRecord, read};
-use crate::ingest::{PartitionHandle, Wanted, topics};
-use crate::mqtt::hub::Hub;
+use super::context::{Context, fetch_one};
+use super::{clock, restore, tails};
+use crate::client::{Cluster, FetchFrom, OwnedRecord, Topic, read};
+use crate::ingest::{Kind, PartitionHandle, topics};
+use crate::mqtt::hub::Tail;
 use crate::mqtt::hub::restore::{Restored, epoch_of};
 use crate::mqtt::hub::takeover::{Entry, ToRead};
 use crate::mqtt::session;
@@ -17,143 +16,133 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 
-/// How often a site is looked at: who is there, and whether there are new gateways.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the site's gateways are listed.
+const LIST_EVERY: Duration = Duration::from_secs(1);
 
-/// Gateways of the site whose sessions are not read yet, and the topics of those.
-fn unread(hub: &mut Hub, there: &BTreeSet<NodeId>) -> Vec<(NodeId, Wanted)> {
-    let own = hub.ingest.node();
-    let is_read = |node: &NodeId| hub.elsewhere.nodes.values().any(|known| known == node);
-    let unread = there.iter().copied().filter(|node| *node != own && !is_read(node));
-    let unread: Vec<NodeId> = unread.collect();
-    let topic = |node: NodeId| {
-        let topic = hub.ingest.topic(&session::topic(node), 1, true);
-        (node, hub.ingest.wanted(topic))
-    };
-    unread.into_iter().map(topic).collect()
-}
+const PAUSE: Duration = Duration::from_millis(100);
 
-/// Reads the sessions of the gateways that are there, or were: a topic is made for each that has
-/// none yet, so that nothing of it is missed.
-pub(crate) async fn learn_others(hub: &mut Hub, client: &Client) {
-    let Ok(cluster) = client.cluster(Some(&[])).await else { return };
-    let mut nodes = there(&cluster);
-    for name in topics::names(client).await {
-        let node = name.strip_prefix(session::TOPIC_PREFIX).and_then(|node| node.parse().ok());
-        nodes.extend(node.map(NodeId));
-    }
-    for (node, wanted) in unread(hub, &nodes) {
-        let Ok(found) = topics::open(client, &wanted).await else { continue };
-        hub.ingest.opened(wanted.topic, &found, Instant::now());
-        let place = hub.ingest.place(wanted.topic, b"");
-        let mut learnt = Vec::new();
-        // What cannot be read now comes when it can be.
-        let each = |record: OwnedRecord| learnt.push(record);
-        let next = client.read_to_end(&wanted.name, 0, None, each).await.unwrap_or(0);
-        for record in learnt {
-            learn(hub, &record, (place, node));
-        }
-        hub.elsewhere.nodes.insert(place, node);
-        hub.delivery.watch(place, next);
-    }
-}
-
-fn there(cluster: &Cluster) -> BTreeSet<NodeId> {
+fn present(cluster: &Cluster) -> BTreeSet<NodeId> {
     cluster.brokers.keys().map(|node| NodeId(*node)).collect()
 }
 
-fn learn(hub: &mut Hub, record: &OwnedRecord, (place, node): (PartitionHandle, NodeId)) {
-    let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
-    let Some(client_id) = key else { return };
-    let value = record.value.as_deref();
-    let owner = value.and_then(SessionRecord::split_owner).and_then(|(owner, _)| owner);
-    let entry = Entry { node, epoch: epoch_of(record), place, offset: record.offset, owner };
-    hub.elsewhere.learn(client_id, entry, record.value.is_some());
+/// Opens the sessions of a gateway that is new to this one. Their topic is created if it is
+/// missing, so that none of its records is missed.
+async fn open(context: &Context, node: NodeId) -> Option<PartitionHandle> {
+    let wanted = {
+        let mut hub = context.peek();
+        if node == hub.ingest().node() || hub.elsewhere().nodes().any(|known| known == node) {
+            return None;
+        }
+        let topic = hub.ingest().topic(&session::topic(node), 1, Kind::Compacted);
+        hub.ingest().wanted(topic)
+    };
+    let found = topics::open(context.client(), &wanted).await.ok()?;
+    let mut hub = context.hub();
+    hub.ingest().opened(wanted.topic, &found, Instant::now());
+    Some(hub.ingest().place(wanted.topic, b""))
 }
 
-impl Net {
-    /// Looks who is there, for ever. The sessions of gateways that are new are read from their
-    /// begin.
-    pub(crate) async fn look_at_site(self: Rc<Net>) {
-        loop {
-            Timer::after(LOOK).await;
-            let Ok(cluster) = self.client.cluster(Some(&[])).await else { continue };
-            let there = there(&cluster);
-            let unread = unread(&mut self.hub.borrow_mut(), &there);
-            for (node, wanted) in unread {
-                let Ok(found) = topics::open(&self.client, &wanted).await else { continue };
-                let mut hub = self.hub.borrow_mut();
-                hub.ingest.opened(wanted.topic, &found, Instant::now());
-                let place = hub.ingest.place(wanted.topic, b"");
-                hub.elsewhere.nodes.insert(place, node);
-                hub.delivery.watch(place, 0);
-            }
-            self.hub.borrow_mut().gateways_are(&there, clock());
-            self.connect_brokers();
-            self.settle();
-        }
+/// Reads the sessions of the gateways that are present or once were.
+pub(super) async fn learn_others(context: &Context, topics: &[Topic]) {
+    let Ok(cluster) = context.client().cluster(Some(&[])).await else { return };
+    let mut nodes = present(&cluster);
+    context.hub().notices().set_present(&nodes, Instant::now());
+    for topic in topics {
+        let node = topic.name.strip_prefix(session::TOPIC_PREFIX).and_then(|it| it.parse().ok());
+        nodes.extend(node.map(NodeId));
     }
-
-    /// Reads sessions that move here, for ever.
-    pub(crate) async fn move_sessions(self: Rc<Net>) {
-        loop {
-            let next = self.hub.borrow_mut().elsewhere.next_to_read();
-            let Some((client_id, to_read)) = next else {
-                self.moving.wait().await;
-                continue;
-            };
-            match to_read {
-                ToRead::Session(entry) => {
-                    let record = self.session_at(entry).await;
-                    self.hub.borrow_mut().session_read(&client_id, record, clock());
-                }
-                ToRead::Publishes(record) => {
-                    let unopened = self.hub.borrow_mut().unopened_of(&record);
-                    for wanted in unopened {
-                        self.open_existing(&wanted).await;
-                    }
-                    let mut restored = Restored::one(&client_id, record);
-                    let patience = Instant::now() + LOOK;
-                    if let Err(error) =
-                        restore::find_publishes(&self.client, &mut restored, patience).await
-                    {
-                        log::warn!(
-                            "mqtt: {error}: QoS 2 publishes of \"{client_id}\" may be stored twice"
-                        );
-                    }
-                    let found = restored.open_of(&client_id);
-                    self.hub.borrow_mut().take_up(&client_id, &found, Instant::now());
-                }
-            }
-            self.settle();
-        }
-    }
-
-    /// Opens a topic, unless it was deleted.
-    async fn open_existing(&self, wanted: &Wanted) {
-        if self.client.topic(&wanted.name).await.is_ok() {
-            let found = topics::open_by_all_means(&self.client, wanted).await;
-            self.hub.borrow_mut().opened(wanted, Ok(found), Instant::now());
-        }
-    }
-
-    /// The record of a session that stands there.
-    async fn session_at(&self, entry: Entry) -> Option<SessionRecord> {
-        let (topic, partition) = {
-            let hub = self.hub.borrow();
-            let (topic, index) = hub.ingest.name(entry.place);
-            (topic.to_string(), index)
+    for node in nodes {
+        let Some(place) = open(context, node).await else { continue };
+        let each = |record: OwnedRecord| {
+            let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
+            let Some(client_id) = key else { return };
+            let value = record.value.as_deref();
+            let owner = value.and_then(SessionRecord::split_owner).and_then(|(owner, _)| owner);
+            let entry =
+                Entry { node, epoch: epoch_of(&record), place, offset: record.offset, owner };
+            context.hub().elsewhere().learn(client_id, entry, value.is_some());
         };
-        let from = FetchFrom { topic, partition, offset: entry.offset };
-        let limits = FetchLimits { max_wait: Duration::ZERO, min_bytes: 0, ..Default::default() };
-        let fetched = self.client.fetch(&[from], limits).await.ok()?;
-        let part: &Fetched = fetched.first().filter(|part| !part.error_code.is_error())?;
-        let mut found = None;
-        read::walk(part, entry.offset, &mut |record| {
-            if record.offset == entry.offset {
-                found = record.value.as_deref().and_then(SessionRecord::decode);
-            }
-        });
-        found
+        // What cannot be read now comes through the tail.
+        let next = context.client().read_to_end(&session::topic(node), 0, None, each).await;
+        context.hub().elsewhere().watch(node, place, next.unwrap_or(0));
     }
+}
+
+/// Tells the hub for ever which gateways are present, and follows their sessions.
+pub(super) async fn watch_site(context: Rc<Context>) {
+    let follow = |node| context.spawn(tails::follow(context.clone(), Tail::Sessions(node)));
+    let known: Vec<NodeId> = context.peek().elsewhere().nodes().collect();
+    known.into_iter().for_each(follow);
+    let client = context.new_client();
+    loop {
+        Timer::after(LIST_EVERY).await;
+        let Ok(cluster) = client.cluster(Some(&[])).await else { continue };
+        let present = present(&cluster);
+        for node in &present {
+            if let Some(place) = open(&context, *node).await {
+                context.hub().elsewhere().watch(*node, place, 0);
+                follow(*node);
+            }
+        }
+        context.hub().gateways_are(&present, clock());
+    }
+}
+
+/// Reads what a session needs to move here.
+pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead) {
+    match to_read {
+        ToRead::Session(entry) => {
+            let record = session_at(context, &entry).await;
+            if record.is_none() {
+                Timer::after(PAUSE).await;
+            }
+            context.hub().session_read(client_id, record, clock());
+        }
+        ToRead::Publishes(entry, record) => complete(context, client_id, &entry, record).await,
+    }
+    context.hub().elsewhere().read_done();
+}
+
+/// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
+async fn complete(context: &Context, client_id: &Rc<str>, entry: &Entry, record: SessionRecord) {
+    let (client, topic) = (context.client(), session::topic(entry.node));
+    let has_pages = record.has_pages();
+    let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
+    if let Some(legacy) = &record.legacy {
+        legacy.filters().for_each(|filter| context.hub().notices().cover(filter));
+    }
+    let mut restored = Restored::one(client_id, record);
+    while has_pages {
+        let each = |record| restored.page(&record, |id| id == &**client_id);
+        match client.read_to_end(&topic, 0, None, each).await {
+            Ok(_) => break,
+            Err(error) => log::warn!("mqtt: {error}; trying again"),
+        }
+        Timer::after(PAUSE).await;
+    }
+    if is_subscriber {
+        // Its offsets may lie beyond what this gateway has read.
+        context.sync().await;
+    }
+    let log_end = context.peek().delivery().log_durable();
+    restore::upgrade(context, &mut restored, (Default::default(), log_end)).await;
+    let patience = Instant::now() + LIST_EVERY;
+    if let Err(error) = restore::find_publishes(client, &mut restored, patience).await {
+        log::warn!("mqtt: {error}: QoS 2 publishes of \"{client_id}\" may be stored twice");
+    }
+    if let Some((record, found)) = restored.into_one() {
+        context.hub().take_up(client_id, &record, &found, Instant::now());
+    }
+}
+
+async fn session_at(context: &Context, entry: &Entry) -> Option<SessionRecord> {
+    let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
+    let fetched = fetch_one(context.client(), from, Duration::ZERO, 64 << 10).await.ok()?;
+    let mut found = None;
+    read::walk(&fetched, entry.offset, &mut |record| {
+        if record.offset == entry.offset {
+            found = record.value.as_deref().and_then(SessionRecord::decode);
+        }
+    });
+    found
 }

@@ -1,14 +1,12 @@
-//! Keeps how far connected clients are with what downlinks send them: each gateway in a consumer
-//! group of its own, `weir.mqtt.downlink.N`, where N is its node id. See
-//! [`crate::mqtt::delivery`].
+//! Stores how far connected clients are with the commands of downlinks: each gateway has an offset
+//! in the delivery log, in the consumer group `weir.mqtt.downlink.N`, where N is its node id.
 //!
-//! A gateway that starts reads its own group, and that of one that is lost is read by all others. A
+//! A gateway that starts reads its own group, and all gateways read that of one that is lost. A
 //! minute later it is deleted, so that a gateway that comes back after a week sends nothing old.
 
-use super::Net;
-use crate::client::{Broker, Client, CommittedOffset, Error, LATEST};
-use crate::ingest::PartitionHandle;
-use crate::mqtt::hub::Hub;
+use super::context::Context;
+use crate::client::{Broker, CommittedOffset, Error};
+use crate::mqtt::delivery::LOG;
 use smol::Timer;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,11 +14,14 @@ use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 use weir_core::wire::group::DeleteGroupsRequest;
 
-/// How often a gateway looks what is finished, and who is lost.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often offsets are committed at most: each time is a write to the flash.
+/// How often the offset is committed at most: each time is a write to the flash.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
+
+/// Without commands the offset follows the log in steps of this size, which limits what is searched
+/// for returning clients.
+const COMMIT_BYTES: u64 = 4 << 20;
 
 /// How long a start waits for the group's coordinator, which may be away.
 const AWAY_MAX: Duration = Duration::from_secs(30);
@@ -31,142 +32,109 @@ const RETURN_WITHIN: Duration = Duration::from_secs(60);
 /// Before the others know that a gateway is lost, its clients may have found another one.
 const NOTICED_WITHIN: Duration = Duration::from_secs(15);
 
-/// By topic and partition.
-type Committed = BTreeMap<(String, i32), i64>;
-
 fn group(node: NodeId) -> String {
     format!("weir.mqtt.downlink.{}", node.0)
 }
 
-impl Hub {
-    fn clients_return(&mut self, committed: &[CommittedOffset], now: Instant) {
-        let Hub { delivery, ingest, connections, .. } = self;
-        let place = |one: &CommittedOffset| ingest.place_named(&one.topic, one.partition);
-        let from = committed.iter().filter_map(|one| Some((place(one)?, one.offset))).collect();
-        let is_new = |key| {
-            let since = connections.get(key).map(|connection| connection.since);
-            since.is_some_and(|since| now.saturating_duration_since(since) < NOTICED_WITHIN)
-        };
-        delivery.clients_return(&from, is_new, ingest);
-    }
-
-    /// What is finished of each partition that downlinks read; `None` where nobody listens.
-    fn finished(&mut self) -> Vec<((String, i32), Option<i64>)> {
-        let rules = &self.delivery.downlink.rules;
-        let topics = self.ingest.topics_named(|name| rules.of(name).is_some());
-        let places: Vec<PartitionHandle> =
-            topics.flat_map(|topic| self.ingest.places(topic)).collect();
-        let finished = places.into_iter().map(|place| {
-            let (topic, index) = self.ingest.name(place);
-            ((topic.to_string(), index), self.delivery.finished_to(place))
-        });
-        finished.collect()
-    }
+/// An offset in the delivery log, as a group commits it.
+pub(super) fn in_log(offset: i64) -> CommittedOffset {
+    let metadata = String::new();
+    CommittedOffset { topic: LOG.into(), partition: 0, offset, leader_epoch: -1, metadata }
 }
 
-/// Where the gateway was with its clients when it stopped. Its downlinks' topics are open.
-pub(crate) async fn learn(hub: &mut Hub, client: &Client) {
-    if hub.delivery.downlink.rules.is_empty() {
+async fn committed(context: &Context, group: &str) -> Result<Option<i64>, Error> {
+    let all = context.client().committed(group, None, false).await?;
+    Ok(all.iter().find(|committed| committed.topic == LOG).map(|committed| committed.offset))
+}
+
+/// Finds where the gateway was with its clients when it stopped.
+pub(super) async fn learn(context: &Context) {
+    if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let (group, patience) = (group(hub.ingest.node()), Instant::now() + AWAY_MAX);
-    let committed = loop {
-        match client.committed(&group, None, false).await {
-            Ok(committed) => break committed,
-            Err(error) if Instant::now() > patience => {
-                return log::warn!("mqtt: {error}: clients may miss what downlinks had sent them");
-            }
-            Err(error) => log::warn!("mqtt: {error}; trying again"),
+    let (group, patience) = (group(context.peek().ingest().node()), Instant::now() + AWAY_MAX);
+    let learn = async || {
+        let log_end = context.peek().delivery().log_end();
+        match committed(context, &group).await? {
+            Some(from) if from < log_end => context.hub().clients_return(from, None),
+            Some(from) if from == log_end => {}
+            _ => context.client().commit(&group, &[in_log(log_end)]).await?,
         }
-        Timer::after(LOOK / 10).await;
+        Ok::<(), Error>(())
     };
-    hub.clients_return(&committed, Instant::now());
+    while let Err(error) = learn().await {
+        if Instant::now() > patience {
+            return log::warn!("mqtt: {error}: clients may miss what downlinks had sent them");
+        }
+        log::warn!("mqtt: {error}; trying again");
+        Timer::after(CHECK_EVERY / 10).await;
+    }
 }
 
-impl Net {
-    /// Commits what connected clients have acknowledged of downlinks, for ever.
-    pub(crate) async fn finish_downlinks(self: Rc<Net>) {
-        if self.hub.borrow().delivery.downlink.rules.is_empty() {
-            return;
-        }
-        let own = group(self.hub.borrow().ingest.node());
-        let (mut committed, mut committed_at) = (Committed::new(), Instant::now());
-        // Gateways that are away, and since when; `None`: nobody waits for their clients any more.
-        let mut away: BTreeMap<NodeId, Option<Instant>> = BTreeMap::new();
-        let mut lost_at = Some(Instant::now());
-        loop {
-            Timer::after(LOOK).await;
-            if self.look_for_lost(&mut away).await {
-                lost_at = Some(Instant::now());
-            }
-            if lost_at.take_if(|at| at.elapsed() > RETURN_WITHIN).is_some() {
-                self.hub.borrow_mut().delivery.downlink.returning.clear();
-            }
-            // Those who are told that the gateway stops come back for the rest.
-            if committed_at.elapsed() >= COMMIT_EVERY && !self.is_stopping.get() {
-                match self.commit_finished(&own, &mut committed).await {
-                    Ok(false) => continue,
-                    Ok(true) => {}
-                    Err(error) => log::debug!("mqtt: {error}"),
-                }
-                committed_at = Instant::now();
-            }
-        }
+/// Commits what connected clients have acknowledged, for ever.
+pub(super) async fn run(context: Rc<Context>) {
+    if context.peek().delivery().downlinks().is_empty() {
+        return;
     }
-
-    /// Whether a gateway is lost whose clients may come here.
-    async fn look_for_lost(&self, away: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
-        let (now, mut is_new) = (self.hub.borrow().elsewhere.away().clone(), false);
-        away.retain(|node, _| now.contains(node));
-        for node in now {
-            let group = group(node);
-            match away.get(&node) {
-                None => {
-                    let Ok(committed) = self.client.committed(&group, None, false).await else {
-                        continue;
-                    };
-                    self.hub.borrow_mut().clients_return(&committed, Instant::now());
-                    self.settle();
-                    is_new |= !committed.is_empty();
-                    away.insert(node, Some(Instant::now()));
-                }
-                Some(Some(since)) if since.elapsed() > RETURN_WITHIN => {
-                    let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
-                    if self.client.request(Broker::Group(&group), &request).await.is_ok() {
-                        away.insert(node, None);
-                    }
-                }
-                _ => {}
+    let own = group(context.peek().ingest().node());
+    let (mut last, mut last_at, mut last_bytes) = (None, Instant::now(), 0);
+    let (mut away, mut lost_at) = (BTreeMap::new(), Some(Instant::now()));
+    loop {
+        Timer::after(CHECK_EVERY).await;
+        if find_lost(&context, &mut away).await {
+            lost_at = Some(Instant::now());
+        }
+        if lost_at.take_if(|at| at.elapsed() > RETURN_WITHIN).is_some() {
+            context.hub().delivery().clients_have_returned();
+        }
+        let (finished, bytes) = {
+            let mut hub = context.peek();
+            // Clients that are told that the gateway stops come back for the rest.
+            if last_at.elapsed() < COMMIT_EVERY || hub.connections().is_stopping() {
+                continue;
             }
-        }
-        is_new
-    }
-
-    /// Commits what is new. Whether there was anything.
-    async fn commit_finished(&self, group: &str, committed: &mut Committed) -> Result<bool, Error> {
-        let finished = self.hub.borrow_mut().finished();
-        let unread = finished.iter().filter(|(_, offset)| offset.is_none());
-        let unread = unread.map(|((topic, index), _)| (topic.clone(), *index, LATEST));
-        let unread: Vec<_> = unread.collect();
-        let mut now: Committed =
-            finished.into_iter().filter_map(|(name, offset)| Some((name, offset?))).collect();
-        if !unread.is_empty() {
-            let ends = self.client.list_offsets(&unread).await?;
-            now.extend(ends.into_iter().map(|end| ((end.topic, end.partition), end.offset)));
-        }
-        now.retain(|name, offset| *offset >= 0 && committed.get(name) != Some(offset));
-        let offset = |((topic, partition), offset): (&(String, i32), &i64)| CommittedOffset {
-            topic: topic.clone(),
-            partition: *partition,
-            offset: *offset,
-            leader_epoch: -1,
-            metadata: String::new(),
+            let delivery = hub.delivery();
+            let bytes = delivery.appended_bytes();
+            let passed = (bytes - last_bytes >= COMMIT_BYTES).then(|| delivery.log_durable());
+            (delivery.commands_finished_to().or(passed), bytes)
         };
-        let new: Vec<CommittedOffset> = now.iter().map(offset).collect();
-        if !new.is_empty() {
-            self.client.commit(group, &new).await?;
-            committed.extend(now);
+        let Some(offset) = finished else { continue };
+        if last != finished {
+            last_at = Instant::now();
+            if let Err(error) = context.client().commit(&own, &[in_log(offset)]).await {
+                log::debug!("mqtt: {error}");
+                continue;
+            }
         }
-        Ok(!new.is_empty())
+        (last, last_bytes) = (finished, bytes);
+        context.hub().delivery().commands_committed(offset);
     }
+}
+
+/// Returns whether a gateway was lost whose clients may come here. `away` has the gateways that are
+/// known to be, each with the time since when, for as long as its group exists.
+async fn find_lost(context: &Context, away: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
+    let (now, mut is_new) = (context.peek().elsewhere().away().clone(), false);
+    away.retain(|node, _| now.contains(node));
+    for node in now {
+        let group = group(node);
+        match away.get(&node) {
+            None => {
+                let Ok(from) = committed(context, &group).await else { continue };
+                if let Some(from) = from {
+                    context.hub().clients_return(from, Instant::now().checked_sub(NOTICED_WITHIN));
+                    is_new = true;
+                }
+                away.insert(node, Some(Instant::now()));
+            }
+            Some(Some(since)) if since.elapsed() > RETURN_WITHIN => {
+                let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
+                if context.client().request(Broker::Group(&group), &request).await.is_ok() {
+                    away.insert(node, None);
+                }
+            }
+            Some(_) => {}
+        }
+    }
+    is_new
 }

@@ -15,7 +15,7 @@ impl Net {
         let mut chunk = [0; 1024];
         let read = self.read_socket(key, &mut chunk);
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections.get_mut(key) else { return false };
+        let Some(connection) = hub.connections().get_mut(key) else { return false };
         match read {
             Ok(0) => return false,
             Ok(read) => request.extend_from_slice(&chunk[..read]),
@@ -30,7 +30,7 @@ impl Net {
         if answer.lets_in {
             connection.frames = Some(Box::new(Frames::after(&answer.bytes)));
         } else {
-            hub.counters.refused.fetch_add(1, Relaxed);
+            hub.counters().refused.fetch_add(1, Relaxed);
             hub.end(key, Instant::now());
         }
         true
@@ -40,7 +40,7 @@ impl Net {
     /// all that came before was taken.
     pub(super) fn websocket_is_over(&self, key: Key) -> bool {
         let (mut hub, now) = (self.hub.borrow_mut(), Instant::now());
-        let frames = hub.connections.get(key).and_then(|connection| connection.frames.as_ref());
+        let frames = hub.connections().get(key).and_then(|connection| connection.frames.as_ref());
         let Some(closed) = frames.and_then(|frames| frames.closed()) else { return false };
         match closed.fault {
             Some(fault) => hub.refuse(key, Refusal::protocol(fault), now),

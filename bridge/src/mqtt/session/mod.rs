@@ -18,6 +18,9 @@
 //!                                       not older than the session's record is an open identifier
 //! ```
 //!
+//! The publish may also have an entry in the delivery log, with the same identity. If a start finds
+//! only one of the two, the other is written when the client repeats the publish.
+//!
 //! A position is the partition's end as acknowledged when the session's record was made; everything
 //! that was not acknowledged then lies above. Each session's record carries new ones, so the start
 //! reads what came since the last PUBREL of each session that was connected at the cut. A session
@@ -38,12 +41,17 @@
 //! there: see [`super::hub::takeover`]. The topic is replicated like any other: a gateway that was
 //! wiped finds it again.
 
+mod record;
+mod store;
+mod wills;
+
+pub(crate) use record::{PageRecord, SessionRecord, WillRecord};
+pub(crate) use store::SessionStore;
+pub(crate) use wills::{DueWill, Wills};
+
 use super::connection::access::Owner;
-use super::delivery::SubscriberRecord;
-use super::delivery::filters::Options;
 use super::packet::{Version, Will};
 use crate::ingest::PartitionHandle;
-use crate::mqtt::packet::is_sys;
 use crate::rare::Rare;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
@@ -61,23 +69,6 @@ pub(crate) const TOPIC_PREFIX: &str = "__mqtt_sessions-";
 
 /// The packet identifier of a will, which has none, among a session's open publishes.
 pub(crate) const WILL: u16 = 0;
-
-/// The first byte of a session's record. A gateway that is older than the record leaves it alone.
-const FORMAT: u8 = 1;
-
-/// The same, with a [`WillRecord`] behind it.
-const FORMAT_WITH_WILL: u8 = 2;
-
-/// The same, with an optional [`WillRecord`] and a [`SubscriberRecord`] behind it.
-const FORMAT_WITH_SUBSCRIPTIONS: u8 = 3;
-
-/// An [`Owner`], and behind it a record of one of the formats above. Sessions of clients that do
-/// not log in have none, so that older gateways read them.
-const FORMAT_WITH_OWNER: u8 = 4;
-
-/// As [`FORMAT_WITH_SUBSCRIPTIONS`], and behind it the retained messages that the subscriber is
-/// still to be sent.
-const FORMAT_WITH_OWED: u8 = 5;
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -130,18 +121,12 @@ pub(crate) struct Session {
 }
 
 /// Something for a client that its session has to know of first.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
     /// The PUBCOMP of a packet identifier.
     Pubcomp(u16),
-    Packet(Box<[u8]>),
-    /// A message with QoS 2.
-    Publish(Box<[u8]>),
-    /// And then what is retained for these filters.
-    Suback {
-        packet: Box<[u8]>,
-        retained: Vec<(Box<str>, Options)>,
-    },
+    /// The PUBREL for a message that the client has received.
+    Pubrel(u16),
 }
 
 /// The will of a session's client. It stands in the session's record before the client is let in,
@@ -151,6 +136,8 @@ pub(crate) enum Release {
 pub(crate) struct SessionWill {
     pub will: Will,
     pub state: WillState,
+    /// The part that is left to publish after a restart.
+    pub missing: Option<Missing>,
 }
 
 /// | state | event | then |
@@ -158,7 +145,7 @@ pub(crate) struct SessionWill {
 /// | held | DISCONNECT that takes the will back | none |
 /// | held | the connection ends otherwise | due, after its delay |
 /// | due | the client comes back to its session | none, or the next connection's |
-/// | due | its time has come, or the session ends | sent: one record, or two |
+/// | due | its time has come, or the session ends | sent: up to three records |
 /// | sent | durable | none |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WillState {
@@ -172,7 +159,10 @@ pub(crate) enum WillState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exchange {
     pub sequence: u64,
-    pub durable: bool,
+    /// Its records that are not durable yet.
+    pub pending: u8,
+    /// The part that is written when the client repeats the publish.
+    pub missing: Option<Missing>,
     /// It was read from storage, which is older than the client's state after a restore.
     pub is_restored: bool,
     /// The connection that gets the PUBREC, and the number among its answers.
@@ -186,110 +176,21 @@ pub(crate) struct Position {
     pub version: u32,
 }
 
-/// A session as it is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SessionRecord {
-    pub id: u64,
-    pub expiry: u32,
-    pub next: u64,
-    /// Packet identifier, sequence, and whether the publish was durable.
-    pub open: Vec<(u16, u64, bool)>,
-    /// Topic, partition and offset.
-    pub positions: Vec<(String, i32, i64)>,
-    #[serde(skip)]
-    pub owner: Option<Owner>,
-    #[serde(skip)]
-    pub will: Option<WillRecord>,
-    #[serde(skip)]
-    pub subscriber: Option<SubscriberRecord>,
+/// The part of a QoS 2 publish or will that is not stored, although the other one is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Missing {
+    /// Its record in the topic of its rule.
+    Record,
+    /// Its entry in the delivery log, which it may not have needed.
+    Entry,
 }
 
-/// A will as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WillRecord {
-    /// The PUBLISH that it is going to be, and whether that is MQTT 5's.
-    pub packet: Vec<u8>,
-    pub v5: bool,
-    /// Seconds.
-    pub delay: u32,
-}
-
-impl SessionRecord {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        if let Some(owner) = &self.owner {
-            bytes.push(FORMAT_WITH_OWNER);
-            bytes.extend(postcard::to_allocvec(owner).expect("an owner has a size"));
-        }
-        bytes.push(match (&self.subscriber, &self.will) {
-            (Some(subscriber), _) if !subscriber.owed.is_empty() => FORMAT_WITH_OWED,
-            (Some(_), _) => FORMAT_WITH_SUBSCRIPTIONS,
-            (None, Some(_)) => FORMAT_WITH_WILL,
-            (None, None) => FORMAT,
-        });
-        bytes.extend(postcard::to_allocvec(self).expect("a session's record has a size"));
-        if let Some(subscriber) = &self.subscriber {
-            let more = postcard::to_allocvec(&(&self.will, subscriber));
-            bytes.extend(more.expect("a subscriber's record has a size"));
-            if !subscriber.owed.is_empty() {
-                let owed = postcard::to_allocvec(&subscriber.owed);
-                bytes.extend(owed.expect("a list of filters has a size"));
-            }
-        } else if let Some(will) = &self.will {
-            bytes.extend(postcard::to_allocvec(will).expect("a will has a size"));
-        }
-        bytes
-    }
-
-    /// `None`: bytes that are no session of this format.
-    pub fn decode(bytes: &[u8]) -> Option<SessionRecord> {
-        let (owner, bytes) = SessionRecord::split_owner(bytes)?;
-        Some(SessionRecord { owner, ..SessionRecord::decode_rest(bytes)? })
-    }
-
-    /// Who a stored session belongs to, and the rest of its record.
-    pub fn split_owner(bytes: &[u8]) -> Option<(Option<Owner>, &[u8])> {
-        let Some((&FORMAT_WITH_OWNER, rest)) = bytes.split_first() else {
-            return Some((None, bytes));
-        };
-        let (owner, rest) = postcard::take_from_bytes(rest).ok()?;
-        Some((Some(owner), rest))
-    }
-
-    fn decode_rest(bytes: &[u8]) -> Option<SessionRecord> {
-        match bytes.split_first() {
-            Some((&FORMAT, bytes)) => postcard::from_bytes(bytes).ok(),
-            Some((&FORMAT_WITH_WILL, bytes)) => {
-                let (record, rest) = postcard::take_from_bytes::<SessionRecord>(bytes).ok()?;
-                let will = Some(postcard::from_bytes(rest).ok()?);
-                Some(SessionRecord { will, ..record })
-            }
-            Some((&FORMAT_WITH_SUBSCRIPTIONS, bytes)) => {
-                let (record, rest) = postcard::take_from_bytes::<SessionRecord>(bytes).ok()?;
-                let (will, subscriber) = postcard::from_bytes(rest).ok()?;
-                Some(SessionRecord { will, subscriber: Some(subscriber), ..record })
-            }
-            Some((&FORMAT_WITH_OWED, bytes)) => {
-                let (record, rest) = postcard::take_from_bytes::<SessionRecord>(bytes).ok()?;
-                let (subscribed, rest) = postcard::take_from_bytes(rest).ok()?;
-                let (will, mut subscriber): (_, SubscriberRecord) = subscribed;
-                subscriber.owed = postcard::from_bytes(rest).ok()?;
-                Some(SessionRecord { will, subscriber: Some(subscriber), ..record })
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether there is nothing to do for it until its client comes back.
-    pub fn can_sleep(&self) -> bool {
-        let is_empty = self.open.is_empty() && self.positions.is_empty() && self.will.is_none();
-        is_empty && self.expiry > 0
-    }
-
-    /// Whether a publish that is found after a position still waits for its PUBREL.
-    pub fn is_open(&self, packet_identifier: u16, sequence: u64) -> bool {
-        sequence >= self.next || self.open.contains(&(packet_identifier, sequence, false))
-    }
+/// An unreleased publish that was found after a session's positions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Found {
+    pub packet_identifier: u16,
+    pub sequence: u64,
+    pub missing: Option<Missing>,
 }
 
 impl Session {
@@ -328,30 +229,38 @@ impl Session {
     pub fn restored(
         client_id: Rc<str>,
         record: &SessionRecord,
-        found: &[(u16, u64)],
+        found: &[Found],
         now: Instant,
     ) -> Session {
         let durable = record.open.iter().filter(|(_, _, durable)| *durable);
-        let known = durable.map(|(identifier, sequence, _)| (*identifier, *sequence));
-        let is_sent = found.iter().any(|(identifier, _)| *identifier == WILL);
-        let open: BTreeMap<u16, Exchange> = known
-            .chain(found.iter().copied())
-            .filter(|(identifier, _)| *identifier != WILL)
-            .map(|(id, sequence)| {
-                (id, Exchange { sequence, durable: true, is_restored: true, waiting: None })
-            })
-            .collect();
-        let will = record.will.as_ref().filter(|_| !is_sent).map(|stored| {
-            let version = if stored.v5 { Version::V5 } else { Version::V4 };
-            let packet = stored.packet.clone().into();
-            let after = Duration::from_secs(stored.delay.min(record.expiry).into());
-            let will = Will { version, packet, delay: stored.delay };
-            Box::new(SessionWill { will, state: WillState::Due(now + after) })
+        let known = durable.map(|&(packet_identifier, sequence, _)| {
+            let partial = record.partial.iter().find(|(other, _)| *other == packet_identifier);
+            Found { packet_identifier, sequence, missing: partial.map(|(_, missing)| *missing) }
         });
-        let after = found.iter().map(|(_, sequence)| sequence + 1).max().unwrap_or(0);
+        let (wills, publishes): (Vec<Found>, Vec<Found>) =
+            known.chain(found.iter().copied()).partition(|it| it.packet_identifier == WILL);
+        let open = publishes.into_iter().map(|Found { packet_identifier, sequence, missing }| {
+            let exchange =
+                Exchange { sequence, pending: 0, missing, is_restored: true, waiting: None };
+            (packet_identifier, exchange)
+        });
+        let open: BTreeMap<u16, Exchange> = open.collect();
+        let sent = wills.last().map(|will| will.missing);
+        let will = record.will.as_ref().filter(|_| sent != Some(None)).map(|stored| {
+            let version = if stored.v5 { Version::V5 } else { Version::V4 };
+            let (packet, missing) = (stored.packet.clone().into(), sent.flatten());
+            let delay = if missing.is_some() { 0 } else { stored.delay.min(record.expiry) };
+            let state = WillState::Due(now + Duration::from_secs(delay.into()));
+            Box::new(SessionWill {
+                will: Will { version, packet, delay: stored.delay },
+                state,
+                missing,
+            })
+        });
+        let after = found.iter().map(|found| found.sequence + 1).max().unwrap_or(0);
         Session {
             owner: record.owner.clone(),
-            open: open.into(),
+            open: if open.is_empty() { Rare::default() } else { open.into() },
             next: record.next.max(after),
             expiry: record.expiry,
             ended: Some(now),
@@ -376,11 +285,12 @@ impl Session {
         self.stored && self.expiry > 0
     }
 
-    /// Its will goes to the log; returns what tells a start that it is there.
-    pub fn publishes_will(&mut self) -> String {
+    /// Notes that its will, or the `missing` part of it, goes to the log. Returns the identity by
+    /// which a start finds it there.
+    pub fn publishes_will(&mut self, missing: Option<Missing>) -> String {
         let sequence = self.next;
         self.next += 1;
-        let pending = Exchange { sequence, durable: false, is_restored: false, waiting: None };
+        let pending = Exchange { sequence, pending: 1, missing, is_restored: false, waiting: None };
         self.open.insert(WILL, pending);
         exchange(self.id, sequence, WILL)
     }
@@ -390,17 +300,8 @@ impl Session {
         self.open.is_empty() && self.releases.is_empty() && self.will.is_none()
     }
 
-    /// Filters whose retained messages follow a SUBACK that waits for the session's record.
-    pub fn owed_with_suback(&self) -> impl Iterator<Item = (String, i64)> {
-        let filters = self.releases.iter().flat_map(|(_, release)| match release {
-            Release::Suback { retained, .. } => retained.as_slice(),
-            _ => &[],
-        });
-        filters.filter(|(filter, _)| !is_sys(filter)).map(|(filter, _)| (filter.to_string(), 0))
-    }
-
     pub fn all_durable(&self) -> bool {
-        self.open.values().all(|exchange| exchange.durable)
+        self.open.values().all(|exchange| exchange.pending == 0)
     }
 
     /// Its record at this moment; `end` says where partitions end.
@@ -408,16 +309,23 @@ impl Session {
         &self,
         end: impl Fn(PartitionHandle) -> (&'a str, i32, i64),
     ) -> SessionRecord {
+        let mut open: Vec<_> =
+            self.open.iter().map(|(id, it)| (*id, it.sequence, it.pending == 0)).collect();
+        let mut partial: Vec<_> =
+            self.open.iter().filter_map(|(id, it)| Some((*id, it.missing?))).collect();
+        if let Some(missing) = self.will.as_ref().and_then(|will| will.missing)
+            && !self.open.contains_key(&WILL)
+        {
+            open.push((WILL, 0, true));
+            partial.push((WILL, missing));
+        }
         SessionRecord {
             id: self.id,
             expiry: self.expiry,
             owner: self.owner.clone(),
             next: self.next,
-            open: self
-                .open
-                .iter()
-                .map(|(identifier, exchange)| (*identifier, exchange.sequence, exchange.durable))
-                .collect(),
+            open,
+            partial,
             positions: self
                 .positions
                 .iter()
@@ -431,7 +339,7 @@ impl Session {
                 v5: one.will.version == Version::V5,
                 delay: one.will.delay,
             }),
-            subscriber: None,
+            ..SessionRecord::default()
         }
     }
 }

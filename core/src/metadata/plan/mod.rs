@@ -410,7 +410,7 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 fn check_not_internal(name: &str) -> Result<(), Refusal> {
-    if !is_internal(name) {
+    if !is_internal(name) && name != crate::types::MQTT_DELIVERY {
         return Ok(());
     }
     let message = format!("Topic {name} is internal and is not changed by clients.");

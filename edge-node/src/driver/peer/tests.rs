@@ -67,7 +67,7 @@ impl Plan {
             times: self.times,
         };
         let (inbox, budget) = (Arc::new(Inbox::default()), Rc::new(Budget::new(1 << 20)));
-        let (port, opens) = Port::new(NodeId(self.node));
+        let (port, opens) = Port::new(NodeId(self.node), false);
         Gateway {
             node: NodeId(self.node),
             address,

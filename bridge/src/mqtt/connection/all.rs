@@ -1,0 +1,230 @@
+//! All MQTT connections: which have something to do or to write, which are blocked, and the memory
+//! of their incomplete packets.
+
+use super::{Blocked, Connection, Server};
+use crate::slab::{Key, Slab};
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+/// A packet up to this size is buffered without a reservation.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// For how long it is counted how often connections with one client identifier replace each other.
+const TAKEOVERS_AGE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct Connections {
+    all: Slab<Connection>,
+    /// Connections that have something to do, in the order in which that came.
+    ready: VecDeque<Key>,
+    waker: Option<Waker>,
+    /// Connections with output that has not been offered to their sockets yet.
+    dirty: VecDeque<Key>,
+    blocked: Vec<Key>,
+    /// The memory that is reserved for incomplete packets.
+    input_bytes: usize,
+    /// The time of the log's last response.
+    answered: Option<Instant>,
+    /// How often connections of a client have replaced each other, and since when.
+    takeovers: HashMap<Rc<str>, (u32, Instant)>,
+    /// The client identifier of connections that have not sent CONNECT yet.
+    nameless: Rc<str>,
+    is_stopping: bool,
+}
+
+impl Connections {
+    pub fn accept(&mut self, now: Instant, is_surplus: bool) -> Key {
+        self.all.insert(Connection::new(now, is_surplus, self.nameless.clone()))
+    }
+
+    pub fn insert(&mut self, connection: Connection) -> Key {
+        self.all.insert(connection)
+    }
+
+    pub fn remove(&mut self, key: Key) -> Option<Connection> {
+        self.all.remove(key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn get(&self, key: Key) -> Option<&Connection> {
+        self.all.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
+        self.all.get_mut(key)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &Connection)> {
+        self.all.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut Connection)> {
+        self.all.iter_mut()
+    }
+
+    /// Notes that a connection has something to do.
+    pub fn wake(&mut self, key: Key) {
+        let Some(connection) = self.all.get_mut(key) else { return };
+        let waker = match &mut connection.server {
+            Server::All(true) => return,
+            Server::All(is_ready) => {
+                *is_ready = true;
+                self.ready.push_back(key);
+                &mut self.waker
+            }
+            Server::Own => &mut connection.extras.lingering,
+        };
+        waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Waits until a connection has something to do.
+    pub fn poll_ready(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if !self.ready.is_empty() {
+            return Poll::Ready(());
+        }
+        self.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    pub fn next_ready(&mut self) -> Option<Key> {
+        loop {
+            let key = self.ready.pop_front()?;
+            if let Some(Connection { server: Server::All(is_ready), .. }) = self.all.get_mut(key) {
+                *is_ready = false;
+                return Some(key);
+            }
+        }
+    }
+
+    /// The bytes that wait for a connection's socket.
+    pub fn unwritten(&self, key: Key) -> usize {
+        self.get(key).map_or(usize::MAX, |connection| connection.out.len())
+    }
+
+    /// A connection that has not ended, for appending to its output.
+    pub fn writer(&mut self, key: Key) -> Option<&mut Connection> {
+        self.mark_dirty(key).filter(|connection| !connection.has_ended())
+    }
+
+    /// Has a connection's output written.
+    pub fn mark_dirty(&mut self, key: Key) -> Option<&mut Connection> {
+        let connection = self.all.get_mut(key)?;
+        if !std::mem::replace(&mut connection.dirty, true) {
+            self.dirty.push_back(key);
+        }
+        Some(connection)
+    }
+
+    pub fn next_dirty(&mut self) -> Option<Key> {
+        self.dirty.pop_front()
+    }
+
+    pub fn set_answered(&mut self, now: Instant) {
+        self.answered = Some(now);
+    }
+
+    /// Notes that a record of a publish is durable. Returns how many publishes that acknowledges.
+    pub fn answer(&mut self, key: Key, number: u32) -> u64 {
+        let (answered, count) =
+            (self.answered, self.get_mut(key).map_or(0, |it| it.answer(number)));
+        if count > 0
+            && let Some(connection) = self.mark_dirty(key)
+        {
+            connection.answered = answered;
+        }
+        count
+    }
+
+    /// Stops reading a connection.
+    pub fn block(&mut self, key: Key, why: Blocked) {
+        let Some(connection) = self.all.get_mut(key) else { return };
+        connection.blocked = Some(why);
+        // These two are resumed by the event that they wait for.
+        if !matches!(why, Blocked::Output | Blocked::Login) {
+            self.blocked.push(key);
+        }
+    }
+
+    /// Resumes a connection if it is blocked for this reason.
+    pub fn resume_from(&mut self, key: Key, why: Blocked) {
+        if self.get_mut(key).and_then(|it| it.blocked.take_if(|it| *it == why)).is_some() {
+            self.wake(key);
+        }
+    }
+
+    /// Resumes the blocked connections for which `may_continue` returns true.
+    pub fn resume(&mut self, may_continue: impl Fn(&Connection) -> bool) {
+        let mut blocked = std::mem::take(&mut self.blocked);
+        blocked.retain(|key| {
+            let Some(connection) = self.all.get_mut(*key) else { return false };
+            if !may_continue(connection) {
+                return true;
+            }
+            connection.blocked = None;
+            self.wake(*key);
+            false
+        });
+        self.blocked = blocked;
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Blocks all connections for good.
+    pub fn stop_reading(&mut self) {
+        self.is_stopping = true;
+        self.all.iter_mut().for_each(|(_, it)| it.blocked = Some(Blocked::Stopping));
+        self.blocked.clear();
+    }
+
+    pub fn input_bytes(&self) -> usize {
+        self.input_bytes
+    }
+
+    /// Reserves memory for the whole of a large packet, so that a client that has begun one can
+    /// always finish it. One packet alone may exceed `max`.
+    pub fn reserve_input(&mut self, key: Key, whole: usize, max: usize) -> bool {
+        let Some(connection) = self.all.get_mut(key) else { return true };
+        let others = self.input_bytes - connection.extras.partial_bytes;
+        if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
+            return true;
+        }
+        if others > 0 && others + whole > max {
+            weir_core::limit_reached!(
+                "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
+                 large ones wait until these have arrived",
+                max >> 20
+            );
+            return false;
+        }
+        connection.extras.partial_bytes = whole;
+        self.input_bytes = others + whole;
+        true
+    }
+
+    /// Ends a connection's reservation. Returns whether it had one.
+    pub fn release_input(&mut self, key: Key) -> bool {
+        let connection = self.all.get_mut(key).filter(|it| it.extras.partial_bytes > 0);
+        let Some(connection) = connection else { return false };
+        self.input_bytes -= std::mem::take(&mut connection.extras.partial_bytes);
+        true
+    }
+
+    /// Counts that a connection replaces another of the same client. Returns the recent total.
+    pub fn count_takeover(&mut self, client_id: &Rc<str>, now: Instant) -> u32 {
+        let (count, _) = self.takeovers.entry(client_id.clone()).or_insert((0, now));
+        *count += 1;
+        *count
+    }
+
+    pub fn forget_old_takeovers(&mut self, now: Instant) {
+        self.takeovers
+            .retain(|_, (_, since)| now.saturating_duration_since(*since) < TAKEOVERS_AGE);
+    }
+}

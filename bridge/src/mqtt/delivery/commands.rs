@@ -1,0 +1,113 @@
+//! Repeats the commands of downlinks for clean sessions whose gateway was lost.
+//!
+//! Most devices have no persistent session, and would miss a command that was in flight.
+//!
+//! | event | then |
+//! |---|---|
+//! | all connected clients have acknowledged a command | the gateway's offset passes it |
+//! | the gateway restarts, and a client subscribes within a minute | it gets commands from there on |
+//! | another gateway is lost, and a client subscribes here within a minute | from that one's offset |
+//! | a client connected here just before that was known | the same, for all its subscriptions |
+//!
+//! [`crate::mqtt::net::unfinished`] stores the offsets.
+
+use super::entry::Source;
+use super::jobs::{History, Job, Scope, Task};
+use super::message::{Audience, Message};
+use super::subscriber::Subscriber;
+use super::{Delivery, Guard, Outputs};
+use crate::slab::Key;
+
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    /// The offset after the newest command.
+    end: i64,
+    /// The first command that the stored offset has not passed.
+    uncommitted: Option<i64>,
+    /// Where clients begin that subscribe now.
+    returning: Option<i64>,
+}
+
+impl Commands {
+    pub fn logged(&mut self, message: &Message, offset: i64) {
+        if message.audience == Audience::Devices {
+            self.end = offset + 1;
+            self.uncommitted.get_or_insert(offset);
+        }
+    }
+
+    pub fn return_now(&self) -> bool {
+        self.returning.is_some()
+    }
+
+    pub fn pin(&self) -> Option<i64> {
+        self.uncommitted.into_iter().chain(self.returning).min()
+    }
+}
+
+impl Delivery {
+    /// The offset below which no connected or returning client lacks a command. Returns `None` if
+    /// there has been no command since the stored offset.
+    pub fn commands_finished_to(&self) -> Option<i64> {
+        let all = self.subscribers.iter().filter(|_| Guard::Unfinished.holds());
+        let unfinished = all.filter_map(|(_, subscriber)| first_unfinished(subscriber));
+        let end = self.commands.end.min(self.log.durable());
+        let first = self.commands.uncommitted?;
+        Some(unfinished.chain(self.commands.returning).fold(end, i64::min).max(first.min(end)))
+    }
+
+    pub fn commands_committed(&mut self, offset: i64) {
+        self.commands.uncommitted = (offset < self.commands.end).then_some(offset);
+    }
+
+    /// Lets clients of a lost gateway begin at its offset: those that subscribe from now on, and
+    /// those whose connection `is_new`.
+    pub fn clients_return(
+        &mut self,
+        from: i64,
+        is_new: impl Fn(Key) -> bool,
+        outputs: &mut Outputs,
+    ) {
+        let from = self.commands.returning.map_or(from, |known| known.min(from));
+        self.commands.returning = Some(from);
+        self.commands.end = self.commands.end.max(self.log.end());
+        self.commands.uncommitted = Some(self.commands.uncommitted.map_or(from, |it| it.min(from)));
+        let online =
+            self.subscribers.iter().filter_map(|(key, it)| Some((key, it.online.as_ref()?)));
+        let new = online.filter(|(_, online)| is_new(online.link.connection));
+        for key in new.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.repeat_commands(key, None);
+            self.flush(key, outputs);
+        }
+    }
+
+    pub fn clients_have_returned(&mut self) {
+        self.commands.returning = None;
+    }
+
+    pub(super) fn repeat_commands(&mut self, key: Key, path: Option<&str>) {
+        let Some(from) = self.commands.returning.filter(|from| *from < self.log.end()) else {
+            return;
+        };
+        let scope = Scope::Commands { path: path.map(String::from) };
+        let history = History { scope, ranges: [(Source::Log, from..self.log.end())].into() };
+        self.change(key, |subscriber, _| {
+            if !subscriber.is_persistent {
+                subscriber.push_job(Job::new(Task::History(history)));
+            }
+        });
+    }
+}
+
+/// The lowest offset of a command that a clean session may lack.
+fn first_unfinished(subscriber: &Subscriber) -> Option<i64> {
+    if subscriber.is_persistent {
+        return None;
+    }
+    let sent = subscriber.window.unacknowledged().filter(|sent| sent.is_command);
+    let held = subscriber.queue.items().map(|item| &item.entry);
+    let held = held.filter(|entry| entry.message().audience == Audience::Devices);
+    let origins = sent.map(|sent| &sent.origin).chain(held.map(|entry| entry.origin()));
+    let backlog = subscriber.queue.backlog().map(|backlog| backlog.offsets.start);
+    origins.filter_map(|origin| origin.log_offset()).chain(backlog).min()
+}

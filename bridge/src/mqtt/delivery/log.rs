@@ -1,0 +1,84 @@
+//! This gateway's view of the delivery log.
+//!
+//! On a site every gateway reads the end of the log, and delivers what it finds there. A standalone
+//! gateway is the only writer, so it knows the offset of a message before the flush and delivers it
+//! right away. Such an offset is given out again after a power cut, so none is stored or used for
+//! QoS 2 until it is durable.
+
+use super::entry::Entry;
+use std::collections::VecDeque;
+
+/// The memory for entries that wait for the flush.
+const RECENT_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    end: i64,
+    durable: i64,
+    /// Offsets below this were deleted because no subscriber needed them.
+    trimmed_to: i64,
+    /// The newest entries, which cannot be fetched yet. A subscriber that is catching up continues
+    /// with them; otherwise it could never reach the end while messages keep coming.
+    recent: VecDeque<Entry>,
+    recent_bytes: usize,
+    appended_bytes: u64,
+}
+
+impl Log {
+    pub fn end(&self) -> i64 {
+        self.end
+    }
+
+    pub fn durable(&self) -> i64 {
+        self.durable
+    }
+
+    pub fn trimmed_to(&self) -> i64 {
+        self.trimmed_to
+    }
+
+    /// The size of all entries that have been appended since the start.
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    /// Appends an entry that is on its way to the flash.
+    pub fn push(&mut self, entry: Entry) {
+        self.end += 1;
+        self.appended_bytes += entry.bytes().len() as u64;
+        self.recent_bytes += entry.bytes().len();
+        self.recent.push_back(entry);
+        while self.recent_bytes > RECENT_BYTES_MAX {
+            self.pop_recent();
+        }
+    }
+
+    /// Notes that the log is durable up to `end`, with `bytes` more that others have written.
+    pub fn advance(&mut self, end: i64, bytes: usize) {
+        (self.durable, self.end) = (end.max(self.durable), end.max(self.end));
+        self.appended_bytes += bytes as u64;
+        while self.recent.front().is_some_and(|entry| entry.origin().offset < self.durable) {
+            self.pop_recent();
+        }
+    }
+
+    /// Starts over with other offsets.
+    pub fn reset(&mut self, durable: i64, end: i64) {
+        let (trimmed_to, appended_bytes) = (self.trimmed_to.min(durable), self.appended_bytes);
+        *self = Log { end, durable, trimmed_to, appended_bytes, ..Log::default() };
+    }
+
+    pub fn set_trimmed(&mut self, offset: i64) {
+        self.trimmed_to = offset;
+    }
+
+    /// The entries from `offset` to the end, if they are all in memory.
+    pub fn recent_from(&self, offset: i64) -> Option<impl Iterator<Item = &Entry>> {
+        let skipped = usize::try_from(offset - self.recent.front()?.origin().offset).ok()?;
+        Some(self.recent.iter().skip(skipped))
+    }
+
+    fn pop_recent(&mut self) {
+        self.recent_bytes -= self.recent.pop_front().map_or(0, |entry| entry.bytes().len());
+    }
+}

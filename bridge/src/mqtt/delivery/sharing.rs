@@ -1,0 +1,115 @@
+//! Hands out the messages of shared subscriptions to members in turn.
+
+use super::entry::Entry;
+use super::groups::Group;
+use super::message::Copy;
+use super::outlet::Room;
+use super::queue::{ITEM_BYTES, Terms};
+use super::{Delivery, Outputs};
+use crate::slab::Key;
+
+/// What became of a message whose turn it was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// It waits for the acknowledgement of this subscriber and packet identifier.
+    Out(Key, u16),
+    /// It was sent with QoS 0, or has expired.
+    Done,
+    /// No member has room.
+    Waits,
+    /// It is larger than any member accepts.
+    TooLarge,
+    /// No member may read it.
+    Withheld,
+}
+
+impl Delivery {
+    pub(super) fn hand_out(&mut self, outputs: &mut Outputs) {
+        if self.groups.is_empty() {
+            return;
+        }
+        let (mut by_name, now) = (std::mem::take(&mut self.groups.by_name), outputs.clock.now);
+        for (name, group) in by_name.iter_mut().filter(|(_, group)| !group.is_paused) {
+            if group.withheld.is_outdated(outputs.access) {
+                group.retry_withheld();
+            }
+            while let Some(entry) = group.waiting.front().cloned() {
+                let offset = entry.origin().offset;
+                match self.give_to_one(group, &entry, outputs) {
+                    Turn::Waits => {
+                        group.held_up.get_or_insert(now);
+                        break;
+                    }
+                    Turn::Out(member, packet_identifier) => {
+                        self.groups.out.insert((member, packet_identifier), (name.clone(), offset));
+                    }
+                    Turn::Withheld => {
+                        // It stays unfinished, so the group's offset does not pass it.
+                        group.progress.iter_mut().for_each(|it| it.withheld.push(offset));
+                        group.withheld.add(
+                            name,
+                            entry.message().topic,
+                            outputs.access.rights(),
+                            now,
+                        );
+                    }
+                    turn @ (Turn::Done | Turn::TooLarge) => {
+                        self.outlet.counts.too_large += u64::from(turn == Turn::TooLarge);
+                        group.done(offset);
+                    }
+                }
+                group.waiting.pop_front();
+                group.held_bytes = group.held_bytes.saturating_sub(entry.size() + ITEM_BYTES);
+                group.held_up = None;
+            }
+        }
+        self.groups.by_name = by_name;
+    }
+
+    /// Sends a message to the next member that has room.
+    fn give_to_one(&mut self, group: &mut Group, entry: &Entry, outputs: &mut Outputs) -> Turn {
+        if entry.message().has_expired(outputs.clock.wall_ms) {
+            return Turn::Done;
+        }
+        let message = entry.message().aged(outputs.clock.wall_ms);
+        let mut turn = if group.members.is_empty() { Turn::Waits } else { Turn::TooLarge };
+        for _ in 0..group.members.len() {
+            let Some((member, options)) = group.members.front().copied() else { break };
+            group.members.rotate_left(1);
+            let Some(subscriber) = self.subscribers.get_mut(member) else { continue };
+            let Some(link) = subscriber.online.as_ref().map(|it| &it.link) else { continue };
+            let options = super::filters::Options { no_local: false, ..options };
+            let Some(terms) = Terms::new([options], &message, "") else { continue };
+            if !message.is_allowed(outputs, link.connection) {
+                turn = if turn == Turn::Waits { turn } else { Turn::Withheld };
+                continue;
+            }
+            let (version, qos, subscriptions) = (link.version, terms.qos, &terms.identifiers[..]);
+            let copy = Copy {
+                version,
+                qos,
+                dup: false,
+                retain: false,
+                packet_identifier: 0,
+                subscriptions,
+            };
+            if message.packet_bytes(&copy) > link.packet_bytes_max as usize {
+                continue;
+            }
+            turn = Turn::Waits;
+            if self.outlet.room(subscriber, qos, entry.size(), outputs) != Room::Free {
+                continue;
+            }
+            let identifier = if qos > 0 { subscriber.window.next_identifier() } else { 0 };
+            if !self.outlet.write(subscriber, &message, (&terms, identifier, false), outputs) {
+                continue;
+            }
+            if qos == 0 {
+                return Turn::Done;
+            }
+            subscriber.window.push_shared(identifier);
+            return Turn::Out(member, identifier);
+        }
+        turn
+    }
+}

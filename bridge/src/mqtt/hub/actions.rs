@@ -1,0 +1,130 @@
+//! The I/O that the hub asks for besides sockets and Produce requests, and the results it gets.
+
+use super::Hub;
+use super::login::Ask;
+use super::takeover::ToRead;
+use crate::client::{Error, Fetched};
+use crate::ingest::{Found, TopicNumber, Wanted};
+use crate::mqtt::clock::Clock;
+use crate::mqtt::delivery::entry::Source;
+use crate::mqtt::delivery::{Read, ReplayPlan};
+use crate::slab::Key;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Instant;
+use weir_core::types::NodeId;
+
+/// Each is performed by [`crate::mqtt::net::actions::perform`], at the same time as the others.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Create a topic if it is missing, and find its partitions.
+    Open(Wanted),
+    /// Find the leaders of these topics.
+    Seek(Vec<(TopicNumber, String)>),
+    CheckPassword(Ask),
+    /// Fetch records for subscribers that are catching up.
+    Read(Read),
+    /// Find the offsets of a subscriber's replay.
+    PlanReplay(Key, ReplayPlan),
+    /// Find where the delivery log and the retained messages end.
+    AskEnds,
+    /// Find where the delivery log starts.
+    AskLogStart,
+    /// Delete the part of the delivery log that no gateway and no group needs.
+    TrimLog,
+    /// Delete the records of this gateway's sessions below an offset.
+    TrimSessions(i64),
+    /// Serve a shared subscription for as long as it has members here.
+    JoinGroup(Rc<str>),
+    /// Read what a session needs to move here.
+    MoveSession(Rc<str>, ToRead),
+}
+
+/// The outcome of an [`Action::Read`].
+#[derive(Debug)]
+pub(crate) enum ReadResult {
+    Fetched(Fetched),
+    /// The partition has no records from the requested offset up to this one.
+    GoneUntil(i64),
+}
+
+impl Hub {
+    /// Returns the next action. Call it until it returns `None` after each [`Hub::settle`].
+    pub fn poll_action(&mut self) -> Option<Action> {
+        if let Some(wanted) = self.ingest.next_wanted() {
+            return Some(Action::Open(wanted));
+        }
+        if self.ingest.has_sought() {
+            return Some(Action::Seek(self.ingest.take_sought()));
+        }
+        (self.next_login().map(Action::CheckPassword))
+            .or_else(|| self.delivery.next_read().map(Action::Read))
+            .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
+            .or_else(|| self.poll_rounds())
+            .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
+            .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
+            .or_else(|| self.elsewhere.next_to_read().map(|(id, it)| Action::MoveSession(id, it)))
+    }
+
+    /// Takes the result of an [`Action::Open`]. Returns `false` if it has to be tried again.
+    pub fn opened(&mut self, wanted: &Wanted, result: Result<Found, Error>, now: Instant) -> bool {
+        self.clock.go_on(now);
+        let topic = wanted.topic;
+        let is_done = match result {
+            Ok(found) => {
+                self.ingest.opened(topic, &found, now);
+                true
+            }
+            Err(error) if error.is_retriable() && self.ingest.goes_on(topic, now) => true,
+            Err(error) => self.ingest.unusable(topic, &error, now),
+        };
+        self.wills.retry_now();
+        self.unblock();
+        is_done
+    }
+
+    /// Takes the result of an [`Action::Seek`].
+    pub fn leaders_found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
+        self.ingest.found(topic, leaders, now);
+    }
+
+    /// Takes the result of an [`Action::Read`]. Returns whether it had records or a gap.
+    pub fn read_result(&mut self, read: &Read, result: &ReadResult, clock: Clock) -> bool {
+        self.clock = clock;
+        let (delivery, mut outputs) = self.outputs();
+        match result {
+            ReadResult::Fetched(fetched) => delivery.fetched(&read.from, fetched, &mut outputs),
+            ReadResult::GoneUntil(start) => {
+                delivery.skip(&read.from, *start, &mut outputs);
+                true
+            }
+        }
+    }
+
+    /// Ends an [`Action::Read`], with or without a result.
+    pub fn read_done(&mut self, read: &Read) {
+        self.delivery.read_done(read);
+    }
+
+    /// Takes the result of an [`Action::PlanReplay`].
+    pub fn replay_planned(
+        &mut self,
+        replay: (Key, &ReplayPlan),
+        ranges: Vec<(Source, Range<i64>)>,
+        clock: Clock,
+    ) {
+        self.clock = clock;
+        let (delivery, mut outputs) = self.outputs();
+        delivery.planned(replay, ranges, &mut outputs);
+    }
+
+    /// Whether the rules may store publishes in a topic.
+    pub fn has_rule_for(&self, topic: &str) -> bool {
+        self.topics.may_hold(topic, "#")
+    }
+
+    /// Whether a user's topic may hold messages that match a filter.
+    pub fn may_hold(&self, topic: &str, filter: &str) -> bool {
+        self.topics.may_hold(topic, filter) || self.delivery.downlinks().may_match(topic, filter)
+    }
+}

@@ -1,0 +1,113 @@
+//! What the tasks around the hub share: the hub, a Kafka client, and the executor.
+
+use super::signal::Signal;
+use crate::client::{Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Fetched};
+use crate::mqtt::hub::Hub;
+use smol::{LocalExecutor, Timer};
+use std::cell::{RefCell, RefMut};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+use weir_core::error::ErrorCode;
+
+/// How often [`Context::until`] checks its condition at first, and at the least.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
+
+pub(crate) struct Context {
+    hub: Rc<RefCell<Hub>>,
+    client: Client,
+    /// Its tasks hold this context, so they end when the executor is dropped.
+    executor: Weak<LocalExecutor<'static>>,
+    changed: Signal,
+}
+
+impl Context {
+    pub fn new(hub: Hub, client: Client, executor: Weak<LocalExecutor<'static>>) -> Rc<Context> {
+        let hub = Rc::new(RefCell::new(hub));
+        Rc::new(Context { hub, client, executor, changed: Signal::default() })
+    }
+
+    /// Borrows the hub to change it. It is settled as soon as the calling task yields.
+    pub fn hub(&self) -> RefMut<'_, Hub> {
+        self.changed.notify();
+        self.hub.borrow_mut()
+    }
+
+    /// Borrows the hub to ask it something.
+    pub fn peek(&self) -> RefMut<'_, Hub> {
+        self.hub.borrow_mut()
+    }
+
+    /// The hub, for the owner of the sockets, which settles it.
+    pub fn shared_hub(&self) -> Rc<RefCell<Hub>> {
+        self.hub.clone()
+    }
+
+    /// Returns when a task has changed the hub.
+    pub async fn changed(&self) {
+        self.changed.wait().await;
+    }
+
+    /// The client for requests that are answered at once.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// A client with connections of its own, for requests that wait.
+    pub fn new_client(&self) -> Client {
+        Client::new(self.client.settings().clone())
+    }
+
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if let Some(executor) = self.executor.upgrade() {
+            executor.spawn(task).detach();
+        }
+    }
+
+    pub async fn until(&self, condition: impl Fn(&mut Hub) -> bool) {
+        let mut pause = CHECK_EVERY;
+        while !condition(&mut self.peek()) {
+            Timer::after(pause).await;
+            pause = (pause + pause / 4).min(CHECK_EVERY_MAX);
+        }
+    }
+
+    /// Returns when all gateways log what this one has covered, and it has read the log that far.
+    pub async fn sync(&self) {
+        let number = self.hub().request_sync();
+        self.until(|hub| hub.is_synced(number)).await;
+    }
+}
+
+/// Fetches from one partition. The only error code in a response is `OFFSET_OUT_OF_RANGE`.
+pub(super) async fn fetch_one(
+    client: &Client,
+    from: FetchFrom,
+    max_wait: Duration,
+    max_bytes: i32,
+) -> Result<Fetched, Error> {
+    let min_bytes = i32::from(!max_wait.is_zero());
+    let limits = FetchLimits { max_wait, min_bytes, max_bytes, partition_max_bytes: max_bytes };
+    let what = || format!("reading {}-{} at {}", from.topic, from.partition, from.offset);
+    let fetched = client.fetch(std::slice::from_ref(&from), limits).await?.pop();
+    let fetched = fetched.ok_or_else(|| Error::new(ErrorKind::Malformed, what()))?;
+    if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
+        Error::check(fetched.error_code, what)?;
+    }
+    Ok(fetched)
+}
+
+/// The first offset of a partition at or after a time, which may be `EARLIEST` or `LATEST`. It is
+/// negative if no record is that new.
+pub(super) async fn offset_at(
+    client: &Client,
+    (topic, partition): (&str, i32),
+    time: i64,
+) -> Result<i64, Error> {
+    let found = client.list_offsets(&[(topic.into(), partition, time)]).await?;
+    Ok(found.first().map_or(-1, |found| found.offset))
+}
+
+pub(super) async fn log_start(client: &Client, partition: (&str, i32)) -> Result<i64, Error> {
+    Ok(offset_at(client, partition, EARLIEST).await?.max(0))
+}

@@ -1,0 +1,323 @@
+//! Feeds: users' topics that are copied into the delivery log as they grow.
+//!
+//! A topic is fed if a downlink names it, or if gateways with an earlier release store publishes in
+//! it. One gateway of a site does that, the first that is configured to. It stores its position
+//! every few seconds. Each entry names the record that it was copied from, so a successor finds in
+//! the log what was copied after that position, and no message is copied twice.
+
+use super::context::{Context, log_start, offset_at};
+use super::copier::{Copier, Purpose};
+use crate::client::{Client, Error, FetchFrom, FetchLimits, Fetched, LATEST, OwnedRecord, Topic};
+use crate::mqtt::delivery::{LOG, copied_from};
+use crate::mqtt::headers;
+use crate::mqtt::hub::Hub;
+use crate::mqtt::notices::{Cursor, Position};
+use crate::rules::matches_pattern;
+use futures_lite::future::{self, BoxedLocal, FutureExt};
+use smol::Timer;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use weir_core::error::ErrorCode;
+use weir_core::types::TopicId;
+
+/// How often the topics are listed, and how long a fetch waits.
+const LIST_EVERY: Duration = Duration::from_secs(2);
+
+/// How often positions are stored at most: each time is a write to the flash.
+const STORE_EVERY: Duration = Duration::from_secs(5);
+
+/// The import ends this long after the last gateway was upgraded, or one that was not has left.
+const IMPORT_AFTER_UPGRADE: Duration = Duration::from_secs(10);
+const IMPORT_AFTER_ABSENCE: Duration = Duration::from_secs(3_600);
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) fn key(purpose: Purpose, topic: &str) -> String {
+    format!("{}/{topic}", if purpose == Purpose::Import { "import" } else { "downlink" })
+}
+
+struct Feed {
+    purpose: Purpose<'static>,
+    topic: Topic,
+    position: Position,
+    /// The log's end before the first copy that the stored position does not cover.
+    unstored_from: Option<i64>,
+    /// Whether the last response left records unread.
+    is_behind: bool,
+    copier: Copier,
+}
+
+/// A leader's client, and what it was asked.
+struct Pending {
+    client: Client,
+    response: BoxedLocal<Result<Vec<Fetched>, Error>>,
+    /// For each partition in the request, the key of its feed and its index.
+    asked: Vec<(String, i32)>,
+}
+
+struct Feeds {
+    by_key: BTreeMap<String, Feed>,
+    /// By leader, and by whether it is for the import.
+    pending: BTreeMap<(i32, bool), Pending>,
+    list_at: Instant,
+    store_at: Instant,
+    legacy_seen_at: Instant,
+}
+
+/// Runs this gateway's feeds for ever.
+pub(crate) async fn run(context: Rc<Context>) {
+    loop {
+        let now = Instant::now();
+        let (by_key, pending) = Default::default();
+        let mut feeds = Feeds { by_key, pending, list_at: now, store_at: now, legacy_seen_at: now };
+        let error = loop {
+            let has_downlinks = !context.peek().delivery().downlinks().is_empty();
+            if !has_downlinks && !context.peek().notices().offers_import() {
+                return context.hub().set_feeds_pin(None);
+            }
+            if let Err(error) = feeds.step(&context).await {
+                break error;
+            }
+        };
+        let level = if error.is_retriable() { log::Level::Debug } else { log::Level::Warn };
+        log::log!(level, "mqtt: copying records for subscribers: {error}; trying again");
+        Timer::after(PAUSE).await;
+    }
+}
+
+impl Feeds {
+    async fn step(&mut self, context: &Context) -> Result<(), Error> {
+        if Instant::now() >= self.list_at {
+            self.end_import(context);
+            self.list(context).await?;
+            self.list_at = Instant::now() + LIST_EVERY;
+        }
+        if Instant::now() >= self.store_at {
+            self.store(context).await;
+        }
+        self.ask(context, BTreeMap::new());
+        let answered = future::poll_fn(|cx| {
+            let mut all = self.pending.iter_mut();
+            let ready = all.find_map(|(at, it)| match it.response.poll(cx) {
+                Poll::Ready(response) => Some((*at, response)),
+                Poll::Pending => None,
+            });
+            ready.map_or(Poll::Pending, |ready| Poll::Ready(Some(ready)))
+        });
+        let time_to_list = async {
+            Timer::at(self.list_at).await;
+            None
+        };
+        let Some((at, response)) = answered.or(time_to_list).await else { return Ok(()) };
+        let Some(Pending { client, asked, .. }) = self.pending.remove(&at) else { return Ok(()) };
+        let mut has_failed = response.is_err();
+        for fetched in response.unwrap_or_default() {
+            let purpose = if at.1 { Purpose::Import } else { Purpose::Downlink };
+            let asked_for = (key(purpose, &fetched.topic), fetched.partition);
+            if let Some(feed) =
+                self.by_key.get_mut(&asked_for.0).filter(|_| asked.contains(&asked_for))
+            {
+                has_failed |= !feed.take(context, &fetched).await?;
+            }
+        }
+        if has_failed {
+            self.list_at = Timer::after(PAUSE).await;
+            return Ok(());
+        }
+        let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
+        context.peek().set_feeds_pin(pin);
+        self.ask(context, [(at, client)].into());
+        Ok(())
+    }
+
+    /// Sends a fetch to each leader that has none.
+    fn ask(&mut self, context: &Context, mut clients: BTreeMap<(i32, bool), Client>) {
+        let mut wanted: BTreeMap<(i32, bool), (Vec<FetchFrom>, Vec<_>)> = BTreeMap::new();
+        let mut ids = BTreeMap::new();
+        for (key, feed) in &self.by_key {
+            for (partition, cursor) in feed.topic.partitions.iter().zip(&feed.position.partitions) {
+                let at = (partition.leader, feed.purpose == Purpose::Import);
+                if partition.leader >= 0 && !self.pending.contains_key(&at) {
+                    let (topic, partition) = (feed.topic.name.clone(), partition.index);
+                    ids.insert(topic.clone(), feed.topic.id);
+                    let (from, asked) = wanted.entry(at).or_default();
+                    from.push(FetchFrom { topic, partition, offset: cursor.next });
+                    asked.push((key.clone(), partition));
+                }
+            }
+        }
+        let ids: Rc<BTreeMap<String, TopicId>> = Rc::new(ids);
+        for (at, (mut from, asked)) in wanted {
+            // A response that is full must not always be full of the same partitions.
+            let first = context.peek().random() as usize % from.len();
+            from.rotate_left(first);
+            let client = clients.remove(&at).unwrap_or_else(|| context.new_client());
+            let (own, ids) = (client.clone(), ids.clone());
+            let (max_bytes, partition_max_bytes) = (512 << 10, 256 << 10);
+            let limits =
+                FetchLimits { max_wait: LIST_EVERY, min_bytes: 1, max_bytes, partition_max_bytes };
+            let response = async move { own.fetch_by_id(&ids, &from, limits).await }.boxed_local();
+            self.pending.insert(at, Pending { client, response, asked });
+        }
+    }
+
+    /// Starts and stops feeds as topics and gateways come and go.
+    async fn list(&mut self, context: &Context) -> Result<(), Error> {
+        let topics = context.client().cluster(None).await?.topics;
+        let mut wanted = BTreeMap::new();
+        for topic in topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+            for purpose in purposes(&mut context.peek(), &topic.name) {
+                wanted.insert(key(purpose, &topic.name), (purpose, topic));
+            }
+        }
+        let before = self.by_key.len();
+        self.by_key.retain(|key, feed| wanted.get(key).is_some_and(|it| it.1.id == feed.topic.id));
+        let mut has_changed = self.by_key.len() != before;
+        for (key, (purpose, topic)) in wanted {
+            if !self.by_key.contains_key(&key) {
+                let feed = Feed::start(context, purpose, topic).await?;
+                self.by_key.insert(key.clone(), feed);
+                has_changed = true;
+            }
+            let Some(feed) = self.by_key.get_mut(&key) else { continue };
+            let leaders =
+                |topic: &Topic| topic.partitions.iter().map(|it| it.leader).collect::<Vec<_>>();
+            has_changed |= leaders(&feed.topic) != leaders(topic);
+            feed.topic = topic.clone();
+            feed.position.partitions.resize(topic.partitions.len(), Cursor::default());
+        }
+        if has_changed {
+            self.pending.clear();
+        }
+        Ok(())
+    }
+
+    /// Stores the positions that have moved, once their copies are durable.
+    async fn store(&mut self, context: &Context) {
+        if self.by_key.values().all(|feed| feed.unstored_from.is_none()) {
+            return;
+        }
+        let mark = context.peek().flush_mark();
+        context.until(|hub| hub.is_flushed(mark)).await;
+        for (key, feed) in &mut self.by_key {
+            if feed.unstored_from.take().is_some() {
+                feed.position.log_offset = mark.0;
+                context.hub().notices().write_position(key, Some(feed.position.clone()));
+            }
+        }
+        context.until(|hub| hub.are_notices_stored()).await;
+        context.peek().set_feeds_pin(None);
+        self.store_at = Instant::now() + STORE_EVERY;
+    }
+
+    fn end_import(&mut self, context: &Context) {
+        let mut hub = context.peek();
+        if !hub.notices().offers_import() {
+            return;
+        }
+        let is_behind = |feed: &Feed| feed.purpose == Purpose::Import && feed.is_behind;
+        if hub.notices().is_legacy_present() || self.by_key.values().any(is_behind) {
+            self.legacy_seen_at = Instant::now();
+        }
+        let nodes: Vec<_> = hub.elsewhere().nodes().collect();
+        let is_any_legacy = nodes.into_iter().any(|node| hub.notices().is_legacy(node));
+        let patience = if is_any_legacy { IMPORT_AFTER_ABSENCE } else { IMPORT_AFTER_UPGRADE };
+        drop(hub);
+        if self.legacy_seen_at.elapsed() > patience {
+            context.hub().notices().stop_importing();
+        }
+    }
+}
+
+/// What this gateway copies of a topic.
+fn purposes(hub: &mut Hub, topic: &str) -> impl Iterator<Item = Purpose<'static>> + use<> {
+    let has_downlink = hub.delivery().downlinks().of(topic).is_some()
+        && hub.notices().reads_downlink(|pattern| matches_pattern(pattern, topic));
+    let imports = hub.notices().imports() && hub.has_rule_for(topic);
+    has_downlink.then_some(Purpose::Downlink).into_iter().chain(imports.then_some(Purpose::Import))
+}
+
+impl Feed {
+    async fn start(
+        context: &Context,
+        purpose: Purpose<'static>,
+        topic: &Topic,
+    ) -> Result<Feed, Error> {
+        let key = key(purpose, &topic.name);
+        let copier = Copier::start(context, Some(&key)).await?;
+        let stored = context.peek().notices().positions().get(&key).cloned();
+        let position = match stored.filter(|stored| stored.topic_id == topic.id.0) {
+            Some(stored) => recover(context.client(), purpose, topic, stored).await?,
+            None => {
+                // The topic is newer than its feed. The log may have copies from an older topic of
+                // the same name, so the position must be stored before the first new one.
+                let (topic_id, log_offset) = (topic.id.0, context.client().log_end(LOG, 0).await?);
+                let position = Position { topic_id, log_offset, partitions: Vec::new() };
+                context.hub().notices().write_position(&key, Some(position.clone()));
+                context.until(|hub| hub.are_notices_stored()).await;
+                position
+            }
+        };
+        Ok(Feed {
+            purpose,
+            topic: topic.clone(),
+            position,
+            unstored_from: None,
+            is_behind: false,
+            copier,
+        })
+    }
+
+    /// Copies what was fetched of a partition. Returns `false` if its leader has to be looked up.
+    async fn take(&mut self, context: &Context, fetched: &Fetched) -> Result<bool, Error> {
+        let Some(cursor) = self.position.partitions.get_mut(fetched.partition as usize) else {
+            return Ok(false);
+        };
+        let (before, log_end) = (cursor.next, context.peek().delivery().log_durable());
+        if fetched.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
+            let (client, partition) =
+                (context.client(), (fetched.topic.as_str(), fetched.partition));
+            let end = client.log_end(partition.0, partition.1).await?;
+            cursor.next = cursor.next.min(end).max(log_start(client, partition).await?);
+            cursor.live_from = cursor.live_from.min(end);
+        } else if !fetched.error_code.is_error() {
+            self.copier.copy(context, self.purpose, fetched, (cursor, i64::MAX)).await?;
+            self.is_behind = cursor.next < fetched.last_stable_offset;
+        }
+        if cursor.next != before {
+            self.unstored_from.get_or_insert(log_end);
+        }
+        Ok(cursor.next != before || !fetched.error_code.is_error())
+    }
+}
+
+/// Moves a stored position past the records that were copied after it.
+async fn recover(
+    client: &Client,
+    purpose: Purpose<'_>,
+    topic: &Topic,
+    mut position: Position,
+) -> Result<Position, Error> {
+    position.partitions.resize(topic.partitions.len(), Cursor::default());
+    let mut has_more = false;
+    for (index, cursor) in (0..).zip(&position.partitions) {
+        let end = offset_at(client, (&topic.name, index), LATEST).await;
+        has_more |= end.map_or(true, |end| end > cursor.next);
+    }
+    if has_more {
+        let (name, cursors) = (purpose.mark(&topic.name), &mut position.partitions);
+        let each = |record: OwnedRecord| {
+            let header = record.headers.iter().find(|(name, _)| name == headers::DOWNLINK_FROM);
+            let from = header.and_then(|(_, value)| copied_from(value.as_deref()?));
+            if let Some(((_, index), offset)) = from.filter(|((topic, _), _)| *topic == name)
+                && let Some(cursor) = cursors.get_mut(index as usize)
+            {
+                cursor.next = cursor.next.max(offset + 1);
+            }
+        };
+        client.read_to_end(LOG, 0, Some(position.log_offset), each).await?;
+    }
+    Ok(position)
+}

@@ -1,0 +1,139 @@
+//! Brings the hub to where the last run stopped, and starts the tasks that feed it.
+
+use super::actions::all_topics;
+use super::context::{Context, offset_at};
+use super::copier::Purpose;
+use super::{feeds, restore, tails, takeover, unfinished};
+use crate::client::{Error, LATEST, Topic, join_all};
+use crate::ingest::topics;
+use crate::mqtt::delivery::{Ends, LOG};
+use crate::mqtt::hub::Tail;
+use crate::mqtt::notices::{Cursor, Position};
+use crate::rules::matches_pattern;
+use smol::Timer;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// The group in which earlier releases kept how far the records of downlinks were retained.
+const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
+
+/// How long a start waits for users' partitions whose gateways are away.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) async fn start(context: &Rc<Context>) {
+    let (client, node) = (context.client(), context.peek().ingest().node());
+    let internal = context.peek().internal_topics();
+    let found = join_all(internal.iter().map(|wanted| topics::open_by_all_means(client, wanted)));
+    for (wanted, found) in internal.iter().zip(found.await) {
+        context.hub().ingest().opened(wanted.topic, &found, Instant::now());
+    }
+    let mut restored = restore::restore(client, node).await;
+    tails::catch_up(context, Tail::Notices).await;
+    let log_end = loop {
+        match client.log_end(LOG, 0).await {
+            Ok(end) => break end,
+            Err(error) => log::warn!("mqtt: {error}; trying again"),
+        }
+        Timer::after(PAUSE).await;
+    };
+    let topics = all_topics(client).await;
+    context.hub().start(topics.iter().map(|topic| topic.name.as_str()), log_end);
+    takeover::learn_others(context, &topics).await;
+    let ends = place_feeds(context, &topics, log_end).await;
+    restore::upgrade(context, &mut restored, (ends, log_end)).await;
+    context.hub().restored(restored, Instant::now());
+    unfinished::learn(context).await;
+    spawn_tasks(context);
+}
+
+fn spawn_tasks(context: &Rc<Context>) {
+    context.spawn(tails::follow(context.clone(), Tail::Retained));
+    context.spawn(tails::follow(context.clone(), Tail::Notices));
+    if context.peek().notices().is_site() {
+        context.spawn(tails::follow(context.clone(), Tail::Log));
+        context.spawn(takeover::watch_site(context.clone()));
+    }
+    context.spawn(feeds::run(context.clone()));
+    context.spawn(unfinished::run(context.clone()));
+    // Consumers should find the rules' topics before the first reading. They are opened only
+    // then, because until then an operator may create them again with other partitions.
+    let rule_topics = context.peek().rule_topics();
+    for wanted in rule_topics {
+        let client = context.client().clone();
+        context.spawn(async move {
+            if let Err(error) = topics::open(&client, &wanted).await {
+                log::warn!("mqtt: {error}; trying again when the first message arrives");
+            }
+        });
+    }
+}
+
+/// Lets the feeds that are new begin where their topics end, so that no old command is sent, and
+/// announces this gateway. Returns those ends.
+async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
+    let downlinks = context.peek().delivery().downlinks().clone();
+    let (imports, is_import_new) = {
+        let mut hub = context.peek();
+        let notices = hub.notices();
+        (notices.is_legacy_present() || notices.has_importer(), !notices.has_importer())
+    };
+    let (mut ends, patience) = (Ends::new(), Instant::now() + AWAY_MAX);
+    for topic in topics {
+        let name = topic.name.as_str();
+        let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
+        let downlink = downlinks.of(name).filter(|_| !is_known);
+        let is_imported = imports && is_import_new && context.peek().has_rule_for(name);
+        if downlink.is_none() && !is_imported {
+            continue;
+        }
+        let mut partitions = Vec::new();
+        for partition in &topic.partitions {
+            let end = end_of(context, (name, partition.index), patience).await;
+            end.into_iter().for_each(|end| _ = ends.insert((name.into(), partition.index), end));
+            // A partition whose end is unknown continues from wherever that turns out to be.
+            let end = end.unwrap_or(i64::MAX);
+            partitions.push(Cursor { next: end, live_from: end });
+        }
+        let mut position = Position { topic_id: topic.id.0, log_offset: log_end, partitions };
+        if is_imported {
+            let key = feeds::key(Purpose::Import, name);
+            context.hub().notices().write_position(&key, Some(position.clone()));
+        }
+        let Some(downlink) = downlink else { continue };
+        if downlink.retain {
+            let retained = context.client().committed(LEGACY_RETAINED_GROUP, None, false).await;
+            let retained = retained.unwrap_or_default();
+            for (index, cursor) in (0..).zip(&mut position.partitions) {
+                let found = retained.iter().find(|it| it.topic == name && it.partition == index);
+                cursor.next = found.map_or(0, |found| found.offset.clamp(0, cursor.next));
+            }
+        }
+        context
+            .hub()
+            .notices()
+            .write_position(&feeds::key(Purpose::Downlink, name), Some(position));
+    }
+    context.hub().notices().start(downlinks.patterns(), imports, log_end);
+    ends
+}
+
+/// Where the committed records of a partition end, if its leader answers in time.
+pub(super) async fn end_of(
+    context: &Context,
+    partition: (&str, i32),
+    patience: Instant,
+) -> Option<i64> {
+    loop {
+        let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
+        match found {
+            Ok(end) => return Some(end.max(0)),
+            Err(error) if Instant::now() > patience || !error.is_retriable() => {
+                log::warn!("mqtt: {error}: subscribers may miss messages or get them twice");
+                return None;
+            }
+            Err(_) => _ = Timer::after(PAUSE).await,
+        }
+    }
+}

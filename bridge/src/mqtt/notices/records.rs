@@ -1,0 +1,61 @@
+//! The records of `__mqtt_gateways`. A value is the format byte 1 and the fields below, encoded by
+//! position with postcard.
+//!
+//! | key | value |
+//! |---|---|
+//! | `gateway/N` | the [`Notice`] of the gateway with node id N |
+//! | `group/NAME` | nothing more: the shared subscription NAME keeps its place |
+//! | `downlink/TOPIC`, `import/TOPIC` | the [`Position`] of a feed |
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const FORMAT: u8 = 1;
+
+pub(super) const GATEWAY: &str = "gateway/";
+pub(super) const GROUP: &str = "group/";
+
+/// What a gateway tells the others, and itself after a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Notice {
+    /// Counts the gateway's notices.
+    pub serial: u64,
+    /// Filters that cover all of its subscriptions. A standalone gateway names none.
+    pub filters: Vec<String>,
+    /// Whether `filters` has changed, which the other gateways must acknowledge.
+    pub is_announcement: bool,
+    /// The offset of this topic below which it has read, and thereby acknowledges, everything.
+    pub seen: i64,
+    /// The lowest offset of the delivery log that it needs.
+    pub keep_from: i64,
+    /// The offset below which it has trimmed the delivery log, or is about to.
+    pub trimmed_to: i64,
+    /// The topic patterns of its downlinks.
+    pub downlinks: Vec<String>,
+    /// Whether it offers to import the publishes of gateways with an earlier release.
+    pub imports: bool,
+}
+
+/// How far a user's topic has been copied into the delivery log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub topic_id: [u8; 16],
+    /// Copies that were made after this position have this offset or a higher one.
+    pub log_offset: i64,
+    pub partitions: Vec<Cursor>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    pub next: i64,
+    /// Records below this offset are older than the downlink. They are only retained.
+    pub live_from: i64,
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, vec![FORMAT]).expect("a vector has room for a record")
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
+}

@@ -1,0 +1,197 @@
+//! The sessions on this gateway, and the bookkeeping of their topic: which have to be written, and
+//! when the topic can be trimmed.
+
+use super::Session;
+use crate::slab::{Key, Slab};
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::rc::Rc;
+
+/// The topic is trimmed after this many records, or four times as many as there are sessions.
+const WRITTEN_MIN: usize = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct SessionStore {
+    all: Slab<Session>,
+    by_client: HashMap<Rc<str>, Key>,
+    stored_count: usize,
+    /// Sessions that outlive their connection.
+    persistent_count: usize,
+    /// Records that were written since the topic was last trimmed.
+    written_count: usize,
+    dirty: Vec<Key>,
+    trim: Option<Trim>,
+    /// Clients that have ended a persistent session, until this many records are durable.
+    ended: HashMap<Rc<str>, u64>,
+    /// Some stored sessions predate a restore, and may hold packet identifiers that are free again.
+    is_from_backup: bool,
+    random: std::hash::RandomState,
+    ids_count: u64,
+}
+
+/// Every session is written again, and then the records below an offset are deleted.
+#[derive(Clone, Copy, Debug)]
+struct Trim {
+    below: i64,
+    /// Sessions whose new record is not durable yet.
+    waiting: usize,
+}
+
+impl SessionStore {
+    pub fn get(&self, key: Key) -> Option<&Session> {
+        self.all.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: Key) -> Option<&mut Session> {
+        self.all.get_mut(key)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &Session)> {
+        self.all.iter()
+    }
+
+    /// The current session of a client. An ended one may still wait for its will to be stored.
+    pub fn find(&self, client_id: &str) -> Option<Key> {
+        self.by_client.get(client_id).copied()
+    }
+
+    pub fn of_client(&self, client_id: &str) -> Option<&Session> {
+        self.get(self.find(client_id)?)
+    }
+
+    pub fn current(&self) -> impl ExactSizeIterator<Item = Key> {
+        self.by_client.values().copied()
+    }
+
+    pub fn persistent_count(&self) -> usize {
+        self.persistent_count
+    }
+
+    /// A number that does not repeat, for the names of sessions and clients.
+    pub fn next_id(&mut self) -> u64 {
+        self.ids_count += 1;
+        self.random.hash_one(self.ids_count)
+    }
+
+    pub fn insert(&mut self, session: Session) -> Key {
+        let client_id = session.client_id.clone();
+        self.stored_count += usize::from(session.stored);
+        let key = self.all.insert(session);
+        self.by_client.insert(client_id, key);
+        self.recount(key);
+        key
+    }
+
+    /// Gives a session a record from now on.
+    pub fn store(&mut self, key: Key) {
+        if let Some(session) = self.all.get_mut(key) {
+            self.stored_count += usize::from(!std::mem::replace(&mut session.stored, true));
+        }
+    }
+
+    /// Counts a session as persistent or not, after its expiry has changed.
+    pub fn recount(&mut self, key: Key) {
+        let Some(session) = self.all.get_mut(key) else { return };
+        let lasts = session.lasts();
+        let was_counted = std::mem::replace(&mut session.counted, lasts);
+        self.persistent_count =
+            self.persistent_count + usize::from(lasts) - usize::from(was_counted);
+    }
+
+    /// Ends a session, which stays in memory until it is removed.
+    pub fn end(&mut self, key: Key) {
+        let Some(session) = self.all.get_mut(key) else { return };
+        session.expiry = 0;
+        if self.by_client.get(&session.client_id) == Some(&key) {
+            self.by_client.remove(&session.client_id);
+            self.by_client.shrink_to(4 * self.by_client.len());
+        }
+        self.recount(key);
+    }
+
+    pub fn remove(&mut self, key: Key) -> Option<Session> {
+        self.end(key);
+        let session = self.all.remove(key)?;
+        if let (Some(trim), Some(_)) = (&mut self.trim, session.trim) {
+            trim.waiting = trim.waiting.saturating_sub(1);
+        }
+        self.stored_count -= usize::from(session.stored);
+        Some(session)
+    }
+
+    /// Has a session's record written before the next request.
+    pub fn mark_dirty(&mut self, key: Option<Key>) {
+        if let Some(key) = key
+            && let Some(session) = self.all.get_mut(key)
+            && !std::mem::replace(&mut session.dirty, true)
+        {
+            self.dirty.push(key);
+        }
+    }
+
+    pub fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    pub fn take_dirty(&mut self) -> Vec<Key> {
+        std::mem::take(&mut self.dirty)
+    }
+
+    pub fn count_written(&mut self, records: usize) {
+        self.written_count += records;
+    }
+
+    pub fn on_durable(&mut self, key: Key, version: u32) {
+        let Some(session) = self.all.get_mut(key) else { return };
+        session.durable = version;
+        if session.trim.is_some_and(|wanted| session.is_durable(wanted)) {
+            session.trim = None;
+            self.trim.iter_mut().for_each(|trim| trim.waiting = trim.waiting.saturating_sub(1));
+        }
+    }
+
+    /// Notes that a client has ended its persistent session, which holds once `pushed` records of
+    /// the topic are durable. `done` of them are.
+    pub fn note_ended(&mut self, client_id: &Rc<str>, pushed: u64, done: u64) {
+        self.ended.retain(|_, after| *after > done);
+        self.ended.entry(client_id.clone()).or_insert(pushed);
+    }
+
+    /// Whether a restart could still find a session that this client has ended.
+    pub fn is_ending(&self, client_id: &str, done: u64) -> bool {
+        self.ended.get(client_id).is_some_and(|after| *after > done)
+    }
+
+    pub fn is_from_backup(&self) -> bool {
+        self.is_from_backup
+    }
+
+    pub fn set_from_backup(&mut self, is_from_backup: bool) {
+        self.is_from_backup = is_from_backup;
+    }
+
+    /// Begins to trim the topic, which ends at `end`, if most of it is history. Returns the
+    /// sessions that are written again. Compaction alone would not bound the topic: it leaves a
+    /// tombstone for each ended session, for a day, and forever without a trusted clock.
+    pub fn begin_trim(&mut self, end: i64) -> Vec<Key> {
+        if self.trim.is_some() || self.written_count < WRITTEN_MIN.max(4 * self.stored_count) {
+            return Vec::new();
+        }
+        self.written_count = 0;
+        let mut keys = Vec::new();
+        for (key, session) in self.all.iter_mut() {
+            if session.stored && self.by_client.get(&session.client_id) == Some(&key) {
+                session.trim = Some(session.next_version());
+                keys.push(key);
+            }
+        }
+        keys.iter().for_each(|key| self.mark_dirty(Some(*key)));
+        self.trim = Some(Trim { below: end, waiting: keys.len() });
+        keys
+    }
+
+    /// The offset below which the topic can be deleted now. It is returned once.
+    pub fn take_trimmed(&mut self) -> Option<i64> {
+        self.trim.take_if(|trim| trim.waiting == 0).map(|trim| trim.below)
+    }
+}

@@ -1,0 +1,81 @@
+//! Wills that are due, until they are in the log.
+
+use crate::mqtt::connection::access::Owner;
+use crate::mqtt::packet::Version;
+use crate::slab::Key;
+use std::collections::{HashSet, VecDeque};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// The pause before wills are tried again that found no room. There may be many, and for long.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(crate) struct Wills {
+    due: VecDeque<DueWill>,
+    /// Clients whose will is due or on its way to the log.
+    unfinished: HashSet<Rc<str>>,
+    retry_at: Option<Instant>,
+}
+
+/// A will that has to be published now.
+#[derive(Debug)]
+pub(crate) struct DueWill {
+    pub session: Key,
+    pub client_id: Rc<str>,
+    /// The session's user when the will fell due. Another may take the session over meanwhile.
+    pub owner: Option<Owner>,
+    pub address: Option<IpAddr>,
+    pub version: Version,
+    pub packet: Box<[u8]>,
+}
+
+impl Wills {
+    pub fn schedule(&mut self, will: DueWill) {
+        self.unfinished.insert(will.client_id.clone());
+        self.due.push_back(will);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
+    /// Whether a client's will has not been handed to the log yet.
+    pub fn is_due(&self, client_id: &str) -> bool {
+        self.due.iter().any(|will| *will.client_id == *client_id)
+    }
+
+    /// Whether a client's will is due or not durable yet.
+    pub fn is_unfinished(&self, client_id: &str) -> bool {
+        self.unfinished.contains(client_id)
+    }
+
+    pub fn finished(&mut self, client_id: &str) {
+        self.unfinished.remove(client_id);
+    }
+
+    /// Takes the wills that are due, unless they were tried a moment ago.
+    pub fn take_due(&mut self, now: Instant) -> VecDeque<DueWill> {
+        if self.retry_at.is_some_and(|at| at > now) {
+            return VecDeque::new();
+        }
+        self.retry_at = None;
+        std::mem::take(&mut self.due)
+    }
+
+    /// Puts a will back that cannot be published yet.
+    pub fn postpone(&mut self, will: DueWill, now: Instant) {
+        self.due.push_back(will);
+        self.retry_at = Some(now + RETRY_AFTER);
+    }
+
+    /// Ends the pause, because what a will waits for may have happened.
+    pub fn retry_now(&mut self) {
+        self.retry_at = None;
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.retry_at
+    }
+}

@@ -1,0 +1,68 @@
+//! What the MQTT thread counts: the shared counters of the status, and its own totals for `$SYS`.
+
+use super::status::Counters;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+/// Log lines a minute about payloads that are too large; a camera may send a picture each second.
+const LEFT_OUT_LINES_MAX: u32 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Stats {
+    counters: Arc<Counters>,
+    traffic: Traffic,
+    sys: super::hub::sys::Sys,
+    /// Since when, and how often, a payload that is too large was logged.
+    left_out_logged: (Option<Instant>, u32),
+}
+
+/// Totals since the start that no counter has.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+    pub packets_received: u64,
+    /// All but messages to subscribers.
+    pub packets_sent: u64,
+    pub payload_bytes_received: u64,
+    /// Clients that were let in, and the most at one time.
+    pub clients: u64,
+    pub clients_max: u64,
+    pub sessions_expired: u64,
+}
+
+impl Stats {
+    pub fn new(counters: Arc<Counters>, now: Instant) -> Stats {
+        let sys = super::hub::sys::Sys::new(now);
+        Stats { counters, traffic: Traffic::default(), sys, left_out_logged: (None, 0) }
+    }
+
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    pub fn traffic(&mut self) -> &mut Traffic {
+        &mut self.traffic
+    }
+
+    pub fn sys(&mut self) -> &mut super::hub::sys::Sys {
+        &mut self.sys
+    }
+
+    /// Counts and logs a message whose payload is not stored because it exceeds `limit`.
+    pub fn left_out(&mut self, mqtt_topic: &str, bytes: usize, limit: &str, now: Instant) {
+        self.counters.left_out.fetch_add(1, Relaxed);
+        let (since, lines) = &mut self.left_out_logged;
+        if since.is_none_or(|since| now.saturating_duration_since(since).as_secs() >= 60) {
+            (*since, *lines) = (Some(now), 0);
+        }
+        *lines += 1;
+        if *lines <= LEFT_OUT_LINES_MAX {
+            log::warn!(
+                "mqtt: a message of {bytes} bytes for \"{mqtt_topic}\" is larger than {limit} \
+                 allows: only its headers are stored"
+            );
+        }
+    }
+}

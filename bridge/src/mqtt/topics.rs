@@ -1,0 +1,181 @@
+//! Maps messages to Kafka topics by the rules, and knows the gateway's own topics.
+
+use super::connection::Blocked;
+use super::delivery::{LOG, RETAINED};
+use super::notices;
+use super::packet::Incoming;
+use super::session;
+use super::status::Diverted;
+use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber};
+use crate::rules::{Key as RecordKey, Mapped, Message, Rules};
+use crate::settings;
+use std::collections::HashSet;
+use std::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct TopicMap {
+    rules: Rules,
+    /// For each rule its topic, if that has a fixed name. The last is the default topic.
+    fixed: Vec<Option<TopicNumber>>,
+    default: TopicNumber,
+    /// Indexed by [`Internal`].
+    internal: [TopicNumber; 4],
+    /// Topics that rules with captures have created. Those that existed at the start stay in use
+    /// beyond `made_max`, so that a name keeps its topic across a restart.
+    made: HashSet<String>,
+    made_max: usize,
+    is_limit_logged: bool,
+    are_fixed_opened: bool,
+    /// Reused from message to message, so that mapping allocates nothing.
+    mapped: Mapped,
+}
+
+/// The gateway's own topics, each with one partition. They are opened at the start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Internal {
+    Sessions,
+    Retained,
+    Notices,
+    Log,
+}
+
+/// Where a message goes, and as what.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    pub place: PartitionHandle,
+    /// Why it goes to the default topic although its rule names another one.
+    pub diverted: Option<Diverted>,
+    /// An empty retained message clears the one before (MQTT-3.3.1-10). In a compacted topic that
+    /// is a record without a value.
+    pub tombstone: bool,
+}
+
+impl TopicMap {
+    pub fn new(rules: Rules, settings: &settings::Mqtt, ingest: &mut Ingest) -> TopicMap {
+        let retention_ms = i64::from(settings.session_queue_seconds) * 1_000;
+        // A request lists its topics in this order, so a retained copy precedes its message.
+        let internal = [
+            ingest.topic(&session::topic(ingest.node()), 1, Kind::Compacted),
+            ingest.topic(RETAINED, 1, Kind::Compacted),
+            ingest.topic(notices::TOPIC, 1, Kind::Compacted),
+            ingest.topic(LOG, 1, Kind::Expiring { retention_ms }),
+        ];
+        let topic =
+            |rule| Some(ingest.topic(rules.topic(rule)?, rules.partitions(rule), Kind::Plain));
+        let fixed: Vec<_> = (0..rules.len()).map(topic).collect();
+        let default = fixed.last().copied().flatten().expect("the default rule has a fixed topic");
+        ingest.set_default(default);
+        TopicMap {
+            rules,
+            fixed,
+            default,
+            internal,
+            made: HashSet::new(),
+            made_max: settings.topics_max,
+            is_limit_logged: false,
+            are_fixed_opened: false,
+            mapped: Mapped::default(),
+        }
+    }
+
+    pub fn internal(&self) -> [TopicNumber; 4] {
+        self.internal
+    }
+
+    pub fn place(&self, topic: Internal, ingest: &Ingest) -> PartitionHandle {
+        ingest.places(self.internal[topic as usize]).next().expect("it was opened at the start")
+    }
+
+    /// The topics of the rules that always name the same one.
+    pub fn fixed(&self) -> impl Iterator<Item = TopicNumber> {
+        self.fixed.iter().flatten().copied()
+    }
+
+    /// Notes a topic that exists at the start.
+    pub fn exists(&mut self, name: &str) {
+        let is_fixed = (0..self.rules.len()).any(|rule| self.rules.topic(rule) == Some(name));
+        if !is_fixed && self.is_made(name, "#") {
+            self.made.insert(name.into());
+        }
+    }
+
+    /// Whether a rule with captures may have created a topic for messages that match a filter.
+    pub fn is_made(&self, topic: &str, filter: &str) -> bool {
+        let is_it = |rule| self.rules.makes(rule, topic) && self.rules.may_match(rule, filter);
+        (0..self.rules.len()).any(is_it)
+    }
+
+    /// Whether the rules may put messages that match a filter into a topic.
+    pub fn may_hold(&self, topic: &str, filter: &str) -> bool {
+        let is_it = |rule: usize| {
+            // Any message may be diverted to the default topic.
+            let may_match = rule + 1 == self.rules.len() || self.rules.may_match(rule, filter);
+            self.rules.topic(rule) == Some(topic) && may_match
+        };
+        (0..self.rules.len()).any(is_it) || self.is_made(topic, filter)
+    }
+
+    /// Chooses the partition of a message, or says why it has to wait.
+    pub fn route(
+        &mut self,
+        message: &Incoming,
+        ingest: &mut Ingest,
+        now: Instant,
+    ) -> Result<Target, Blocked> {
+        // Until the first message, an operator may create these topics with other partitions.
+        if !std::mem::replace(&mut self.are_fixed_opened, true) {
+            self.fixed().for_each(|topic| _ = ingest.is_open(topic));
+        }
+        let publish = message.publish;
+        let (client_id, topic, properties) = (message.client_id, message.topic, publish.properties);
+        self.rules.map(&Message { topic, client_id, properties }, &mut self.mapped);
+        let wanted = self.mapped_topic(ingest);
+        let topic = ingest.taken_by(wanted.unwrap_or(self.default), now).ok_or(Blocked::Topic)?;
+        let mut tombstone = false;
+        if publish.retain && publish.payload.is_empty() && publish.left_out.is_none() {
+            tombstone = ingest.is_compacted(topic, now).ok_or(Blocked::Topic)?;
+        }
+        let place = ingest.place(topic, self.record_key(message));
+        let retained = publish.retain.then(|| self.place(Internal::Retained, ingest));
+        if let Some(full) = retained.into_iter().chain([place]).find(|it| !ingest.has_room(*it)) {
+            return Err(Blocked::Room(full));
+        }
+        let diverted = match wanted {
+            None => Some(Diverted::TopicsMax),
+            Some(wanted) => (topic != wanted).then_some(Diverted::Unusable),
+        };
+        Ok(Target { place, diverted, tombstone })
+    }
+
+    /// The key of the message that was routed last.
+    pub fn record_key<'a>(&'a self, message: &Incoming<'a>) -> &'a [u8] {
+        match &self.mapped.key {
+            RecordKey::Topic => message.topic.as_bytes(),
+            RecordKey::ClientId => message.client_id.as_bytes(),
+            RecordKey::Other(key) => key.as_bytes(),
+        }
+    }
+
+    /// The topic of the rule that matched, or `None` if it would be one too many.
+    fn mapped_topic(&mut self, ingest: &mut Ingest) -> Option<TopicNumber> {
+        let (rule, name) = (self.mapped.rule, self.mapped.topic.as_str());
+        if let Some(topic) = self.fixed[rule] {
+            return Some(topic);
+        }
+        if !ingest.knows(name) && !self.made.contains(name) {
+            if self.made.len() >= self.made_max {
+                if !std::mem::replace(&mut self.is_limit_logged, true) {
+                    log::warn!(
+                        "mqtt: rules have made {} topics: messages for \"{name}\" and other new \
+                         names go to {}; raise mqtt.topics_max to give them topics of their own",
+                        self.made_max,
+                        ingest.name_of(self.default)
+                    );
+                }
+                return None;
+            }
+            self.made.insert(name.into());
+        }
+        Some(ingest.topic(name, self.rules.partitions(rule), Kind::Plain))
+    }
+}
