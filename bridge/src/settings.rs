@@ -160,34 +160,41 @@ fn qos_default() -> u8 {
     1
 }
 
-/// `[[mqtt.source]]`: a broker whose messages are taken over.
+/// `[[mqtt.source]]`: a bridge to another broker.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Source {
-    /// Names the source in logs and in the status; stands in the header `mqtt.client_id`.
+    /// Names the source in logs, in the status and in the header `mqtt.client_id`.
     pub name: String,
     /// `mqtt://host:port`, or `mqtts://` for TLS.
     pub url: String,
-    /// What that broker is checked by, and shown, if there is TLS.
+    /// The trusted CAs and the client certificate.
     #[serde(skip)]
     pub tls: ClientTls,
+    /// Filters to subscribe to at the other broker.
     pub filters: Vec<String>,
-    /// Stands in front of the topics of what comes from there, as in `remote/`.
+    /// Added to the topics that `filters` bring, as in `remote/`.
     pub prefix: String,
-    /// Filters of what is published here and goes there, too. What came from there does not.
+    /// Filters of the local messages to forward. Messages from that broker are not sent back.
     pub publish: Vec<String>,
-    /// Stands in front of the topics of what goes there.
+    /// Added to the topics that `publish` forwards.
     pub remote_prefix: String,
+    /// More topics, each in the syntax of Mosquitto's `topic` option, which can strip a prefix.
+    pub topics: Vec<String>,
     /// The QoS of both directions: 0 or 1.
     pub qos: u8,
-    /// The protocol to speak: `3.1.1` or `5`.
+    /// Whether forwarded messages keep their retain flag.
+    pub retain: bool,
+    /// The largest PUBLISH to send, for brokers that do not announce their limit.
+    pub packet_bytes_max: u32,
+    /// The protocol version: `3.1.1` or `5`.
     pub version: String,
-    /// What that broker knows the session by; `weir-<name>` if empty. No two clients may share it.
+    /// The client identifier at the other broker. If empty, it is made from the cluster's id.
     pub client_id: String,
     pub username: String,
-    /// A file that holds the password: passwords do not belong into a configuration file.
+    /// A file that holds the password, which does not belong in a configuration file.
     pub password_file: String,
-    /// Seconds between signs of life.
+    /// The keep-alive in seconds.
     pub keep_alive: u16,
 }
 
@@ -201,6 +208,9 @@ impl Default for Source {
             prefix: String::new(),
             publish: Vec::new(),
             remote_prefix: String::new(),
+            topics: Vec::new(),
+            retain: true,
+            packet_bytes_max: u32::MAX,
             qos: 1,
             version: "3.1.1".into(),
             client_id: String::new(),

@@ -142,3 +142,10 @@ groups:
         annotations:
           summary: "The MQTT source {{ $labels.source }} of {{ $labels.instance }} is not connected"
           description: "weir status says why."
+      - alert: WeirMqttSourceLosesMessages
+        expr: "increase(weir_mqtt_source_dropped_total[1h]) > 0 or increase(weir_mqtt_source_sessions_lost_total[1h]) > 0"
+        labels:
+          severity: warning
+        annotations:
+          summary: "The MQTT source {{ $labels.source }} of {{ $labels.instance }} has lost messages"
+          description: "The other broker rejected messages or lost its session. The gateway's log has the reason."

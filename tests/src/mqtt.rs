@@ -51,7 +51,11 @@ impl Mqtt {
     }
 
     fn raw_to(address: &str, v5: bool) -> std::io::Result<Mqtt> {
-        let stream = TcpStream::connect(address)?;
+        Mqtt::over(TcpStream::connect(address)?, v5)
+    }
+
+    /// Uses an open connection, such as one that a test has accepted in the role of a broker.
+    pub fn over(stream: TcpStream, v5: bool) -> std::io::Result<Mqtt> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(15)))?;
         Ok(Mqtt { stream, v5 })

@@ -37,7 +37,6 @@ use crate::rules::Rules;
 use crate::tls::Acceptor;
 use crate::{LocalNode, settings};
 use async_channel::{Receiver, Sender};
-use connection::source::Source;
 use futures_lite::future;
 use hub::{Hub, Parts};
 use net::clients::Look;
@@ -45,6 +44,7 @@ use net::context::Context;
 use net::reactor::{Reactor, Transport};
 use net::{Net, clients, source};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use session::sources::Source;
 use smol::LocalExecutor;
 use status::Counters;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -319,12 +319,19 @@ fn run(setup: Setup) {
     context.spawn(net.clone().look_after());
     context.spawn(net.clone().watch_rights());
     context.spawn(clients::answer(context.clone(), looked));
+    let (starting, started) = async_channel::bounded(1);
     let sources: Vec<_> = (0..sources.len())
-        .map(|number| executor.spawn(source::run(net.clone(), number, upgraded)))
+        .map(|number| executor.spawn(source::run(net.clone(), number, upgraded, starting.clone())))
         .collect();
-    let listeners = listeners.into_iter();
-    let accept: Vec<_> =
-        listeners.map(|one| executor.spawn(net.clone().accept(one, serving.clone()))).collect();
+    drop(starting);
+    let accept = |listener| {
+        let (started, accept) = (started.clone(), net.clone().accept(listener, serving.clone()));
+        executor.spawn(async move {
+            source::wait_for_sessions(started).await;
+            accept.await;
+        })
+    };
+    let accept: Vec<_> = listeners.into_iter().map(accept).collect();
     net.block_on(executor.run(async {
         let _ = stopped.recv().await;
         drop(accept);
@@ -371,7 +378,7 @@ async fn begin(
     let mut hub = Hub::new(&setup.settings, parts, net::clock());
     hub.set_sources(&setup.sources);
     let upgraded = client.topic(&session::topic(node)).await.is_ok()
-        && client.topic(hub::source::TOPIC).await.is_err();
+        && client.topic(session::sources::TOPIC).await.is_err();
     let context = Context::new(hub, client, Rc::downgrade(executor));
     net::start::start(&context).await;
     Some((context, upgraded))

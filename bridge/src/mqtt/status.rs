@@ -111,6 +111,14 @@ pub struct SourceStatus {
     pub messages: u64,
     pub acks: u64,
     pub reconnects: u64,
+    /// Messages that the broker has acknowledged, or was sent with QoS 0.
+    pub published: u64,
+    /// Messages that the broker has rejected for good, or that exceed its limits.
+    pub dropped: u64,
+    /// Times that a message was over the broker's quota and had to be sent again.
+    pub retried: u64,
+    /// Times that the broker had lost the session, and with it the messages that waited there.
+    pub sessions_lost: u64,
     /// Another gateway of the site reads it.
     pub standby: bool,
     /// Why it is not connected.

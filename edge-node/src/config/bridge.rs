@@ -115,13 +115,18 @@ fn mqtt_source(mut section: Section) -> bridge::Source {
     source.tls = login::tls_files(&mut section, has_tls).unwrap_or_default();
     source.filters = section.strings("filters").unwrap_or_default();
     source.publish = section.strings("publish").unwrap_or_default();
-    if source.filters.is_empty() && source.publish.is_empty() {
-        section.fail("needs filters, such as [\"zigbee2mqtt/#\"], or publish");
+    source.topics = section.strings("topics").unwrap_or_default();
+    if source.filters.is_empty() && source.publish.is_empty() && source.topics.is_empty() {
+        section.fail("needs filters, such as [\"zigbee2mqtt/#\"], or publish, or topics");
     }
     source.prefix = section.string("prefix").unwrap_or_default();
     source.remote_prefix = section.string("remote_prefix").unwrap_or_default();
     if let Some(qos) = section.integer("qos", 0..=2) {
         source.qos = qos as u8;
+    }
+    source.retain = section.boolean("retain").unwrap_or(source.retain);
+    if let Some(bytes) = section.bytes("packet_bytes_max", 16..=256 << 20) {
+        source.packet_bytes_max = bytes as u32;
     }
     let version = |text: &str| matches!(text, "3.1.1" | "5").then(|| text.to_string());
     if let Some(version) = section.text("version", "\"3.1.1\" or \"5\"", version) {

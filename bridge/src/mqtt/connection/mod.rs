@@ -5,7 +5,6 @@ mod all;
 mod extras;
 pub(super) mod login;
 pub(super) mod oversize;
-pub(super) mod source;
 
 pub(crate) use all::Connections;
 

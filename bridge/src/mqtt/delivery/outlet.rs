@@ -72,6 +72,7 @@ impl Outlet {
         terms: Terms,
         outputs: &mut Outputs,
     ) {
+        let terms = subscriber.limited(terms);
         let packet_identifier = if terms.qos > 0 { subscriber.window.next_identifier() } else { 0 };
         let message = arrival.message.aged(outputs.clock.wall_ms);
         if !self.write(subscriber, &message, (&terms, packet_identifier, false), outputs)
@@ -100,7 +101,10 @@ impl Outlet {
         let mut message = entry.message().aged(outputs.clock.wall_ms);
         // An expired message is still completed (MQTT-4.3.3-7).
         message.expiry = message.expiry.map(|seconds| seconds.max(1));
-        if !self.write(subscriber, &message, (&terms, packet_identifier, true), outputs) {
+        let terms = subscriber.limited(terms);
+        if !self.write(subscriber, &message, (&terms, packet_identifier, terms.qos > 0), outputs)
+            || terms.qos == 0
+        {
             let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier;
             return self.give_up(subscriber, is_it, outputs);
         }
@@ -150,18 +154,31 @@ impl Outlet {
             return false;
         }
         let Terms { qos, retain, ref identifiers } = *terms;
+        let bridge = link.bridge.as_deref();
+        let retain = retain && bridge.is_none_or(|bridge| bridge.retains());
         let (version, subscriptions) = (link.version, &identifiers[..]);
         let copy = Copy { version, qos, dup, retain, packet_identifier, subscriptions };
-        let remote = link.bridge.as_ref().map(|bridge| bridge.remote_topic(message.topic));
+        let remote = bridge.and_then(|bridge| bridge.remote_topic(message.topic));
+        if let (Some(bridge), None) = (bridge, &remote) {
+            bridge.dropped(message.topic, "its remapped topic would be empty or too long");
+            return false;
+        }
         let mut message = Message { topic: remote.as_deref().unwrap_or(message.topic), ..*message };
         let with_gap =
             self.gaps.properties(&subscriber.client_id, &message, &copy, link.packet_bytes_max);
         message.properties = with_gap.as_deref().unwrap_or(message.properties);
-        if message.packet_bytes(&copy) > link.packet_bytes_max as usize {
+        let (bytes, max) = (message.packet_bytes(&copy), link.packet_bytes_max);
+        if bytes > max as usize {
             self.counts.too_large += 1;
+            let why = || format!("it has {bytes} bytes, and the broker accepts at most {max}");
+            bridge.into_iter().for_each(|bridge| bridge.dropped(message.topic, &why()));
             return false;
         }
-        self.counts.delivered += 1;
+        if let Some(bridge) = bridge {
+            bridge.sent(message.topic, (qos > 0).then_some(packet_identifier), bytes);
+        }
+        // A broker may still reject the message, so it is counted with its PUBACK.
+        self.counts.delivered += u64::from(bridge.is_none() || qos == 0);
         self.counts.delivered_bytes += message.payload.len() as u64;
         let Some(connection) = outputs.connections.get_mut(link.connection) else { return false };
         if message.size() >= self.capacity.output_bytes_max() {

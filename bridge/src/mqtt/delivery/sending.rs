@@ -164,6 +164,15 @@ impl Delivery {
         self.flush(key, outputs);
     }
 
+    /// Has a message in flight sent again, as soon as there is room.
+    pub fn retry(&mut self, key: Key, packet_identifier: u16, outputs: &mut Outputs) {
+        self.change(key, |subscriber, outlet| {
+            outlet.gaps.disconnected(&subscriber.client_id);
+            subscriber.window.retry(packet_identifier);
+        });
+        self.flush(key, outputs);
+    }
+
     /// Handles a PUBACK, PUBREC or PUBCOMP. Returns whether its packet identifier is known.
     pub fn acknowledged(&mut self, key: Key, ack: Acknowledgement, outputs: &mut Outputs) -> bool {
         let Acknowledgement { what, packet_identifier, refused, .. } = ack;
@@ -177,6 +186,8 @@ impl Delivery {
             Acknowledged::Received => subscriber.window.received(packet_identifier),
             Acknowledged::Completed => subscriber.window.completed(packet_identifier),
         };
+        self.outlet.counts.delivered +=
+            u64::from(is_known && !refused && subscriber.bridge().is_some());
         self.outlet.gaps.acknowledged(&subscriber.client_id, packet_identifier);
         self.outlet.capacity.changed(before, subscriber.memory());
         self.groups.acknowledged(key, packet_identifier);

@@ -2,7 +2,7 @@
 
 use super::entry::{Origin, Source};
 use super::jobs::{Job, Task};
-use super::queue::{Queue, Slot};
+use super::queue::{Queue, Slot, Terms};
 use super::subscriptions::Subscriptions;
 use super::window::Window;
 use super::{Guard, capacity::OFFLINE_BYTES_MAX};
@@ -65,8 +65,17 @@ pub(crate) struct Link {
 
 /// Adapts messages to the broker that a source publishes to.
 pub(crate) trait Bridge: std::fmt::Debug {
-    /// The topic under which a message is published there.
-    fn remote_topic(&self, topic: &str) -> String;
+    /// The topic under which a message is published there, if it has a valid one.
+    fn remote_topic(&self, topic: &str) -> Option<String>;
+    fn qos_max(&self) -> u8;
+    /// Whether messages may carry the retain flag.
+    fn retains(&self) -> bool;
+    /// The most messages that may be in flight now.
+    fn window(&self) -> u16;
+    /// Reports a PUBLISH that was written.
+    fn sent(&self, topic: &str, packet_identifier: Option<u16>, bytes: usize);
+    /// Reports a message that cannot be sent.
+    fn dropped(&self, topic: &str, why: &str);
 }
 
 impl Subscriber {
@@ -92,7 +101,16 @@ impl Subscriber {
 
     pub fn has_window_room(&self) -> bool {
         let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));
-        self.window.in_flight() < usize::from(max)
+        self.window.in_flight() < usize::from(self.bridge().map_or(max, |it| it.window().min(max)))
+    }
+
+    pub fn bridge(&self) -> Option<&dyn Bridge> {
+        self.online.as_ref()?.link.bridge.as_deref()
+    }
+
+    /// Lowers the QoS of a message to what the other side accepts.
+    pub fn limited(&self, terms: Terms) -> Terms {
+        Terms { qos: self.bridge().map_or(terms.qos, |it| it.qos_max().min(terms.qos)), ..terms }
     }
 
     /// Whether a message at this offset of the log is sent although its QoS is 0.

@@ -6,6 +6,7 @@
 //! | sent, QoS 2 | PUBREC | released: a PUBREL follows |
 //! | released | PUBCOMP | forgotten |
 //! | sent | the connection ends | to be sent again, with the same identifier (MQTT-4.4.0-1) |
+//! | sent to a broker | its quota is exceeded | to be sent again |
 //! | to be sent again | its record is gone | QoS 1: forgotten; QoS 2: released |
 //! | released | the client reconnects | its PUBREL is sent again |
 
@@ -128,6 +129,16 @@ impl Window {
     /// Handles a PUBCOMP. Returns whether the identifier was released.
     pub fn completed(&mut self, packet_identifier: u16) -> bool {
         self.remove(packet_identifier, |sent| sent.state == State::Released)
+    }
+
+    /// Marks a message to be sent again on the same connection.
+    pub fn retry(&mut self, packet_identifier: u16) {
+        self.retain(|sent| {
+            if sent.packet_identifier == packet_identifier && sent.state == State::Sent {
+                sent.state = State::Again;
+            }
+            true
+        });
     }
 
     pub fn disconnected(&mut self) {

@@ -360,7 +360,7 @@ impl Hub {
         connection.out.clear();
         self.delivery.count_output(&mut connection);
         if let Some(source) = connection.extras.source {
-            self.sources[source].is_served = None;
+            self.sources.on_socket_closed(source);
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) mod restore;
 mod rounds;
 mod scram;
 mod sockets;
-pub(super) mod source;
+mod source;
 mod store;
 mod subscribe;
 pub(super) mod sys;
@@ -53,6 +53,7 @@ use super::notices::Notices;
 use super::packet::{
     self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
 };
+use super::session::sources::Sources;
 use super::session::{Release, Session, SessionRecord, SessionStore, Wills};
 use super::stats::Stats;
 use super::status::Counters;
@@ -78,7 +79,7 @@ pub(crate) struct Hub {
     sessions: SessionStore,
     elsewhere: Elsewhere,
     wills: Wills,
-    sources: Vec<source::Subscriber>,
+    sources: Sources,
     topics: TopicMap,
     ingest: Ingest,
     delivery: Delivery,
@@ -117,7 +118,7 @@ impl Hub {
             sessions: SessionStore::default(),
             elsewhere: Elsewhere::default(),
             wills: Wills::default(),
-            sources: Vec::new(),
+            sources: Sources::new(counters.clone()),
             topics: TopicMap::new(rules, settings, &mut ingest),
             notices: Notices::new(ingest.node(), is_site),
             ingest,
@@ -246,7 +247,7 @@ impl Hub {
     pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
         if let Some(source) = connection.extras.source {
-            self.sources[source].error = Some(refusal.why.into());
+            self.sources.fail(source, refusal.why.into());
             return self.end(key, now);
         }
         let (version, client) = (connection.version, connection.client_id.clone());

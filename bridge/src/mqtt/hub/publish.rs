@@ -31,10 +31,8 @@ impl Hub {
         let named = self.alias(key, publish)?;
         let topic = named.as_deref().unwrap_or(publish.topic);
         let source = self.connections.get(key).and_then(|connection| connection.extras.source);
-        let below = source.map(|source| &self.sources[source].source.settings.prefix);
-        let below =
-            below.filter(|prefix| !prefix.is_empty()).map(|prefix| format!("{prefix}{topic}"));
-        let topic = below.as_deref().unwrap_or(topic);
+        let local = source.and_then(|source| self.sources.get(source).incoming.remap(topic));
+        let topic = local.as_deref().unwrap_or(topic);
         if let Some(wait) = self.window(key, version, publish)? {
             return Ok(wait);
         }

@@ -1,110 +1,134 @@
-//! Sends messages to existing brokers: a source with `publish` is a bridge in both directions.
+//! The outgoing direction of a source: a persistent local session whose client is another broker.
 //!
-//! At this side it is a subscriber like any other, with a session that lasts: what is published
-//! while the link is down goes out later, in order. What came from that broker does not go back to
-//! it, and it is asked to send nothing back either: MQTT 5 has an option for that, and brokers that
-//! know Mosquitto's bridges a bit in the protocol level of 3.1.1.
+//! The session exists from the first start, so messages wait in it until the broker can be reached.
+//! On a site it lives at the gateway that runs the source, and moves like any other session. Its
+//! subscriptions have No Local, so messages that came from the broker do not go back to it.
 
 use super::Hub;
+use crate::mqtt::delivery::Link;
 use crate::mqtt::delivery::filters::Options;
-use crate::mqtt::delivery::{Bridge, Link};
-use crate::mqtt::packet::{Acknowledgement, Refusal, Version, acknowledgement};
+use crate::mqtt::packet::{Acknowledged, Refusal, Version, acknowledgement, reason};
 use crate::mqtt::session::Session;
 use crate::slab::Key;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// In front of a source's name: its session among those of clients. No client can have such an
-/// identifier (MQTT-1.5.4-2).
-const SESSION: &str = "\0source/";
-
-/// The session of a source. Its messages have this name as their publisher, which no client can.
-pub(super) fn session_name(source: &str) -> Rc<str> {
-    format!("{SESSION}{source}").into()
-}
-
-/// Puts a prefix in front of the topics that go to a broker.
-#[derive(Debug)]
-struct Prefixed(String);
-
-impl Bridge for Prefixed {
-    fn remote_topic(&self, topic: &str) -> String {
-        format!("{}{topic}", self.0)
-    }
-}
-
-/// Whether a session is a source's, and not a client's.
-pub(crate) fn is_of_source(client_id: &str) -> bool {
-    client_id.starts_with(SESSION)
-}
+pub(super) use crate::mqtt::session::sources::{is_of_source, session_name};
 
 impl Hub {
-    /// Gives a source's broker what it is to have, once the session is here and everything is known
-    /// that it needs. Call it again and again; it does nothing more then.
-    pub fn republish(&mut self, key: Key, now: Instant) {
+    /// Forgets the sessions of sources that no longer publish, with the messages that wait in them.
+    pub(super) fn forget_obsolete_sources(&mut self) {
+        let sessions = self.sessions.iter();
+        let obsolete = sessions.filter(|(_, session)| self.sources.is_obsolete(&session.client_id));
+        for (key, name) in obsolete.map(|(key, it)| (key, it.client_id.clone())).collect::<Vec<_>>()
+        {
+            log::info!(
+                "mqtt: {} no longer publishes; its waiting messages are discarded",
+                name.trim_start_matches('\0')
+            );
+            self.forget(key);
+        }
+    }
+
+    fn source_session_name(&self, number: usize) -> Rc<str> {
+        session_name(&self.sources.get(number).settings.name)
+    }
+
+    /// The session of a source, if it is here and not about to move away.
+    fn source_session(&self, number: usize) -> Option<(Key, &Session)> {
+        let key = self.sessions.find(&self.source_session_name(number))?;
+        self.sessions.get(key).filter(|session| session.moves_to.is_none()).map(|it| (key, it))
+    }
+
+    /// Returns whether a source's session is here or does not exist. Otherwise it starts to move
+    /// here.
+    pub fn claim_source_session(&mut self, number: usize) -> bool {
+        let name = self.source_session_name(number);
+        let is_leaving = self.sessions.of_client(&name).is_some_and(|it| it.moves_to.is_some());
+        !is_leaving && self.is_session_here(&name)
+    }
+
+    /// Announces the filters that a source's session lacks. Returns whether there are any.
+    pub fn announce_source_filters(&mut self, number: usize) -> bool {
+        let source = self.sources.get(number).clone();
+        let subscriber = self.source_session(number).and_then(|(_, session)| session.subscriber);
+        let mut has_new = false;
+        for filter in source.outgoing.filters().keys() {
+            self.notices.cover(filter);
+            has_new |= subscriber.is_none_or(|it| !self.delivery.is_subscribed(it, filter));
+        }
+        has_new
+    }
+
+    /// Gives a source a session with exactly the configured subscriptions. Call it when
+    /// [`Hub::claim_source_session`] has returned true.
+    pub fn subscribe_source(&mut self, number: usize, now: Instant) {
         self.clock.go_on(now);
-        let Some(connection) = self.connections.get(key).filter(|c| !c.has_ended()) else { return };
-        let (Some(number), Some(version)) = (connection.extras.source, connection.version) else {
+        let (source, name) = (self.sources.get(number).clone(), self.source_session_name(number));
+        let key = self.sessions.find(&name).unwrap_or_else(|| {
+            let session = Session::new(name.clone(), self.sessions.next_id());
+            self.sessions.insert(Session { stored: true, expiry: u32::MAX, ..session })
+        });
+        let Some(session) = self.sessions.get_mut(key) else { return };
+        let mut has_changed = std::mem::replace(&mut session.expiry, u32::MAX) != u32::MAX;
+        let new = || self.delivery.insert(key, name, true);
+        let subscriber = *session.subscriber.get_or_insert_with(new);
+        let filters = source.outgoing.filters();
+        // New filters come first: unsubscribing drops the waiting messages that no filter matches.
+        for (filter, &qos) in filters {
+            let options = Options { qos, no_local: true, as_published: true, ..Options::default() };
+            if self.delivery.subscribe(subscriber, filter, options) {
+                self.delivery.send_retained(subscriber, filter, self.is_retained_synced());
+                has_changed = true;
+            }
+        }
+        let obsolete = self.delivery.paths_of(subscriber).filter(|it| !filters.contains_key(*it));
+        for filter in obsolete.map(String::from).collect::<Vec<_>>() {
+            has_changed |= self.delivery.unsubscribe(subscriber, &filter);
+        }
+        self.sessions.mark_dirty(has_changed.then_some(key));
+    }
+
+    /// Whether a source's session is here, and has no change that a crash could undo.
+    pub fn is_source_session_durable(&self, number: usize) -> bool {
+        self.source_session(number).is_some_and(|(_, it)| !it.dirty && it.is_durable(it.written))
+    }
+
+    /// Whether any gateway of the site has a source's session.
+    pub fn has_source_session(&self, number: usize) -> bool {
+        let name = self.source_session_name(number);
+        self.sessions.find(&name).is_some() || self.elsewhere.contains(&name)
+    }
+
+    /// Attaches a source's session to the connection that its broker has accepted.
+    pub(super) fn start_republishing(&mut self, number: usize, version: Version, now: Instant) {
+        let Some((key, broker)) = self.sources.link(number) else { return };
+        if self.sources.get(number).outgoing.is_empty() {
             return;
+        }
+        let found = self.source_session(number).and_then(|(key, it)| Some((key, it.subscriber?)));
+        let Some((session_key, subscriber)) = found else {
+            self.sources.fail(number, "another gateway has taken over the source".into());
+            return self.source_leaves(key, now);
         };
-        let settings = self.sources[number].source.settings.clone();
-        if settings.publish.is_empty() || connection.session.is_some() {
-            return;
+        if let Some(session) = self.sessions.get_mut(session_key) {
+            (session.connection, session.ended) = (Some(key), None);
         }
-        let client_id = session_name(&settings.name);
-        if !self.is_session_here(&client_id) {
-            return;
-        }
-        let session_key = self.source_session(&client_id);
+        self.connections.get_mut(key).into_iter().for_each(|it| it.session = Some(session_key));
+        let limits = broker.limits();
         let link = Link {
             connection: key,
             version,
-            receive_maximum: u16::MAX,
-            packet_bytes_max: u32::MAX,
-            bridge: Some(Rc::new(Prefixed(settings.remote_prefix.clone()))),
+            receive_maximum: limits.receive_maximum,
+            packet_bytes_max: limits.packet_bytes_max,
+            bridge: Some(broker),
         };
-        let Some(session) = self.sessions.get_mut(session_key) else { return };
-        (session.connection, session.ended) = (Some(key), None);
-        if let Some(connection) = self.connections.get_mut(key) {
-            connection.session = Some(session_key);
-        }
-        let new = || self.delivery.insert(session_key, client_id, true);
-        let subscriber = *session.subscriber.get_or_insert_with(new);
-        self.subscribe_source(subscriber, &settings.publish, settings.qos);
         let (delivery, mut outputs) = self.outputs();
         delivery.connected(subscriber, link, &mut outputs);
         self.sessions.mark_dirty(Some(session_key));
-        log::debug!("mqtt: source \"{}\" is published to since {now:?}", settings.name);
     }
 
-    /// The session of a source, which has no end.
-    fn source_session(&mut self, client_id: &Rc<str>) -> Key {
-        if let Some(known) = self.sessions.find(client_id) {
-            return known;
-        }
-        let id = self.sessions.next_id();
-        let session =
-            Session { stored: true, expiry: u32::MAX, ..Session::new(client_id.clone(), id) };
-        self.sessions.insert(session)
-    }
-
-    /// Subscribes to what is configured, and to nothing else.
-    fn subscribe_source(&mut self, subscriber: Key, filters: &[String], qos: u8) {
-        for old in self.delivery.paths_of(subscriber).map(String::from).collect::<Vec<_>>() {
-            if !filters.iter().any(|filter| *filter == old) {
-                self.delivery.unsubscribe(subscriber, &old);
-            }
-        }
-        let options = Options { qos, no_local: true, as_published: true, ..Options::default() };
-        for filter in filters {
-            self.notices.cover(filter);
-            if self.delivery.subscribe(subscriber, filter, options) {
-                self.delivery.send_retained(subscriber, filter, self.is_retained_synced());
-            }
-        }
-    }
-
-    /// A broker acknowledges what it was sent.
+    /// Handles a broker's acknowledgement of a message.
     pub(crate) fn republished(
         &mut self,
         key: Key,
@@ -113,8 +137,20 @@ impl Hub {
         body: &[u8],
         now: Instant,
     ) -> Result<(), Refusal> {
-        let acknowledgement: Acknowledgement = acknowledgement(first, body)?;
-        self.acknowledged(key, version, acknowledgement, now);
+        let ack = acknowledgement(first, body)?;
+        let Some(connection) = self.connections.get(key) else { return Ok(()) };
+        let broker = connection.extras.source.and_then(|number| self.sources.link(number));
+        let reason = body.get(2).copied().unwrap_or(reason::SUCCESS);
+        if let Some(((_, broker), subscriber)) = broker.zip(self.subscriber_of(connection.session))
+            && ack.what == Acknowledged::Once
+            && broker.on_puback(ack.packet_identifier, reason, now)
+        {
+            let (delivery, mut outputs) = self.outputs();
+            delivery.retry(subscriber, ack.packet_identifier, &mut outputs);
+            self.tick_by(broker.paused_until());
+        } else {
+            self.acknowledged(key, version, ack, now);
+        }
         Ok(())
     }
 }

@@ -13,6 +13,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
+/// How long a gateway keeps a session that has moved here for a source that it does not have. The
+/// site may be in the middle of adding that source, or of removing it.
+const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
+
 /// Sessions that were read, and publishes of theirs that still wait for a PUBREL.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
@@ -191,6 +195,7 @@ impl Hub {
             self.elsewhere.is_here(&client_id);
             self.restore_session(client_id, record, found, now, Origin { epoch, left_in: None });
         }
+        self.forget_obsolete_sources();
         if !sessions.is_empty() {
             let (count, open) = (sessions.len(), open.values().map(Vec::len).sum::<usize>());
             log::info!(
@@ -208,7 +213,10 @@ impl Hub {
         now: Instant,
         Origin { epoch, left_in }: Origin,
     ) -> Option<Key> {
-        let session = Session::restored(client_id.clone(), record, found, now);
+        let mut session = Session::restored(client_id.clone(), record, found, now);
+        if self.sources.is_obsolete(&client_id) {
+            session.expiry = session.expiry.min(OBSOLETE_SOURCE_SECONDS);
+        }
         let key = self.sessions.insert(Session { epoch, left_in, ..session });
         if record.expiry == 0 {
             // It ended with its connection; only its client's will is left of it.

@@ -174,6 +174,10 @@ impl Elsewhere {
         &self.away
     }
 
+    pub fn contains(&self, client_id: &str) -> bool {
+        self.known.contains_key(client_id)
+    }
+
     /// Whether another gateway has a session in a higher epoch.
     pub fn has_newer(&self, client_id: &str, epoch: u32) -> bool {
         self.known.get(client_id).is_some_and(|entry| entry.epoch > epoch)

@@ -14,7 +14,7 @@ impl Hub {
     pub fn tick(&mut self, clock: Clock) -> Option<Instant> {
         self.clock = clock;
         let now = clock.now;
-        let (mut silent, mut next) = (Vec::new(), None);
+        let (mut silent, mut next) = (Vec::new(), self.tick_sources(now));
         for (key, connection) in self.connections.iter_mut() {
             match connection.extras.slowed_until {
                 Some(until) if until <= now => {

@@ -1,25 +1,22 @@
-//! Connections to existing brokers: which gateway of the site connects, TCP and TLS, and
-//! reconnecting.
+//! The task that runs a source: decides which gateway connects, opens TCP and TLS, and reconnects.
 //!
-//! The connection is one of the [`Hub`](crate::mqtt::hub::Hub)'s, opened from this side: a message
-//! goes the way of a device's publish, and is acknowledged once it is durable. What it is
-//! subscribed to stands in [`crate::mqtt::hub::source`].
+//! The connection is one of the [`Hub`](crate::mqtt::hub::Hub)'s, opened from this side. An
+//! incoming message takes the path of a device's publish and is acknowledged once it is durable.
+//! Both brokers keep a persistent session and QoS is 1 at most, so messages arrive at least once
+//! and in order.
 //!
-//! The other broker keeps the session, so what is published while the gateway or the link is down
-//! is sent later, as far as that broker keeps it: Mosquitto 1,000 messages (`max_queued_messages`),
-//! and over its own restart only with `persistence true`. At least once, in order, is what that
-//! gives: subscriptions are made with QoS 1 at most.
-//!
-//! All gateways of a site have the same sources, and the first of those that serve reads them, as
-//! it runs the mirror's routes. When it dies, the next one takes up the session.
+//! All gateways of a site have the same sources. The serving gateway with the lowest id runs them,
+//! as it runs the mirrors, and the next one takes over when it fails.
 
 use super::Net;
+use super::context::Context;
 use crate::client::{Error, OwnedRecord};
-use crate::mqtt::connection::source::Source;
-use crate::mqtt::hub::source::{Record, TOPIC};
+use crate::mqtt::session::sources::{Hello, Record, Source, TOPIC};
 use crate::tls::client::{Trust, advice, server_name};
+use async_channel::{Receiver, Sender};
 use futures_lite::future;
 use futures_rustls::TlsConnector;
+use rustix::net::sockopt;
 use smol::{Async, Task, Timer};
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -28,130 +25,176 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+/// The pause between connections doubles up to the maximum, until a connection is stable.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// A connection that lasted so long was a good one: the next pause is short.
-const GOOD: Duration = Duration::from_secs(10);
+/// How often a gateway checks whether it is the one that runs the sources.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// How often a gateway looks whether it is the first of its site.
-const LOOK: Duration = Duration::from_secs(5);
+/// For each of: resolving the name, connecting to one address, and the TLS handshake.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+/// How long a new subscription waits for the other gateways and for the retained messages.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes messages over from a source for ever.
-pub(crate) async fn run(net: Rc<Net>, number: usize, upgraded: bool) {
-    let mut pause = PAUSE;
+/// How long the listeners wait for the sources' sessions. A gateway that lacks a source in its
+/// configuration never creates the session, and must not keep the others from serving.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns when each source has dropped its sender: its session then gets all new messages.
+pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
+    if within(START_TIMEOUT, started.recv()).await.is_none() {
+        log::warn!(
+            "mqtt: a source has no session yet, so it does not forward what is published until \
+             it has one. Check that all gateways have the same [[mqtt.source]]"
+        );
+    }
+}
+
+/// Runs a source forever. It drops `starting` when clients may publish.
+pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting: Sender<()>) {
+    let context = &net.context;
+    let source = context.peek().sources().get(number).clone();
+    let (name, publishes) = (&source.settings.name, !source.outgoing.is_empty());
+    let (mut starting, mut pause) = (publishes.then_some(starting), PAUSE);
     loop {
-        let first = first_of(&net).await;
-        let standby = matches!(first, Ok(None));
-        net.hub.borrow_mut().counters().source(number, |status| status.standby = standby);
-        let Ok(Some(site)) = first else {
-            Timer::after(LOOK).await;
+        let Ok(first) = site_if_first(context).await else {
+            Timer::after(PAUSE).await;
             continue;
         };
+        context.peek().counters().source(number, |status| status.standby = first.is_none());
+        let Some(site) = first else {
+            let exists = context.until(|hub| hub.has_source_session(number));
+            if starting.is_none() || within(PAUSE, exists).await.is_some() {
+                starting = None;
+                Timer::after(CHECK_EVERY).await;
+            }
+            continue;
+        };
+        if publishes && within(START_TIMEOUT, prepare_session(context, number)).await.is_none() {
+            continue;
+        }
+        if let Some(_starting) = starting.take() {
+            within(SYNC_TIMEOUT, context.until(|hub| hub.is_source_session_durable(number))).await;
+        }
         let begun = Instant::now();
-        let result = match read(&net, number).await {
-            Ok(record) => follow(&net, number, record, &site, upgraded).await,
+        let result = match read_record(context, name).await {
+            Ok(record) => {
+                let record = record.unwrap_or_else(|| Record::new(name, &site, is_upgraded));
+                serve(&net, (number, &source), record, &site).await
+            }
             Err(error) => Err(io::Error::other(error.to_string())),
         };
-        let error = net.hub.borrow_mut().source_ended(number, result, Instant::now());
-        if begun.elapsed() > GOOD {
+        let error = result.err().map(|error| error.to_string());
+        let error = context.peek().sources().on_ended(number, error, Instant::now());
+        if begun.elapsed() > STABLE_AFTER {
             pause = PAUSE;
         }
-        let name = net.hub.borrow_mut().source(number).source.settings.name.clone();
         log::warn!("mqtt: source \"{name}\": {error}; connecting again in {} s", pause.as_secs());
-        // A quarter at random, so that gateways that lost the same broker do not return together.
-        let jitter = net.hub.borrow_mut().random() % (pause.as_millis() as u64 / 4 + 1);
+        // Up to a quarter more, so that gateways that lost the same broker do not return together.
+        let jitter = context.peek().random() % (pause.as_millis() as u64 / 4 + 1);
         Timer::after(pause + Duration::from_millis(jitter)).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
-/// What the site remembers of a source.
-pub(crate) async fn read(net: &Net, number: usize) -> Result<Option<Record>, Error> {
-    let name = net.hub.borrow_mut().source(number).source.settings.name.clone();
+/// Moves the outgoing session here or creates it, with the configured filters.
+async fn prepare_session(context: &Context, number: usize) {
+    claim_session(context, number).await;
+    if context.hub().announce_source_filters(number) {
+        // Other gateways serve once they see the session, so they must log its messages by then.
+        within(SYNC_TIMEOUT, context.sync()).await;
+        claim_session(context, number).await;
+    }
+    context.hub().subscribe_source(number, Instant::now());
+}
+
+async fn claim_session(context: &Context, number: usize) {
+    while !context.hub().claim_source_session(number) {
+        Timer::after(Duration::from_millis(20)).await;
+    }
+}
+
+async fn read_record(context: &Context, name: &str) -> Result<Option<Record>, Error> {
     let mut found = None;
     let each = |record: OwnedRecord| {
         if record.key.as_deref() == Some(name.as_bytes()) {
             found = record.value.as_deref().and_then(Record::decode);
         }
     };
-    net.context.client().read_to_end(TOPIC, 0, None, each).await?;
+    context.client().read_to_end(TOPIC, 0, None, each).await?;
     Ok(found)
 }
 
-/// The site's name, if this gateway is the first of those that serve it.
-async fn first_of(net: &Net) -> Result<Option<String>, Error> {
-    let cluster = net.context.client().cluster(Some(&[])).await?;
-    let first = cluster.is_first(&net.context.client().settings().bootstrap);
-    Ok(first.then(|| cluster.cluster_id.unwrap_or_default()))
+/// Returns the cluster id if this gateway is the one that runs the sources.
+async fn site_if_first(context: &Context) -> Result<Option<String>, Error> {
+    let cluster = context.client().cluster(Some(&[])).await?;
+    let is_first = cluster.is_first(&context.client().settings().bootstrap);
+    Ok(is_first.then(|| cluster.cluster_id.unwrap_or_default()))
 }
 
-/// One connection, until it ends.
-async fn follow(
-    net: &Rc<Net>,
-    number: usize,
-    record: Option<Record>,
+/// Runs one connection until it ends.
+async fn serve(
+    net: &Net,
+    (number, source): (usize, &Source),
+    record: Record,
     site: &str,
-    upgraded: bool,
 ) -> io::Result<()> {
-    let source = net.hub.borrow_mut().source(number).source.clone();
     let password = source.read_password()?;
-    net.hub.borrow_mut().source(number).source.password = password;
-    let connect = connect(&source);
-    let late = async {
-        Timer::after(CONNECT_WITHIN).await;
-        Err(io::Error::new(io::ErrorKind::TimedOut, "the broker does not answer"))
+    let socket = connect(source).await?;
+    let (socket, tls) = match &source.tls {
+        Some(trust) => step(tunnel(&source.host, trust, socket)).await?,
+        None => (socket.into_inner()?, smol::spawn(async { Ok(()) })),
     };
-    let (socket, encrypted) = future::or(connect, late).await?;
-    let record = record.unwrap_or_else(|| Record::new(&source, site, upgraded));
-    let key = net.hub.borrow_mut().source_connected(number, record, site, Instant::now());
-    let (is_served, over) = async_channel::bounded(1);
-    net.hub.borrow_mut().source(number).is_served = Some(is_served);
+    let hello = Hello { record, site, password: &password };
+    let (key, closed) = net.context.hub().source_connected(number, hello, Instant::now());
     net.register(key, socket)?;
-    net.settle();
-    let look_after = async {
-        let keep_alive = Duration::from_secs(source.settings.keep_alive.into());
-        let (mut pinged, mut first) = (Instant::now(), true);
-        while first {
-            Timer::after(LOOK.min(keep_alive / 2).max(PAUSE)).await;
-            if !keep_alive.is_zero() && pinged.elapsed() >= keep_alive / 2 {
-                pinged = Instant::now();
-                net.hub.borrow_mut().source_pings(key);
-            }
-            first = !matches!(first_of(net).await, Ok(None));
-            net.hub.borrow_mut().republish(key, Instant::now());
-            net.settle();
+    let hand_over = async {
+        while !matches!(site_if_first(&net.context).await, Ok(None)) {
+            Timer::after(CHECK_EVERY).await;
         }
-        net.hub.borrow_mut().source_leaves(key, Instant::now());
-        net.settle();
-        future::pending::<()>().await;
+        net.context.hub().source_leaves(key, Instant::now());
+        future::pending().await
     };
-    let over = async {
-        let _ = over.recv().await;
-    };
-    future::or(over, look_after).await;
-    // Why TLS has ended, if it has: a certificate may be refused after the handshake.
-    encrypted.cancel().await.unwrap_or(Ok(()))
+    future::or(async { _ = closed.recv().await }, hand_over).await;
+    // With TLS 1.3, a client certificate is rejected only after the handshake.
+    tls.cancel().await.unwrap_or(Ok(()))
 }
 
-/// A connection, and what stands between it and the broker.
-async fn connect(source: &Source) -> io::Result<(TcpStream, Task<io::Result<()>>)> {
+/// Tries the addresses of the broker in turn.
+async fn connect(source: &Source) -> io::Result<Async<TcpStream>> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
-    for address in async_net::resolve((&*source.host, source.port)).await? {
-        match Async::<TcpStream>::connect(address).await {
-            Ok(socket) => match &source.tls {
-                Some(trust) => return tunnel(&source.host, trust, socket).await,
-                None => return Ok((socket.into_inner()?, smol::spawn(async { Ok(()) }))),
-            },
+    for address in step(async_net::resolve((&*source.host, source.port))).await? {
+        match step(Async::<TcpStream>::connect(address)).await {
+            Ok(socket) => {
+                // The keep-alive waits for large messages, so TCP has to notice a link that makes
+                // no progress (TCP_USER_TIMEOUT in tcp(7)).
+                let timeout_ms = u32::from(source.settings.keep_alive) * 1_500;
+                sockopt::set_tcp_user_timeout(&socket, timeout_ms).ok();
+                return Ok(socket);
+            }
             Err(error) => failure = error,
         }
     }
     Err(failure)
 }
 
-/// TLS to the broker behind a pair of sockets, so that the hub has a socket like any other.
+async fn step<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "the broker does not answer"));
+    within(STEP_TIMEOUT, step).await.unwrap_or_else(late)
+}
+
+async fn within<T>(limit: Duration, task: impl Future<Output = T>) -> Option<T> {
+    let late = async {
+        Timer::after(limit).await;
+        None
+    };
+    future::or(async { Some(task.await) }, late).await
+}
+
+/// Runs TLS behind a socket pair, so that the hub sees a plain socket.
 async fn tunnel(
     host: &str,
     trust: &Trust,
@@ -171,7 +214,7 @@ async fn tunnel(
         let (reader, writer) = futures_lite::io::split(stream);
         let down = async {
             let copied = futures_lite::io::copy(reader, &far).await;
-            // What has come is read to its end.
+            // The hub can still read what has arrived.
             far.get_ref().shutdown(Shutdown::Both).ok();
             copied
         };

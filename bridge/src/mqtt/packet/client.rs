@@ -1,33 +1,33 @@
-//! The packets of an MQTT client, for connections to existing brokers: written, and their answers
-//! read.
+//! The client side of MQTT, for connections to other brokers: encodes requests, decodes responses.
 
-use super::fields::{Allowed, Fields, property, put_text};
+use super::fields::{Allowed, Fields, Properties, property, put_text};
 use super::validate::BRIDGE_BIT;
 use super::{Refusal, Version};
 
-/// What a gateway says of itself when it connects to another broker.
+/// The contents of a CONNECT.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Login<'a> {
     pub version: Version,
     pub client_id: &'a str,
     /// Seconds; 0: none.
     pub keep_alive: u16,
-    /// What it publishes there is not to come back.
+    /// Sets Mosquitto's bridge bit, which asks an MQTT 3.1.1 broker not to echo messages.
     pub is_bridge: bool,
-    /// Publishes that may be without an answer; from MQTT 5 on a broker is told.
+    /// The most unacknowledged messages that an MQTT 5 broker may send.
     pub receive_maximum: u16,
-    /// Empty: neither is sent.
+    /// If it is empty, the password is not sent either.
     pub username: &'a str,
     pub password: &'a str,
 }
 
-/// What a broker answers a client, and what it sends by itself, but for a PUBLISH.
+/// A packet from a broker, other than a PUBLISH or its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer<'a> {
-    /// 0 lets it in.
+    /// Reason 0 accepts the connection.
     Connack {
         session_present: bool,
         reason: u8,
+        limits: Limits,
     },
     Suback {
         packet_identifier: u16,
@@ -42,14 +42,42 @@ pub(crate) enum Answer<'a> {
     },
 }
 
+/// The limits that a broker announces in its CONNACK (MQTT 5, 3.2.2.3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limits {
+    pub receive_maximum: u16,
+    pub qos_max: u8,
+    pub retains: bool,
+    pub packet_bytes_max: u32,
+    /// Seconds; 0 if the broker demands none.
+    pub keep_alive: u16,
+}
+
+impl Limits {
+    fn new(properties: Properties) -> Limits {
+        const SERVER_KEEP_ALIVE: u8 = 19;
+        const MAXIMUM_QOS: u8 = 36;
+        const RETAIN_AVAILABLE: u8 = 37;
+        const MAXIMUM_PACKET_SIZE: u8 = 39;
+        let number = |id| properties.number(id);
+        Limits {
+            receive_maximum: number(property::RECEIVE_MAXIMUM).map_or(u16::MAX, |it| it as u16),
+            qos_max: number(MAXIMUM_QOS).map_or(2, |qos| qos as u8),
+            retains: number(RETAIN_AVAILABLE) != Some(0),
+            packet_bytes_max: number(MAXIMUM_PACKET_SIZE).unwrap_or(u32::MAX),
+            keep_alive: number(SERVER_KEEP_ALIVE).map_or(0, |seconds| seconds as u16),
+        }
+    }
+}
+
 const CONNACK: Allowed =
     Allowed::new(&[17, 18, 19, 21, 22, 26, 28, 31, 33, 34, 36, 37, 38, 39, 40, 41, 42]);
 const ACK: Allowed = Allowed::new(&[31, 38]);
 const DISCONNECT: Allowed = Allowed::new(&[17, 28, 31, 38]);
 
-/// A CONNECT whose session the broker keeps for as long as it keeps any.
+/// Writes a CONNECT for a session that never expires.
 ///
-/// It names no largest packet: an MQTT 5 broker would leave out larger messages without a word.
+/// It sets no Maximum Packet Size, because an MQTT 5 broker would silently drop larger messages.
 pub(crate) fn connect(login: &Login, out: &mut Vec<u8>) {
     const SESSION_EXPIRY_INTERVAL: u8 = 17;
     let v5 = login.version == Version::V5;
@@ -80,8 +108,8 @@ pub(crate) fn connect(login: &Login, out: &mut Vec<u8>) {
     super::codec::whole(0x10, &body, out);
 }
 
-/// A SUBSCRIBE to one filter. MQTT 5 brokers do not send retained messages again if there is such a
-/// subscription already.
+/// Writes a SUBSCRIBE for one filter. An MQTT 5 broker is asked not to echo this client's messages,
+/// and not to repeat retained messages for an existing subscription.
 pub(crate) fn subscribe(
     version: Version,
     identifier: u16,
@@ -94,8 +122,10 @@ pub(crate) fn subscribe(
     const AS_PUBLISHED: u8 = 1 << 3;
     let mut body = head(version, identifier);
     put_text(filter, &mut body);
+    // No Local on a shared subscription is a protocol error (MQTT-3.8.3-4).
+    let no_local = if filter.starts_with("$share/") { 0 } else { NO_LOCAL };
     body.push(if version == Version::V5 {
-        qos | RETAINED_IF_NEW | NO_LOCAL | AS_PUBLISHED
+        qos | RETAINED_IF_NEW | no_local | AS_PUBLISHED
     } else {
         qos
     });
@@ -112,7 +142,7 @@ pub(crate) fn pingreq(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xc0, 0]);
 }
 
-/// The session goes on at the broker.
+/// Writes a DISCONNECT that leaves the session at the broker.
 pub(crate) fn leave(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xe0, 0]);
 }
@@ -132,10 +162,12 @@ impl<'a> Answer<'a> {
         Ok(match first {
             0x20 => {
                 let (flags, reason) = (fields.u8()?, fields.u8()?);
-                if v5 && !fields.0.is_empty() {
-                    fields.properties(CONNACK)?;
-                }
-                Answer::Connack { session_present: flags & 1 != 0, reason }
+                let properties = match v5 && !fields.0.is_empty() {
+                    true => fields.properties(CONNACK)?,
+                    false => Properties::default(),
+                };
+                let limits = Limits::new(properties);
+                Answer::Connack { session_present: flags & 1 != 0, reason, limits }
             }
             0x90 => {
                 let packet_identifier = fields.packet_identifier()?;

@@ -42,6 +42,7 @@
 //! wiped finds it again.
 
 mod record;
+pub(crate) mod sources;
 mod store;
 mod wills;
 

@@ -50,14 +50,30 @@ pub fn mqtt(page: &mut Page, status: &Status) {
     }
     durable.suffixed("_sum", &[], mqtt.durable.sum_micros as f64 / 1e6);
     durable.suffixed("_count", &[], total);
-    let mut connected = page.gauge("weir_mqtt_source_connected", "1 while a source is connected.");
-    for source in &mqtt.sources {
+    sources(page, &mqtt.sources);
+}
+
+fn sources(page: &mut Page, sources: &[mqtt::SourceStatus]) {
+    let help = "1 while a source is connected. Absent on gateways that stand by.";
+    let mut connected = page.gauge("weir_mqtt_source_connected", help);
+    for source in sources.iter().filter(|source| !source.standby) {
         connected.with(&[("source", &source.name)], u8::from(source.connected));
     }
-    let mut messages = page.counter("weir_mqtt_source_messages_total", "Messages of a source.");
-    for source in &mqtt.sources {
-        messages.with(&[("source", &source.name)], source.messages);
-    }
+    let mut count = |name, help, value: fn(&mqtt::SourceStatus) -> u64| {
+        let mut counter = page.counter(name, help);
+        for source in sources {
+            counter.with(&[("source", &source.name)], value(source));
+        }
+    };
+    count("weir_mqtt_source_messages_total", "Messages of a source.", |it| it.messages);
+    let help = "Messages forwarded to a source's broker.";
+    count("weir_mqtt_source_published_total", help, |it| it.published);
+    let help = "Messages that a source's broker rejected, or that exceeded its limits.";
+    count("weir_mqtt_source_dropped_total", help, |it| it.dropped);
+    let help = "Messages to be sent again because a source's broker was over its quota.";
+    count("weir_mqtt_source_retried_total", help, |it| it.retried);
+    let help = "Times that a source's broker had lost its session.";
+    count("weir_mqtt_source_sessions_lost_total", help, |it| it.sessions_lost);
 }
 
 /// Those to whom messages go, and what becomes of these.

@@ -1,15 +1,14 @@
-//! The settings of an existing broker that this gateway connects to (`[[mqtt.source]]`), checked.
+//! The validated settings of a broker that this gateway connects to (`[[mqtt.source]]`).
 
+use super::topics::{Direction, directions};
 use crate::client::Secret;
 use crate::mqtt::packet::Version;
 use crate::mqtt::status::SourceStatus;
-use crate::rules::filter_is_valid;
 use crate::settings;
 use crate::tls::client::Trust;
 use std::io;
 use std::sync::Arc;
 
-/// A source, checked.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub settings: settings::Source,
@@ -17,19 +16,18 @@ pub(crate) struct Source {
     pub port: u16,
     pub tls: Option<Arc<Trust>>,
     pub version: Version,
-    /// Read for each connection.
-    pub password: String,
+    pub incoming: Direction,
+    pub outgoing: Direction,
 }
 
 impl std::fmt::Debug for Source {
-    /// Without the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} at {}", self.settings.name, self.settings.url)
     }
 }
 
 impl Source {
-    /// Checks the settings, or says in a sentence what is wrong.
+    /// Validates the settings. The error is a message for the operator.
     pub fn new(settings: &settings::Source) -> Result<Source, String> {
         let wrong = |what: String| format!("mqtt.source \"{}\": {what}", settings.name);
         if settings.name.is_empty() {
@@ -38,17 +36,9 @@ impl Source {
         let (has_tls, host, port) = read_url(&settings.url).ok_or_else(|| {
             wrong(format!("url \"{}\" has to be mqtt://host:port or mqtts://...", settings.url))
         })?;
-        if settings.filters.is_empty() && settings.publish.is_empty() {
+        let (incoming, outgoing) = directions(settings).map_err(wrong)?;
+        if incoming.is_empty() && outgoing.is_empty() {
             return Err(wrong("filters is empty; [\"#\"] subscribes to everything".into()));
-        }
-        let mut filters = settings.filters.iter().chain(&settings.publish);
-        if let Some(filter) = filters.find(|filter| !filter_is_valid(filter)) {
-            return Err(wrong(format!("\"{filter}\" is not an MQTT topic filter")));
-        }
-        for prefix in [&settings.prefix, &settings.remote_prefix] {
-            if prefix.contains(['+', '#', '\0']) || prefix.starts_with('$') {
-                return Err(wrong(format!("the prefix \"{prefix}\" cannot begin a topic")));
-            }
         }
         if settings.qos > 1 {
             return Err(wrong("qos has to be 0 or 1; 1 takes QoS 2 messages, too".into()));
@@ -62,10 +52,10 @@ impl Source {
             return Err(wrong("keep_alive has to be 0 or at least 5 seconds".into()));
         }
         let tls = has_tls.then(|| Arc::new(Trust::new(settings.tls.clone())));
-        let password = String::new();
-        Ok(Source { settings: settings.clone(), host, port, tls, version, password })
+        Ok(Source { settings: settings.clone(), host, port, tls, version, incoming, outgoing })
     }
 
+    /// Reads the password. It is read for each connection, so that it can be replaced.
     pub fn read_password(&self) -> io::Result<String> {
         match self.settings.password_file.as_str() {
             "" => Ok(String::new()),
@@ -82,7 +72,7 @@ impl Source {
     }
 }
 
-/// Whether there is TLS, host, and port.
+/// Returns whether the URL asks for TLS, its host and its port.
 fn read_url(url: &str) -> Option<(bool, String, u16)> {
     let (scheme, rest) = url.split_once("://")?;
     let (has_tls, port) = match scheme {
