@@ -11,6 +11,7 @@ feature("transactions", 0.7)
 
 IDS = ["app-1", "app-2", "app-3"]
 SHORT_TIMEOUT_MS = 1000
+OUT_OF_ORDER_SEQUENCE_NUMBER = 45
 
 
 @hook(Event.CONFIGURE)
@@ -28,9 +29,28 @@ def raise_the_cluster_level(life):
 def write_in_transaction(life):
     producer = some_producer(life)
     begin(life, producer)
-    for _ in range(life.random.choice([1, 1, 3])):
-        write(life, producer)
+    try:
+        for _ in range(life.random.choice([1, 1, 3])):
+            write(life, producer)
+    except Rejected as rejected:
+        if rejected.code != OUT_OF_ORDER_SEQUENCE_NUMBER or not may_be_forgotten(life, producer):
+            raise
+        life.note(f"{rejected}, so {producer} aborts")
+        producer.end(commit=False)
+        settle(life, producer.transaction, commit=False)
+        producer.transaction = None
+        return None
     return producer
+
+
+def may_be_forgotten(life, producer):
+    """A replica that was away while a transaction's records were deleted does not know of them.
+
+    Once it leads, it expects sequence 0 from a KIP-890 producer, as Kafka does in
+    `ProducerAppendInfo.checkSequence`.
+    """
+    deleted = {record.transaction for record in life.ledger.deleted}
+    return "site" in life.features and producer.transaction in deleted
 
 
 @action(6, needs="transactions", during_outage=True)
