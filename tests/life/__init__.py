@@ -8,11 +8,12 @@ README, compare the gateways with the model. The seed fixes the choices but not 
     life.py       one life: its state and main loop
     registry.py   the decorators that add a feature, an action, a hook or a checker
     model.py      records, partitions and topics as they should be
+    delivery.py   MQTT sessions as they should be, and the judge of what subscribers receive
     survey.py     reads what the gateways really hold
     gateways.py   gateway processes, their configuration, CLI and HTTP
-    link.py       the link to the centre, which can be cut
+    link.py       a TCP link that can be cut
     waiting.py    violations, and waiting for conditions
-    sabotage.py   deliberate violations that the checkers must find
+    sabotage.py   deliberate violations that the checkers must find; also sabotage_delivery.py
     clients/      Kafka and MQTT clients
     features/     the actions and checkers, one file per subject
 

@@ -46,10 +46,9 @@ def parse_options():
     add("--site", action="store_true", help="three gateways instead of one")
     add("--steps", type=int, default=50, help="actions per life (default: 50)")
     add("--jobs", type=int, default=1, help="lives that run at the same time (default: 1)")
-    add("--subscribers", action="store_true", help="add MQTT subscribers and check Complete")
     add("--with", dest="also", type=names, default=[], metavar="A,B", help="features to enable")
     add("--without", type=names, default=[], metavar="A,B", help="features or functions to omit")
-    add("--sabotage", choices=sabotage.BY_PROMISE, metavar="PROMISE", help="violate it on purpose")
+    add("--sabotage", choices=sabotage.BY_NAME, metavar="NAME", help="violate a promise on purpose")
     add("--patience", type=int, default=waiting.patience, help="seconds until a wait fails")
     add("--directory", type=Path, help="where lives run and failed ones stay (default: temporary)")
     add("--centre", type=address, metavar="HOST:PORT", help="a Kafka to mirror to, not a Weir")
@@ -63,7 +62,7 @@ def parse_options():
 def repeat_command(options, seed):
     words = [str(Path(__file__).with_name("run")), "--weir", options.weir, "--seed", str(seed)]
     words += ["--steps", str(options.steps)]
-    words += [f"--{flag}" for flag in ("site", "subscribers") if getattr(options, flag)]
+    words += ["--site"] if options.site else []
     for flag, names in ("--with", options.also), ("--without", options.without):
         words += [flag, ",".join(names)] if names else []
     words += ["--sabotage", options.sabotage] if options.sabotage else []
@@ -150,9 +149,6 @@ def main():
     # A gateway would read these as configuration.
     for name in [name for name in os.environ if name.startswith("WEIR_") and name != "WEIR_LOG"]:
         del os.environ[name]
-    if not options.subscribers:
-        print("Complete is NOT checked: MQTT subscribers take part only with --subscribers")
-    sys.stdout.flush()
     failed = run_all(options)
     count = len(options.seeds)
     print(f"{count - len(failed)} of {count} seeds passed" + f"; failed: {failed}" * bool(failed))

@@ -19,6 +19,8 @@ CHECK_EVERY = 8
 PATIENCES_PER_NOTE = 6
 # Seconds for which a deliberate violation must persist.
 SABOTAGE_PATIENCE = 5
+# Seconds that a site may need to replace a gateway in all its roles.
+SITE_RECOVERY_SECONDS = 15
 
 
 class Life:
@@ -42,6 +44,9 @@ class Life:
         # The highest leader epoch so far, as a time: each start takes the next second at least.
         self.epoch_second = 0
         self.faults = 0
+        # When gateways were killed, frozen or thawed, and when the latest restore began.
+        self.crash_times = []
+        self.restored_at = 0
         # True while an action runs concurrently with a kill or a freeze.
         self.is_amid_fault = False
         # Counts the deletions and partition changes of each topic name.
@@ -56,6 +61,7 @@ class Life:
         self.site.start(self.site.gateways)
         self.site.wait_in_sync()
         self.emit(Event.SET_UP)
+        self.emit(Event.READY)
         for self._step in range(1, self.options.steps + 1):
             # A generator per step keeps a difference in timing from changing all later choices.
             self.random = random.Random(f"{self.seed}/{self._step}")
@@ -65,7 +71,7 @@ class Life:
         self.note("wind down")
         self.emit(Event.WIND_DOWN)
         if self.options.sabotage:
-            sabotage.BY_PROMISE[self.options.sabotage][0](self)
+            sabotage.BY_NAME[self.options.sabotage][0](self)
             waiting.patience = SABOTAGE_PATIENCE
         self.check()
         self.check(Moment.END)
@@ -119,25 +125,32 @@ class Life:
         self.note(f"{'kill' if how == signal.SIGKILL else 'stop'} {gateways}")
         self.faults += 1
         self.site.stop(gateways, how)
+        if how == signal.SIGKILL:
+            self.crash_times.append(time.monotonic())
 
     def start(self, gateways):
         self.note(f"start {gateways}")
         self.site.start(gateways, lambda gateway: self.run_checkers(Moment.STARTING, gateway))
         self.epoch_second = max(self.epoch_second + 1, int(time.time()))
 
+    def has_crashed_since(self, moment):
+        """Tells whether a gateway has crashed, or a site was recovering from that, since then."""
+        recovery = SITE_RECOVERY_SECONDS if self.options.site else 0
+        return any(at + recovery > moment for at in self.crash_times)
+
     def some_gateway(self):
         return self.random.choice(self.site.running)
 
     def _draw_features(self):
         if self.options.sabotage:
-            return sabotage.BY_PROMISE[self.options.sabotage][1]
+            return sabotage.BY_NAME[self.options.sabotage][1]
         # Each feature has its own generator, so that a new feature does not change the others.
         drawn = {
             name
             for name, chance in FEATURES.items()
             if random.Random(f"{self.seed}/{name}").random() < chance
         }
-        drawn |= {name for name in ("site", "subscribers") if getattr(self.options, name)}
+        drawn |= {"site"} if self.options.site else set()
         return (drawn | set(self.options.also)) - set(self.options.without)
 
     def _enabled(self, entries):

@@ -1,4 +1,4 @@
-"""The link to the centre: a TCP proxy that can be cut."""
+"""The link to the centre or to another MQTT broker: a TCP proxy that can be cut."""
 
 import contextlib
 import socket

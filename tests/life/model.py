@@ -30,14 +30,19 @@ class Record:
     # A QoS 1 publish that was in flight during a fault may be stored twice.
     may_repeat: bool = False
     # On a site, a retained publish is stored only after its retained copy is durable, so later
-    # publishes of its connection may precede it.
+    # publishes of its connection with other keys may precede it.
     may_be_overtaken: bool = False
+    # Whether an MQTT device has published it while a gateway was killed or frozen.
+    is_amid_fault: bool = False
     # The headers that the gateway must add to an MQTT publish.
     provenance: dict = field(default_factory=dict)
+    # The headers that a Kafka producer sends.
+    extra_headers: tuple = ()
 
     @property
     def headers(self):
-        return [(SERIAL_HEADER, b"%d" % self.serial)] if self.value is None else []
+        serial = [(SERIAL_HEADER, b"%d" % self.serial)] if self.value is None else []
+        return [*serial, *self.extra_headers]
 
     @property
     def is_ordered(self):

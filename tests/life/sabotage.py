@@ -1,12 +1,12 @@
-"""Deliberate violations, one per promise, which prove that the checkers can fail.
+"""Deliberate violations, which prove that the checkers can fail.
 
-Each one changes a gateway or the centre behind the model's back. `--sabotage PROMISE` commits it
-after the last action, and the life must then fail with that promise.
+Each one changes a gateway or the centre behind the model's back. `--sabotage NAME` commits it
+after the last action, and the life must then fail with the promise that the name starts with.
 """
 
-from .clients.mqtt import MqttClient
+from . import sabotage_delivery
 from .clients.producers import WireProducer, build_batch, produce_fields, produced_partition
-from .features import access, mirror, producers, small_log, subscribers, topics, transactions
+from .features import access, mirror, producers, small_log, topics, transactions
 from .model import JOURNAL
 
 
@@ -43,14 +43,6 @@ def mirror_a_record_twice(life):
     life.centre.call(target, "Produce", 9, produced_partition, **produce_fields(*target, batch))
 
 
-def discard_a_session(life):
-    session = subscribers.Session(life, "down/#")
-    life.sessions = [session]
-    session.disconnect()
-    MqttClient(life.some_gateway(), session.name, life.site.admin).close()
-    write_one(life)
-
-
 def exceed_the_disk_budget(life):
     with (life.some_gateway().data / "flash.log").open("ab") as log:
         log.truncate((life.log_mib + 1) * small_log.MIB)
@@ -74,14 +66,14 @@ def write_one(life, producer=None):
 
 
 # The violation of each promise, and the only features that are enabled with it.
-BY_PROMISE = {
+BY_NAME = {
     "AckedIsDurable": (lose_a_record, set()),
     "OrderKept": (duplicate_a_record, set()),
     "CommittedStays": (commit_an_aborted_transaction, set()),
     "CompactionKeepsLatest": (lose_the_latest_record_of_a_key, set()),
     "UpstreamExactlyOnce": (mirror_a_record_twice, {"mirror"}),
-    "Complete": (discard_a_session, {"subscribers", "downlink"}),
     "Bounded": (exceed_the_disk_budget, set()),
     "AlwaysStarts": (kill_a_gateway, set()),
     "DeniedEverywhere": (open_a_closed_topic, {"users"}),
+    **sabotage_delivery.BY_NAME,
 }

@@ -5,8 +5,8 @@
 use std::process::Command;
 use weir_tests::{Kafka, cache, folder, free_port, long, release_binary, root, say};
 
-/// Runs `tests/life/run`, which has time limits of its own, and expects a text in its report.
-fn check(arguments: &str, exit_code: i32, expected: &str) {
+/// Runs `tests/life/run`, which has time limits of its own, and expects texts in its report.
+fn check(arguments: &str, exit_code: i32, expected: &[&str]) {
     let directory = folder("life");
     let output = Command::new(root().join("tests/life/run"))
         .env("WEIR_TESTS_CACHE", cache())
@@ -19,7 +19,8 @@ fn check(arguments: &str, exit_code: i32, expected: &str) {
         .unwrap();
     let report = [output.stdout, output.stderr].concat();
     let report = String::from_utf8_lossy(&report);
-    assert!(output.status.code() == Some(exit_code) && report.contains(expected), "{report}");
+    assert_eq!(output.status.code(), Some(exit_code), "{report}");
+    assert!(expected.iter().all(|text| report.contains(text)), "{expected:?}: {report}");
     if exit_code == 0 {
         let summary = report.lines().filter(|line| !line.starts_with("seed "));
         say(&summary.collect::<Vec<_>>().join("\n"));
@@ -28,7 +29,7 @@ fn check(arguments: &str, exit_code: i32, expected: &str) {
 }
 
 fn check_passes(arguments: &str) {
-    check(arguments, 0, "seeds passed");
+    check(arguments, 0, &["seeds passed"]);
 }
 
 #[test]
@@ -60,11 +61,48 @@ fn every_checker_finds_a_deliberate_violation() {
         "CommittedStays",
         "CompactionKeepsLatest",
         "UpstreamExactlyOnce",
-        "Complete",
         "Bounded",
         "AlwaysStarts",
         "DeniedEverywhere",
     ] {
-        check(&format!("--steps 0 --sabotage {promise}"), 1, &format!("FAILED: {promise}: "));
+        check(&format!("--steps 0 --sabotage {promise}"), 1, &[&format!("FAILED: {promise}: ")]);
     }
+}
+
+#[test]
+fn every_check_of_mqtt_delivery_finds_a_deliberate_violation() {
+    let violations = [
+        ("session", "is told that Session Present is False"),
+        ("connection", "was disconnected without a reason"),
+        ("lost", "misses 1 messages"),
+        ("qos-0", "misses 1 messages"),
+        ("early", "which is not for it"),
+        ("connection-order", "out of order"),
+        ("topic-order", "out of order"),
+        ("twice", "twice"),
+        ("qos", "for a subscription with 2"),
+        ("retained", "as retained"),
+        ("denied", "which is not for it"),
+        ("lost-will", "(will/"),
+        ("withdrawn-will", "which is not for it"),
+        ("shared", "crew (['home/#']) misses"),
+        ("lost-command", "(down/t-journal"),
+        ("aborted-command", "where it was never published"),
+        ("forged", "where it was never published"),
+        ("unbounded", "too many"),
+        ("uncounted", "messages, but"),
+        ("outgoing", "far (["),
+        ("incoming", "(in/far/"),
+    ];
+    // Most of the time passes in waiting for messages that never come.
+    std::thread::scope(|scope| {
+        for some in violations.chunks(6) {
+            scope.spawn(move || {
+                for (name, text) in some {
+                    let arguments = format!("--steps 0 --sabotage Complete/{name}");
+                    check(&arguments, 1, &["FAILED: Complete: ", text]);
+                }
+            });
+        }
+    });
 }

@@ -19,6 +19,9 @@ feature("no-anonymous", 0.5)
 
 ADMIN = "admin", "password-of-admin"
 USERS = ["ann", "bob", "eve"]
+# A subscriber whose permissions never change.
+GUEST = "guest", "password-of-guest"
+GUEST_ALLOWED, GUEST_DENIED = ("plant/#", "home/#"), ("plant/b/#", "home/attic/#")
 # The MQTT topics `vault/NAME/#` are stored in the Kafka topic `vault-NAME`.
 VAULTS = ["a", "b"]
 # Clients connect from this address, whichever loopback address they connect to.
@@ -81,6 +84,15 @@ def create_users_and_secrets(life):
     for user in USERS[:2]:
         set_password(life, user)
     life.history.decisions = verified_decisions(life)
+
+
+@hook(Event.SET_UP, needs="users subscribers")
+def create_guest(life):
+    administer(life, "user", "add", GUEST[0], stdin=GUEST[1])
+    for topic_filter in GUEST_ALLOWED + GUEST_DENIED:
+        deny = ["--deny"] * (topic_filter in GUEST_DENIED)
+        administer(life, "acl", "add", GUEST[0], "read", "--mqtt", topic_filter, *deny)
+    life.site.wait_in_sync()
 
 
 def assert_knows_admin(gateway):
@@ -309,7 +321,7 @@ def permissions_survive(life):
     for gateway in life.site.running:
         if decisions(gateway) != life.history.decisions:
             raise NotYet(f"the permissions at {gateway} have changed by themselves")
-        users = {user["user"] for user in gateway.api("users")}
+        users = {user["user"] for user in gateway.api("users")} - {GUEST[0]}
         if users != {ADMIN[0], *life.history.passwords}:
             raise NotYet(f"{gateway} has the users {sorted(users)}")
 

@@ -51,6 +51,7 @@ def restore(life):
     life.emit(Event.CARDS_LOST)
     lost, life.history = life.history, copy.deepcopy(life.saved)
     life.restores += 1
+    life.restored_at = time.monotonic()
     life.ledger.lost |= lost.records() - life.history.records()
     for name in lost.topics.keys() | life.history.topics.keys():
         if shape(lost.topics.get(name)) != shape(life.history.topics.get(name)):

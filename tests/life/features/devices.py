@@ -21,8 +21,6 @@ def configure_rule(life):
     draw_rule(life)
     life.site.config.setdefault("mqtt.rule", []).append(life.rule)
     life.devices = {}
-    # The latest retained record of each MQTT topic.
-    life.history.retained_messages = {}
 
 
 @action(12, needs="devices", during_outage=True)
@@ -69,6 +67,7 @@ def send(life, device, line, qos):
         life.rule["topic"].format(**names),
         key=life.rule["key"].format(**names).encode(),
         padding=life.random.choice([0, 0, 300]),
+        is_amid_fault=life.is_amid_fault,
         provenance={"mqtt.topic": names["topic"], "mqtt.client_id": device.client_id},
     )
     record.provenance["mqtt.qos"] = str(qos)
@@ -76,7 +75,7 @@ def send(life, device, line, qos):
         record.provenance["mqtt.user"] = life.site.admin[0]
     life.history.unplaced[record.serial] = record
     if retain:
-        record.may_be_overtaken = "site" in life.features and "subscribers" not in life.features
+        record.may_be_overtaken = "site" in life.features
         life.history.retained_messages[names["topic"]] = record
     properties = draw_user_properties(life) if device.version == 5 else []
     return record, qos, device.publish(names["topic"], record.value, qos, retain, properties)
@@ -133,7 +132,8 @@ def provenance_cannot_be_forged(life):
 
 @checker("AckedIsDurable", Moment.END, needs="devices")
 def retained_messages_are_the_latest(life):
-    expected = {topic: r.value for topic, r in life.history.retained_messages.items()}
+    retained = life.history.retained_messages
+    expected = {topic: r.value for topic, r in retained.items() if topic.startswith("plant/")}
     with MqttClient(life.some_gateway(), "inspector", life.site.admin) as inspector:
         inspector.subscribe("plant/#")
 

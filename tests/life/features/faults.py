@@ -6,7 +6,7 @@ import signal
 import time
 
 from ..clients.producers import WireProducer
-from ..registry import Moment, action, checker
+from ..registry import Event, Moment, action, checker
 from ..waiting import Background, Broken
 from .producers import new_producer, write
 from .topics import trim, trimmable
@@ -41,12 +41,15 @@ def freeze(life):
     life.note(f"freeze {gateway}")
     life.faults += 1
     gateway.freeze()
+    life.crash_times.append(time.monotonic())
+    life.emit(Event.FROZEN)
     if "site" in life.features and life.chance(0.7):
         write_everywhere(life)
     with traffic(life):
         time.sleep(seconds)
         life.note(f"thaw {gateway}")
         gateway.thaw()
+        life.crash_times.append(time.monotonic())
     recover(life)
 
 

@@ -17,10 +17,16 @@ def records_are_stored_once_and_in_order(life):
                 raise Broken(
                     f"{view} has {record} at {offset}: a duplicate, or from a lost history"
                 )
-        serials = [r.serial for r in dict.fromkeys(view.records.values()) if r.is_ordered]
-        for earlier, later in zip(serials, serials[1:]):
-            if earlier > later:
-                raise Broken(f"{view} has #{earlier} before #{later}")
+        records = [r for r in dict.fromkeys(view.records.values()) if r.acked and not r.may_repeat]
+        assert_in_order(view, [r for r in records if r.is_ordered])
+        for key in {r.key for r in records if r.may_be_overtaken}:
+            assert_in_order(view, [r for r in records if r.key == key])
+
+
+def assert_in_order(view, records):
+    for earlier, later in zip(records, records[1:]):
+        if earlier.serial > later.serial:
+            raise Broken(f"{view} has {earlier} before {later}")
 
 
 @checker("AckedIsDurable")
