@@ -155,10 +155,10 @@ fn head(status: &Value) -> String {
     out
 }
 
-/// Who gets messages by MQTT, and who has not got them yet; nothing where nobody has subscribed.
+/// Who gets messages by MQTT, and who has not got them yet. Empty if there is nothing to count.
 fn subscribers(mqtt: &Value) -> String {
     let count = |key: &str| format_count(number(&mqtt[key]));
-    if number(&mqtt["subscribers"]) + number(&mqtt["delivered"]) == 0 {
+    if ["subscribers", "delivered", "retained"].iter().all(|key| number(&mqtt[key]) == 0) {
         return String::new();
     }
     let mut out = format!(
