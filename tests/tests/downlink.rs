@@ -147,7 +147,7 @@ fn members_of_a_shared_subscription_get_each_message_once() {
     let late = Listener::new(&gateway, "late", GROUP);
     assert_eq!(numbers(&[late], 20).1, (300..320).collect::<Vec<_>>());
     let described = run(&mut describe(&gateway)).success();
-    assert!(described.contains("sensors"), "Kafka's tools see it: {described}");
+    assert!(described.contains("__mqtt_delivery"), "Kafka's tools see it: {described}");
 }
 
 #[test]

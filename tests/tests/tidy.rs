@@ -174,11 +174,12 @@ const MQTT: Layered = Layered {
     folder: "bridge/src/mqtt",
     path: "crate::mqtt::",
     layers: &[
-        &["clock", "headers", "packet", "status"],
+        &["clock", "guard", "headers", "packet", "status"],
         &["websocket"],
         &["connection"],
         &["delivery"],
-        &["session"],
+        &["notices", "session"],
+        &["topics"],
         &["hub"],
         &["net"],
     ],
@@ -314,11 +315,12 @@ fn the_rule_for_folders_finds_circles_and_imports_that_run_up() {
 }
 
 /// Files that are told the time, so that the simulation can choose it.
-const TOLD_THE_TIME: [&str; 6] = [
+const TOLD_THE_TIME: [&str; 7] = [
     "bridge/src/ingest",
     "bridge/src/mqtt/connection",
     "bridge/src/mqtt/delivery",
     "bridge/src/mqtt/hub",
+    "bridge/src/mqtt/notices",
     "bridge/src/mqtt/packet",
     "bridge/src/mqtt/session",
 ];

@@ -8,19 +8,19 @@
 //! hub         what happens on each packet: everything but sockets and tasks
 //! net         sockets, and the tasks that talk to Kafka partitions' leaders for the hub
 //! notices     what gateways tell each other      topics      from a message to its Kafka topic
-//! status      counters for other threads         stats       totals for `$SYS`
+//! status      counters for other threads         guard       rules that the simulation removes
 //! ```
 
 mod clock;
 mod connection;
 mod delivery;
+mod guard;
 pub(crate) mod headers;
 mod hub;
 mod net;
 mod notices;
 mod packet;
 mod session;
-mod stats;
 mod status;
 mod topics;
 mod websocket;

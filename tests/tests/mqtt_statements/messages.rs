@@ -191,8 +191,14 @@ pub const V5: &[Case] = &[
         client.quiet();
         client.acknowledge(PUBCOMP, second.id);
         client.acknowledge(PUBACK, first.id);
-        let rest: Vec<String> = (2..6).map(|_| client.payload()).collect();
-        assert_eq!(rest, ["2", "3", "4", "5"]);
+        for expected in [["2", "3"], ["4", "5"]] {
+            let (first, second) = (client.message(), client.message());
+            assert_eq!([first.payload, second.payload], expected);
+            client.acknowledge(PUBREC, second.id);
+            client.mqtt.expect(PUBREL, second.id).unwrap();
+            client.acknowledge(PUBCOMP, second.id);
+            client.acknowledge(PUBACK, first.id);
+        }
     }),
     ("4.4.0-2: what a client refuses does not come again", |world| {
         let topic = world.topic("t");

@@ -9,7 +9,7 @@
 use super::login::Peer;
 use super::{Connection, Connections};
 use crate::auth::Authority;
-use crate::mqtt::delivery::Guard;
+use crate::mqtt::guard::Guard;
 use crate::mqtt::packet::{Incoming, Properties, is_sys};
 use crate::rules::{self, Rules};
 use crate::slab::Key;

@@ -5,8 +5,8 @@
 //! | event | then |
 //! |---|---|
 //! | all connected clients have acknowledged a command | the gateway's offset passes it |
-//! | the gateway restarts, and a client subscribes within a minute | it gets commands from there on |
-//! | another gateway is lost, and a client subscribes here within a minute | from that one's offset |
+//! | the gateway restarts, and a client subscribes within a minute | it begins at that offset |
+//! | another gateway is lost, and a client subscribes here within a minute | at that one's |
 //! | a client connected here just before that was known | the same, for all its subscriptions |
 //!
 //! [`crate::mqtt::net::unfinished`] stores the offsets.

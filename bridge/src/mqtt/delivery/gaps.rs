@@ -43,6 +43,11 @@ impl Gaps {
         }
     }
 
+    /// The losses that a session's record has to keep until its client knows of them.
+    pub fn untold(&self, client_id: &str) -> u64 {
+        self.0.get(client_id).map_or(0, |gap| gap.untold)
+    }
+
     /// The session is over, or goes on at another gateway.
     pub fn forget(&mut self, client_id: &str) {
         self.0.remove(client_id);

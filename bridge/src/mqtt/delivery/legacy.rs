@@ -94,6 +94,7 @@ impl LegacyRecord {
             parked: Vec::new(),
             owed: self.owed.clone(),
             history: (!history.ranges.is_empty()).then_some(history),
+            untold: 0,
         }
     }
 }

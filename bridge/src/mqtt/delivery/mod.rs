@@ -23,7 +23,6 @@ mod figures;
 pub(crate) mod filters;
 mod gaps;
 pub(crate) mod groups;
-mod guard;
 mod jobs;
 mod legacy;
 mod log;
@@ -48,8 +47,8 @@ mod upkeep;
 mod window;
 mod withheld;
 
+pub(crate) use super::guard::Guard;
 pub(crate) use capacity::Granted;
-pub(crate) use guard::Guard;
 pub(crate) use jobs::ReplayPlan;
 pub(crate) use legacy::{Ends, LegacyRecord};
 pub(crate) use message::{Audience, Message};

@@ -28,6 +28,8 @@ pub(crate) struct SubscriberRecord {
     pub(super) owed: Vec<(String, i64)>,
     /// What is left of the messages that waited before an upgrade.
     pub(super) history: Option<History>,
+    /// Lost messages that its client has not been told of.
+    pub(super) untold: u64,
     /// The further pages that are to be written with it, or that were found.
     #[serde(skip)]
     pub(super) pages: BTreeMap<u16, Page>,
@@ -93,6 +95,7 @@ impl Delivery {
             pages,
             next: subscriber.queue.backlog().map_or(durable, |it| it.offsets.start.min(durable)),
             sent: sent_records(subscriber, durable),
+            untold: self.outlet.gaps.untold(&subscriber.client_id),
             ..SubscriberRecord::default()
         };
         for item in subscriber.queue.items() {
@@ -138,6 +141,9 @@ impl Delivery {
         record: &SubscriberRecord,
         clock: Clock,
     ) -> Key {
+        if record.untold > 0 {
+            self.outlet.gaps.add(&client_id, record.untold);
+        }
         let key = self.insert(session, client_id, true);
         for (number, page) in [(0, &record.subscriptions)].into_iter().chain(record.pages()) {
             for one in &page.0 {

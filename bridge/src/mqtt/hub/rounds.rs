@@ -10,8 +10,8 @@
 //! | step of the upkeep | waits until |
 //! |---|---|
 //! | old messages expire, small backlogs are parked | the sessions' records are durable |
-//! | the gateway's notice names the lowest offset that it needs | the trimming gateway has read it |
-//! | that gateway's notice names where it trims, so that no session takes it for a loss | it is durable |
+//! | its notice names the lowest offset that it needs | the trimming gateway has read it |
+//! | that one's notice names where it trims, so no session takes it for a loss | it is durable |
 //! | the records are deleted | |
 
 use super::{Action, Hub};

@@ -57,6 +57,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+/// The least time between two ticks.
+const TICK_GAP: Duration = Duration::from_millis(100);
+
 /// How often permissions are checked for changes: what was withdrawn ends within a second.
 const RIGHTS_EVERY: Duration = Duration::from_millis(500);
 
@@ -175,22 +178,26 @@ impl Net {
         Ok(())
     }
 
-    /// The next look at everybody is not later than this.
+    /// Has the hub tick no later than this.
     fn look_before(&self, when: Instant) {
         if self.tick_at.get().is_none_or(|at| at > when) {
+            self.tick_at.set(Some(when));
             self.tick.notify();
         }
     }
 
-    /// Looks at everybody whenever somebody's time may be over, once a second at most.
+    /// Ticks whenever something may be due. A tick visits all connections and sessions, so the
+    /// deadlines that it finds share one tick a second.
     pub async fn look_after(self: Rc<Net>) {
         loop {
             let clock = clock();
             let next = self.hub.borrow_mut().tick(clock);
+            self.tick_at.set(next.map(|next| next.max(clock.now + Duration::from_secs(1))));
             self.settle();
-            let at = next.map(|next| next.max(clock.now + Duration::from_secs(1)));
-            self.tick_at.set(at);
-            self.tick.wait_until(at).await;
+            let due = || self.tick_at.get().map(|at| at.max(clock.now + TICK_GAP));
+            while due().is_none_or(|at| at > Instant::now()) {
+                self.tick.wait_until(due()).await;
+            }
         }
     }
 

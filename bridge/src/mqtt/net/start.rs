@@ -10,6 +10,7 @@ use crate::mqtt::delivery::{Ends, LOG};
 use crate::mqtt::hub::Tail;
 use crate::mqtt::notices::{Cursor, Position};
 use crate::rules::matches_pattern;
+use futures_lite::future;
 use smol::Timer;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -26,7 +27,8 @@ pub(crate) async fn start(context: &Rc<Context>) {
     let (client, node) = (context.client(), context.peek().ingest().node());
     let internal = context.peek().internal_topics();
     let found = join_all(internal.iter().map(|wanted| topics::open_by_all_means(client, wanted)));
-    for (wanted, found) in internal.iter().zip(found.await) {
+    let ((), found) = future::zip(create_rule_topics(context), found).await;
+    for (wanted, found) in internal.iter().zip(found) {
         context.hub().ingest().opened(wanted.topic, &found, Instant::now());
     }
     let mut restored = restore::restore(client, node).await;
@@ -57,16 +59,18 @@ fn spawn_tasks(context: &Rc<Context>) {
     }
     context.spawn(feeds::run(context.clone()));
     context.spawn(unfinished::run(context.clone()));
-    // Consumers should find the rules' topics before the first reading. They are opened only
-    // then, because until then an operator may create them again with other partitions.
-    let rule_topics = context.peek().rule_topics();
-    for wanted in rule_topics {
-        let client = context.client().clone();
-        context.spawn(async move {
-            if let Err(error) = topics::open(&client, &wanted).await {
-                log::warn!("mqtt: {error}; trying again when the first message arrives");
-            }
-        });
+}
+
+/// Creates the rules' topics, so that consumers find them before the first reading. They are opened
+/// only with that reading, because until then an operator may create them with other partitions.
+async fn create_rule_topics(context: &Context) {
+    let (client, mut missing) = (context.client(), context.peek().rule_topics());
+    let topics = all_topics(client).await;
+    missing.retain(|wanted| topics.iter().all(|topic| topic.name != wanted.name));
+    for result in join_all(missing.iter().map(|wanted| topics::open(client, wanted))).await {
+        if let Err(error) = result {
+            log::warn!("mqtt: {error}; trying again when the first message arrives");
+        }
     }
 }
 

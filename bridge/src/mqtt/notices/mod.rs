@@ -113,7 +113,7 @@ impl Notices {
         self.announce();
     }
 
-    /// Applies the response to a fetch that was sent at `asked`. Returns whether the groups changed.
+    /// Applies the response to a fetch that was sent at `asked`. Returns whether groups changed.
     pub fn read(&mut self, fetched: &Fetched, asked: Instant, now: Instant) -> bool {
         let (before, mut groups_changed) = (self.end, false);
         self.end = each_record(fetched, self.end, |batch, record, offset| {

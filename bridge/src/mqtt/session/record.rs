@@ -10,7 +10,7 @@
 //! | 3 | that with an optional will, and a [`LegacyRecord`] |
 //! | 4 | an [`Owner`], and a record of another format |
 //! | 5 | as 3, and the retained messages that are still to be sent |
-//! | 6 | a [`SessionRecord`], an optional will, an optional [`SubscriberRecord`], partial publishes |
+//! | 6 | as 1; then an optional will, an optional [`SubscriberRecord`], partial publishes |
 //!
 //! A further page of subscriptions has the key `0xff`, its number in two bytes and the client
 //! identifier; earlier releases skip keys that are not text. Its value is format 6, the session's

@@ -1,6 +1,6 @@
 //! What the MQTT thread counts: the shared counters of the status, and its own totals for `$SYS`.
 
-use super::status::Counters;
+use crate::mqtt::status::Counters;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -12,7 +12,7 @@ const LEFT_OUT_LINES_MAX: u32 = 10;
 pub(crate) struct Stats {
     counters: Arc<Counters>,
     traffic: Traffic,
-    sys: super::hub::sys::Sys,
+    sys: super::sys::Sys,
     /// Since when, and how often, a payload that is too large was logged.
     left_out_logged: (Option<Instant>, u32),
 }
@@ -34,7 +34,7 @@ pub(crate) struct Traffic {
 
 impl Stats {
     pub fn new(counters: Arc<Counters>, now: Instant) -> Stats {
-        let sys = super::hub::sys::Sys::new(now);
+        let sys = super::sys::Sys::new(now);
         Stats { counters, traffic: Traffic::default(), sys, left_out_logged: (None, 0) }
     }
 
@@ -46,7 +46,7 @@ impl Stats {
         &mut self.traffic
     }
 
-    pub fn sys(&mut self) -> &mut super::hub::sys::Sys {
+    pub fn sys(&mut self) -> &mut super::sys::Sys {
         &mut self.sys
     }
 
