@@ -189,3 +189,22 @@ impl<'a> Answer<'a> {
         })
     }
 }
+
+/// Names a reason code of MQTT 5 (section 2.4).
+pub(crate) fn describe(reason: u8) -> String {
+    let name = match reason {
+        0x87 => "not authorized",
+        0x8b => "server shutting down",
+        0x8d => "keep-alive timeout",
+        0x8e => "session taken over",
+        0x8f => "topic filter invalid",
+        0x90 => "topic name invalid",
+        0x95 => "packet too large",
+        0x96 => "message rate too high",
+        0x97 => "quota exceeded",
+        0x99 => "payload format invalid",
+        0x9a => "retain not supported",
+        _ => return format!("reason {reason:#04x}"),
+    };
+    format!("{name} (reason {reason:#04x})")
+}

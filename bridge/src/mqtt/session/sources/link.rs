@@ -11,9 +11,9 @@
 //!
 //! Mosquitto's bridge applies the same limits (src/handle_connack.c).
 
-use super::Source;
+use super::settings::Source;
 use crate::mqtt::delivery::Bridge;
-use crate::mqtt::packet::client::Limits;
+use crate::mqtt::packet::client::{Limits, describe};
 use crate::mqtt::packet::reason;
 use crate::mqtt::status::{Counters, SourceStatus};
 use std::cell::RefCell;
@@ -177,7 +177,7 @@ impl BrokerLink {
             return true;
         }
         if reason >= reason::UNSPECIFIED_ERROR {
-            let why = format!("the broker rejects it: {}", super::describe(reason));
+            let why = format!("the broker rejects it: {}", describe(reason));
             self.dropped_with(&mut state, &topic, &why);
             return false;
         }

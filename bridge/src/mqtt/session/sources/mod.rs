@@ -19,7 +19,7 @@ mod topics;
 pub(crate) use record::{Record, TOPIC};
 pub(crate) use settings::Source;
 
-use crate::mqtt::packet::client::{self, Answer, Limits, Login};
+use crate::mqtt::packet::client::{self, Answer, Limits, Login, describe};
 use crate::mqtt::packet::{Version, reason};
 use crate::mqtt::status::Counters;
 use crate::slab::Key;
@@ -375,7 +375,7 @@ impl State {
         let missing = missing.map(|(filter, qos)| (filter.clone(), Some(*qos)));
         let obsolete = stored.keys().filter(|filter| !wanted.contains_key(*filter));
         let requests = missing.chain(obsolete.map(|filter| (filter.clone(), None)));
-        // Brokers keep the identifiers of SUBSCRIBE and PUBLISH in one space, and messages count up.
+        // SUBSCRIBE and PUBLISH share their packet identifiers, and those of messages count up.
         let requests: BTreeMap<_, _> = (1..=u16::MAX).rev().zip(requests).collect();
         stored.extend(requests.values().map(|(filter, _)| (filter.clone(), UNCONFIRMED)));
         requests
@@ -402,23 +402,4 @@ impl State {
             reason => describe(reason),
         }
     }
-}
-
-/// Names a reason code of MQTT 5 (section 2.4).
-fn describe(reason: u8) -> String {
-    let name = match reason {
-        0x87 => "not authorized",
-        0x8b => "server shutting down",
-        0x8d => "keep-alive timeout",
-        0x8e => "session taken over",
-        0x8f => "topic filter invalid",
-        0x90 => "topic name invalid",
-        0x95 => "packet too large",
-        0x96 => "message rate too high",
-        0x97 => "quota exceeded",
-        0x99 => "payload format invalid",
-        0x9a => "retain not supported",
-        _ => return format!("reason {reason:#04x}"),
-    };
-    format!("{name} (reason {reason:#04x})")
 }

@@ -1,8 +1,8 @@
 //! The stored state of a source: its client identifier and its subscriptions at the other broker.
 //!
 //! A broker does not list a session's subscriptions, and sends retained messages again for each
-//! SUBSCRIBE. So the site keeps the list in a compacted topic. The key is the source's name, and the
-//! value is the byte [`FORMAT`] followed by a [`Record`] in postcard's encoding.
+//! SUBSCRIBE. So the site keeps the list in a compacted topic. The key is the source's name, and
+//! the value is the byte [`FORMAT`] followed by a [`Record`] in postcard's encoding.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

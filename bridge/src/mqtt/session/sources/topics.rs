@@ -159,6 +159,7 @@ fn words(line: &str) -> Option<Vec<&str>> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
