@@ -15,6 +15,7 @@ pub mod mirror;
 pub mod mqtt;
 mod rare;
 mod rules;
+mod runtime;
 pub mod settings;
 mod slab;
 pub mod text;

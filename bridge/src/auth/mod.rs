@@ -13,6 +13,7 @@ mod token;
 
 pub use salt::{nonce, random_salt, salted};
 
+use crate::runtime;
 use async_channel::{Receiver, Sender};
 use files::Files;
 use pending::PendingLogins;
@@ -129,7 +130,7 @@ impl Authority {
         // The check ends with its thread, whether or not somebody still waits for it.
         let under_way = checks.acquire_arc().await;
         let given = password.to_vec();
-        let is_right = smol::unblock(move || {
+        let is_right = runtime::unblock(move || {
             let _under_way = under_way;
             secret.is_of(&given)
         })

@@ -3,6 +3,7 @@
 //!
 //! Clients on the gateway itself are not counted: there may be a proxy, through which all come.
 
+use crate::runtime;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +36,7 @@ pub struct Permit {
 impl Default for PendingLogins {
     fn default() -> PendingLogins {
         let (counts, failures) = (Mutex::default(), Mutex::default());
-        PendingLogins { counts, failures, begun: Instant::now() }
+        PendingLogins { counts, failures, begun: runtime::now() }
     }
 }
 

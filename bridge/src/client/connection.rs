@@ -32,6 +32,7 @@ use super::oauth::Tokens;
 use super::stream::{SpeaksTls, Stream, refused};
 use super::throttle::throttle_time;
 use super::versions::Versions;
+use crate::runtime;
 use crate::{LocalNode, MemoryConnection};
 
 /// Where a broker is reached.
@@ -126,17 +127,17 @@ impl Connection {
         let (broker, sasl, task) = match address {
             Address::Local(node) => {
                 let run = run_memory(node.connect(), receiver, stopped);
-                ("the local node".to_string(), None, smol::spawn(run))
+                ("the local node".to_string(), None, runtime::spawn(run))
             }
             Address::Peer(local, node, kafka) => {
                 let run = run_memory(local.connect_to(*node, kafka.clone()), receiver, stopped);
-                (kafka.clone(), None, smol::spawn(run))
+                (kafka.clone(), None, runtime::spawn(run))
             }
             Address::Tcp(address) => {
                 let (tls, timeout) = (settings.tls.clone(), settings.connect_timeout);
                 let stream = Stream::connect(address, tls, timeout).await?;
                 let run = run_tcp(address.clone(), stream, receiver, stopped, refused.clone());
-                (address.clone(), settings.sasl.clone(), smol::spawn(run))
+                (address.clone(), settings.sasl.clone(), runtime::spawn(run))
             }
         };
         let mut connection = Connection {
@@ -146,7 +147,7 @@ impl Connection {
             stop,
             versions: Versions::default(),
             correlation_id: AtomicI32::new(0),
-            opened: Instant::now(),
+            opened: runtime::now(),
             used_ms: AtomicU64::new(0),
             silent_until_ms: AtomicU64::new(0),
             request_timeout: settings.request_timeout,
@@ -168,7 +169,7 @@ impl Connection {
     /// forget silent connections without telling, and a new one costs less than the time-out.
     pub fn is_usable(&self, idle_max: Duration) -> bool {
         let used = self.opened + Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
-        let idle = used.max(self.silent_until()).elapsed();
+        let idle = runtime::elapsed(used.max(self.silent_until()));
         !self.outgoing.is_closed() && idle < idle_max
     }
 
@@ -204,12 +205,12 @@ impl Connection {
     async fn session(&self) -> Result<RwLockReadGuard<'_, Option<Instant>>> {
         loop {
             let session = self.session.read().await;
-            if session.is_none_or(|due| Instant::now() < due) {
+            if session.is_none_or(|due| runtime::now() < due) {
                 return Ok(session);
             }
             drop(session);
             let mut session = self.session.write().await;
-            if session.is_some_and(|due| Instant::now() >= due) {
+            if session.is_some_and(|due| runtime::now() >= due) {
                 log::debug!("logging in to {} again", self.broker);
                 *session = self.log_in().await.inspect_err(|_| self.close())?;
             }
@@ -232,7 +233,7 @@ impl Connection {
     async fn log_in(&self) -> Result<Option<Instant>> {
         let Some(sasl) = &self.sasl else { return Ok(None) };
         let lifetime = log_in(sasl, &self.tokens, &self.broker, self).await?;
-        Ok(lifetime.map(|lifetime| Instant::now() + lifetime.mul_f64(SESSION_USED)))
+        Ok(lifetime.map(|lifetime| runtime::now() + lifetime.mul_f64(SESSION_USED)))
     }
 
     fn known(&self, key: ApiKey, version: Option<i16>) -> Result<i16> {
@@ -246,7 +247,7 @@ impl Connection {
         held: Duration,
         session: Option<RwLockReadGuard<'_, Option<Instant>>>,
     ) -> Result<Answer> {
-        smol::Timer::at(self.silent_until()).await;
+        runtime::sleep_until(self.silent_until()).await;
         self.touch();
         let AnyRequest { key, frame } = request;
         let correlation_id = self.correlation_id.fetch_add(1, Ordering::Relaxed);
@@ -260,9 +261,9 @@ impl Connection {
         };
         let timeout = async {
             // Counts from the end of a silence that the answer to another request has announced.
-            let mut due = Instant::now() + self.request_timeout + held;
-            while due > Instant::now() {
-                smol::Timer::at(due).await;
+            let mut due = runtime::now() + self.request_timeout + held;
+            while due > runtime::now() {
+                runtime::sleep_until(due).await;
                 due = self.silent_until() + self.request_timeout + held;
             }
             // Nobody can tell a hung link from a slow one; what else waits here is given up, too.
@@ -292,7 +293,7 @@ impl Connection {
         }
         let silent = throttle_time(response);
         if !silent.is_zero() {
-            let until = (self.opened.elapsed() + silent).as_millis() as u64 + 1;
+            let until = (runtime::elapsed(self.opened) + silent).as_millis() as u64 + 1;
             self.silent_until_ms.fetch_max(until, Ordering::Relaxed);
         }
     }
@@ -323,7 +324,7 @@ impl Connection {
     }
 
     fn touch(&self) {
-        self.used_ms.store(self.opened.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.used_ms.store(runtime::elapsed(self.opened).as_millis() as u64, Ordering::Relaxed);
     }
 
     fn context(&self, key: ApiKey) -> String {

@@ -21,6 +21,7 @@ use super::group::{CommittedOffset, GroupTimeouts, Membership};
 use super::handling::{Asked, Handling};
 use super::records::{Batch, Batches, OwnedRecord, decode_records};
 use super::{Broker, Client};
+use crate::runtime;
 
 #[derive(Clone, Debug)]
 pub struct ConsumerSettings {
@@ -90,7 +91,7 @@ impl Consumer {
         let mut member = Membership::outside(group);
         member.instance_id = settings.instance_id.clone();
         let group =
-            Group { topics, member, joined: false, heartbeat_due: Instant::now(), divided: None };
+            Group { topics, member, joined: false, heartbeat_due: runtime::now(), divided: None };
         Consumer { client, settings, group: Some(group), positions: Vec::new(), processed: None }
     }
 
@@ -144,7 +145,7 @@ impl Consumer {
             return Ok(Vec::new());
         }
         if self.positions.is_empty() {
-            smol::Timer::after(self.settings.limits.max_wait.min(Duration::from_millis(500))).await;
+            runtime::sleep(self.settings.limits.max_wait.min(Duration::from_millis(500))).await;
             return Ok(Vec::new());
         }
         let mut polled = Vec::new();
@@ -152,7 +153,7 @@ impl Consumer {
             Ok(fetched) => fetched,
             Err(error) if error.is_retriable() => {
                 log::debug!("trying again: {error}");
-                smol::Timer::after(Duration::from_millis(200)).await;
+                runtime::sleep(Duration::from_millis(200)).await;
                 return Ok(Vec::new());
             }
             Err(error) => return Err(error),
@@ -213,7 +214,7 @@ impl Consumer {
                 return Ok(None);
             }
             code if Handling::of(Asked::Fetch, code).repeats() => {
-                smol::Timer::after(Duration::from_millis(100)).await;
+                runtime::sleep(Duration::from_millis(100)).await;
                 return Ok(None);
             }
             code => {
@@ -241,18 +242,18 @@ impl Consumer {
     async fn stay(&mut self) -> Result<bool> {
         let Some(group) = &mut self.group else { return Ok(true) };
         let grown = match &mut group.divided {
-            Some((counts, due)) if Instant::now() >= *due => {
-                *due = Instant::now() + TOPICS_INTERVAL;
+            Some((counts, due)) if runtime::now() >= *due => {
+                *due = runtime::now() + TOPICS_INTERVAL;
                 partition_counts(&self.client, &counts_topics(counts, &group.topics)).await?
                     != *counts
             }
             _ => false,
         };
         if !grown {
-            if Instant::now() < group.heartbeat_due {
+            if runtime::now() < group.heartbeat_due {
                 return Ok(true);
             }
-            group.heartbeat_due = Instant::now() + self.settings.heartbeat_interval;
+            group.heartbeat_due = runtime::now() + self.settings.heartbeat_interval;
             match self.client.heartbeat(&group.member).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Ok(true),
@@ -283,7 +284,7 @@ impl Consumer {
             })
             .await?;
         group.joined = true;
-        group.heartbeat_due = Instant::now() + settings.heartbeat_interval;
+        group.heartbeat_due = runtime::now() + settings.heartbeat_interval;
         let committed = client.committed(&to, Some(&assigned), true).await?;
         let mut positions = Vec::new();
         for (topic, partition) in assigned {
@@ -344,7 +345,7 @@ async fn join_once(
     if answer.leader == answer.member_id && !answer.skip_assignment {
         let (counts, divided) = divide(client, &answer).await?;
         assignments = divided;
-        group.divided = Some((counts, Instant::now() + TOPICS_INTERVAL));
+        group.divided = Some((counts, runtime::now() + TOPICS_INTERVAL));
     }
     let assignment = client.sync(&group.member, timeouts, assignor::NAME, assignments).await?;
     if assignment.is_empty() {

@@ -12,6 +12,7 @@ use weir_core::wire::metadata::{
 use super::error::{Error, ErrorKind, Result};
 use super::handling::Asked;
 use super::{Bootstrap, Broker, Client};
+use crate::runtime;
 
 /// How long metadata is believed when nobody contradicts it.
 const AGE_MAX: Duration = Duration::from_secs(300);
@@ -88,13 +89,13 @@ impl MetadataCache {
         for topic in cluster.topics.iter().filter(|topic| !topic.error_code.is_error()) {
             let leaders = topic.partitions.iter().filter(|p| p.leader >= 0);
             let leaders = leaders.map(|p| (p.index, p.leader)).collect();
-            self.topics.insert(topic.name.clone(), (Instant::now(), leaders));
+            self.topics.insert(topic.name.clone(), (runtime::now(), leaders));
         }
     }
 
     fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
         let (learnt, leaders) = self.topics.get(topic)?;
-        leaders.get(&partition).copied().filter(|_| learnt.elapsed() < AGE_MAX)
+        leaders.get(&partition).copied().filter(|_| runtime::elapsed(*learnt) < AGE_MAX)
     }
 }
 

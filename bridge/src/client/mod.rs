@@ -70,6 +70,7 @@ use weir_core::types::NodeId;
 use weir_core::wire::group::FindCoordinatorRequest;
 use weir_core::wire::{ApiKey, Request};
 
+use crate::runtime;
 use crate::tls::client::{ClientTls, Trust};
 use crate::{LocalNode, MemoryConnection};
 use connection::{Address, Answer, AnyRequest, Connection, ConnectionSettings, framed};
@@ -261,7 +262,7 @@ impl Client {
         to: Broker<'_>,
         mut attempt: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
-        let (start, mut pause) = (Instant::now(), RETRY_PAUSE);
+        let (start, mut pause) = (runtime::now(), RETRY_PAUSE);
         loop {
             match attempt().await {
                 Ok(value) => return Ok(value),
@@ -280,14 +281,14 @@ impl Client {
         pause: &mut Duration,
     ) -> Result<()> {
         let handling = error.handling(asked);
-        if !handling.repeats() || start.elapsed() + *pause > self.inner.settings.retry_for {
+        if !handling.repeats() || runtime::elapsed(start) + *pause > self.inner.settings.retry_for {
             return Err(error);
         }
         log::debug!("trying again: {error}");
         if handling == Handling::Refresh {
             self.forget(to);
         }
-        smol::Timer::after(*pause).await;
+        runtime::sleep(*pause).await;
         *pause = (*pause * 2).min(RETRY_PAUSE_MAX);
         Ok(())
     }
@@ -313,7 +314,7 @@ impl Client {
         let slots: Vec<Arc<Slot>> = self.state().slots.values().cloned().collect();
         let open = slots.iter().filter_map(|slot| slot.try_lock()?.clone());
         let until = open.map(|connection| connection.silent_until());
-        until.max().map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+        until.max().map_or(Duration::ZERO, |until| until.saturating_duration_since(runtime::now()))
     }
 
     /// Ends every connection; the next request opens new ones.

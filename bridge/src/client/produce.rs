@@ -1,7 +1,7 @@
 //! Record batches to the leader of a partition.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use weir_core::wire::produce::{
@@ -13,6 +13,7 @@ use super::error::{Error, ErrorKind, RecordError, Result};
 use super::fetch::join_all;
 use super::handling::{Asked, Handling};
 use super::{Broker, Client, RETRY_PAUSE, RETRY_PAUSE_MAX};
+use crate::runtime;
 
 /// How far a batch must have come before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,17 +91,17 @@ impl Client {
         batches: &[ToPartition],
         times: ProduceTimes,
     ) -> Vec<Result<Produced>> {
-        let start = Instant::now();
+        let start = runtime::now();
         let mut pause = RETRY_PAUSE;
         let all: Vec<&ToPartition> = batches.iter().collect();
         let mut answers = self.produce_round(transactional_id, &all, times.carry).await;
         loop {
             let again = |answer: &Result<Produced>| matches!(answer, Err(e) if may_repeat(e));
             let open: Vec<usize> = (0..batches.len()).filter(|i| again(&answers[*i])).collect();
-            if open.is_empty() || start.elapsed() + pause > times.repeat_for {
+            if open.is_empty() || runtime::elapsed(start) + pause > times.repeat_for {
                 return answers;
             }
-            smol::Timer::after(pause).await;
+            runtime::sleep(pause).await;
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
             let wanted: Vec<&ToPartition> = open.iter().map(|i| &batches[*i]).collect();
             let found = self.produce_round(transactional_id, &wanted, times.carry).await;

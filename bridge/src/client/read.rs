@@ -1,11 +1,12 @@
 //! Reads a partition from an offset to its end: restores state that is kept in a topic.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_core::error::ErrorCode;
 
 use super::records::{Batch, Batches, OwnedRecord, decode_records};
 use super::{Client, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, Result};
+use crate::runtime;
 
 /// How long to wait for followers to have what was sent before this gateway started.
 const REPLICATED_WITHIN: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ impl Client {
         };
         let mut offset = asked.max(log_start().await?);
         let mut end = self.log_end(topic, index).await?;
-        let patience = Instant::now() + REPLICATED_WITHIN;
+        let patience = runtime::now() + REPLICATED_WITHIN;
         while offset < end {
             let from = FetchFrom { topic: topic.into(), partition: index, offset };
             let limits =
@@ -62,14 +63,14 @@ impl Client {
                 return Ok(end);
             }
             if next == offset {
-                if Instant::now() > patience {
+                if runtime::now() > patience {
                     log::warn!(
                         "{topic}-{index} is not replicated from {offset} to {end}: the records \
                          there are not read"
                     );
                     return Ok(offset);
                 }
-                smol::Timer::after(Duration::from_millis(20)).await;
+                runtime::sleep(Duration::from_millis(20)).await;
                 end = end.min(self.log_end(topic, index).await?);
             }
             offset = next;

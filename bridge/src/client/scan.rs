@@ -8,6 +8,7 @@ use super::fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST};
 use super::records::{Batch, Batches, OwnedRecord, open_section, record_timestamp};
 use super::{Asked, Client, Handling};
 use crate::compress::SECTION_BYTES_MAX;
+use crate::runtime;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -29,7 +30,7 @@ impl Client {
         let responses = match self.fetch(positions, limits).await {
             Err(error) if error.is_retriable() => {
                 log::debug!("trying again: {error}");
-                smol::Timer::after(PAUSE).await;
+                runtime::sleep(PAUSE).await;
                 return Ok(ControlFlow::Continue(()));
             }
             responses => responses?,
@@ -55,7 +56,7 @@ impl Client {
             }
         }
         if has_to_pause {
-            smol::Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
         // Takes turns, so that a busy partition does not starve the others.
         positions.rotate_left(positions.len().min(1));

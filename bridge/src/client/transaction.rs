@@ -17,7 +17,7 @@
 //! 2.5 on speaks.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_core::batch::ProducerStamp;
 use weir_core::error::ErrorCode;
@@ -33,6 +33,7 @@ use super::group::{CommittedOffset, by_topic, offsets_requests};
 use super::handling::{Asked, Handling};
 use super::produce::{ProduceTimes, Produced, ToPartition};
 use super::{Broker, Client, RETRY_PAUSE_MAX};
+use crate::runtime;
 
 /// The name under which the coordinator knows the producer across restarts, and how long it lets
 /// one of its transactions stay open.
@@ -183,18 +184,18 @@ impl Transaction {
     /// A coordinator that refuses one partition adds none of the request: the others are sent once
     /// more.
     async fn add_partitions(&self, partitions: &[(String, i32)]) -> Result<Vec<PartitionError>> {
-        let start = Instant::now();
+        let start = runtime::now();
         let (mut left, mut refused) = (partitions.to_vec(), Vec::new());
         while !left.is_empty() {
             let mut answer = self.add_partitions_once(&left).await?;
             if answer.is_empty() {
                 break;
             }
-            if start.elapsed() < SETTLES_WITHIN {
+            if runtime::elapsed(start) < SETTLES_WITHIN {
                 answer.retain(|refused| !refused.error.is_retriable());
             }
             if answer.is_empty() {
-                smol::Timer::after(RETRY_PAUSE_MAX / 4).await;
+                runtime::sleep(RETRY_PAUSE_MAX / 4).await;
                 continue;
             }
             left.retain(|(topic, partition)| {

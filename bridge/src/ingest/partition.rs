@@ -20,6 +20,7 @@
 
 use super::rebuild::{rebuilt, restamped, untimed, without_value};
 use super::{Outcome, Ticket};
+use crate::runtime;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -236,7 +237,7 @@ impl Partition {
         self.queue.push_back(Batch {
             bytes,
             tickets: std::mem::take(&mut self.tickets),
-            since: self.since.take().unwrap_or_else(Instant::now),
+            since: self.since.take().unwrap_or_else(runtime::now),
         });
     }
 

@@ -2,7 +2,8 @@
 
 use super::{Found, FoundPartition, Kind, TopicNumber, Wanted};
 use crate::client::{Broker, Client, Error, LATEST, NewTopic, Partition};
-use std::time::{Duration, Instant};
+use crate::runtime;
+use std::time::Duration;
 use weir_core::error::ErrorCode;
 use weir_core::limits::MESSAGE_BYTES_MAX;
 use weir_core::types::NodeId;
@@ -27,15 +28,15 @@ const RETENTION_MS: &str = "retention.ms";
 /// Makes sure that a topic is there, and all its partitions. An error: the cluster refuses it, or
 /// does not answer for ten seconds.
 pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
-    let (start, mut pause) = (Instant::now(), PAUSE);
+    let (start, mut pause) = (runtime::now(), PAUSE);
     loop {
         match open_once(client, wanted).await {
-            Err(error) if error.is_retriable() && start.elapsed() < PATIENCE => {
+            Err(error) if error.is_retriable() && runtime::elapsed(start) < PATIENCE => {
                 log::debug!("mqtt: {error}; trying again");
             }
             result => return result,
         }
-        smol::Timer::after(pause).await;
+        runtime::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
@@ -47,7 +48,7 @@ pub(crate) async fn open_by_all_means(client: &Client, wanted: &Wanted) -> Found
             Ok(found) => return found,
             Err(error) => log::warn!("mqtt: topic {}: {error}; trying again", wanted.name),
         }
-        smol::Timer::after(PAUSE_MAX).await;
+        runtime::sleep(PAUSE_MAX).await;
     }
 }
 

@@ -32,8 +32,9 @@ pub use websocket::{Guard, Visitor};
 
 use crate::auth::Authority;
 use crate::client::{Bootstrap, Client, ErrorKind, Settings as ClientSettings};
-use crate::ingest::{self, Ingest, QUEUED_BYTES_MAX};
+use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
 use crate::rules::Rules;
+use crate::runtime;
 use crate::tls::Acceptor;
 use crate::{LocalNode, settings};
 use async_channel::{Receiver, Sender};
@@ -42,17 +43,17 @@ use hub::{Hub, Parts};
 use net::clients::Look;
 use net::context::Context;
 use net::reactor::{Reactor, Transport};
-use net::{Net, clients, source};
+use net::{Net, source};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use session::sources::Source;
 use smol::LocalExecutor;
 use status::Counters;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 use weir_core::node::MQTT_CLIENT_ID;
 
@@ -227,7 +228,7 @@ impl Mqtt {
             looks.try_send(question(sender)).ok()?;
             let answer = async { answer.recv().await.ok() };
             let patience = async {
-                smol::Timer::after(LOOK_PATIENCE).await;
+                runtime::sleep(LOOK_PATIENCE).await;
                 None
             };
             future::or(answer, patience).await
@@ -308,17 +309,12 @@ fn run(setup: Setup) {
         None
     };
     let executor = Rc::new(LocalExecutor::new());
-    let begun = setup.reactor.block_on(future::or(begin(&setup, &executor), stop), |_| {});
+    let begun =
+        setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
     let Some((context, upgraded)) = begun else { return };
     let Setup { sources, listeners, guard, local, reactor, serving, looked, acceptor, .. } = setup;
     let net = Net::new(context.clone(), reactor, acceptor, guard);
-    net.connect_brokers();
-    context.spawn(net.clone().follow_changes());
-    context.spawn(net.clone().local_broker(ingest::LOCAL, local));
-    context.spawn(net.clone().serve());
-    context.spawn(net.clone().look_after());
-    context.spawn(net.clone().watch_rights());
-    context.spawn(clients::answer(context.clone(), looked));
+    net.start(local, looked);
     let (starting, started) = async_channel::bounded(1);
     let sources: Vec<_> = (0..sources.len())
         .map(|number| executor.spawn(source::run(net.clone(), number, upgraded, starting.clone())))
@@ -344,7 +340,7 @@ fn run(setup: Setup) {
 /// did not remember its sources.
 async fn begin(
     setup: &Setup,
-    executor: &Rc<LocalExecutor<'static>>,
+    executor: Weak<LocalExecutor<'static>>,
 ) -> Option<(Rc<Context>, bool)> {
     let mut settings = ClientSettings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
     // Whoever asks something of the cluster asks again after a failure.
@@ -365,7 +361,7 @@ async fn begin(
             }
             Err(error) => log::warn!("mqtt: {error}; trying again"),
         }
-        smol::Timer::after(Duration::from_millis(100)).await;
+        runtime::sleep(Duration::from_millis(100)).await;
     };
     let epoch = if is_site { net::copier::LOGGING_EPOCH } else { producer.producer_epoch };
     let parts = Parts {
@@ -379,7 +375,7 @@ async fn begin(
     hub.set_sources(&setup.sources);
     let upgraded = client.topic(&session::topic(node)).await.is_ok()
         && client.topic(session::sources::TOPIC).await.is_err();
-    let context = Context::new(hub, client, Rc::downgrade(executor));
+    let context = Context::new(hub, client, executor);
     net::start::start(&context).await;
     Some((context, upgraded))
 }
@@ -390,7 +386,7 @@ async fn wind_down(context: &Context) {
     let finish = async {
         context.hub().connections().stop_reading();
         context.until(|hub| hub.is_idle()).await;
-        context.hub().shut_down(Instant::now());
+        context.hub().shut_down(runtime::now());
         future::yield_now().await;
         context.until(|hub| hub.is_idle()).await;
         context
@@ -398,7 +394,7 @@ async fn wind_down(context: &Context) {
             .await;
     };
     let patience = async {
-        smol::Timer::after(STOP_PATIENCE).await;
+        runtime::sleep(STOP_PATIENCE).await;
     };
     future::or(finish, patience).await;
 }

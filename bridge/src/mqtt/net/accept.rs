@@ -3,11 +3,11 @@
 use super::Net;
 use super::reactor::Transport;
 use crate::listen::Listener;
+use crate::runtime;
 use async_channel::Receiver;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
-use std::time::Instant;
 
 impl Net {
     /// Accepts connections for ever, once the gateway serves.
@@ -42,7 +42,7 @@ impl Net {
         let authority = hub.authority();
         let admitted = listener.admit((&socket, from), hub.wants_logins(), authority);
         let Some(admitted) = admitted else { return Ok(()) };
-        let Some(key) = hub.accepted(Instant::now()) else {
+        let Some(key) = hub.accepted(runtime::now()) else {
             listener.refuse(from, "there are far more connections than mqtt.connections_max");
             return Ok(());
         };

@@ -8,10 +8,10 @@ use crate::mqtt::delivery::entry::Source;
 use crate::mqtt::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
 use crate::mqtt::hub::{Action, ReadResult};
 use crate::mqtt::session;
-use smol::Timer;
+use crate::runtime;
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_core::error::ErrorCode;
 
 /// Before something is asked again that had no result.
@@ -26,18 +26,18 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
         Action::Open(wanted) => open(&context, &wanted).await,
         Action::Seek(sought) => {
             for (topic, leaders) in topics::leaders(client, sought).await {
-                context.hub().leaders_found(topic, &leaders, Instant::now());
+                context.hub().leaders_found(topic, &leaders, runtime::now());
             }
         }
         Action::CheckPassword(ask) => {
             let authority = context.peek().authority().clone();
             let is_right = authority.check(&ask.user, &ask.password.0).await;
-            context.hub().checked(&ask, is_right, Instant::now());
+            context.hub().checked(&ask, is_right, runtime::now());
         }
         Action::Read(read) => {
             let result = logged(fetch(client, &read).await);
             if !result.is_some_and(|result| context.hub().read_result(&read, &result, clock())) {
-                Timer::after(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
             context.hub().read_done(&read);
         }
@@ -50,9 +50,9 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
                 futures_lite::future::try_zip(client.log_end(LOG, 0), client.log_end(RETAINED, 0));
             let ends = logged(ends.await);
             if ends.is_none() {
-                Timer::after(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
-            context.hub().ends_found(ends, Instant::now());
+            context.hub().ends_found(ends, runtime::now());
         }
         Action::AskLogStart => {
             if let Some(start) = logged(log_start(client, (LOG, 0)).await) {
@@ -80,10 +80,10 @@ fn logged<T>(result: Result<T, Error>) -> Option<T> {
 async fn open(context: &Context, wanted: &Wanted) {
     loop {
         let result = topics::open(context.client(), wanted).await;
-        if context.hub().opened(wanted, result, Instant::now()) {
+        if context.hub().opened(wanted, result, runtime::now()) {
             return;
         }
-        Timer::after(Duration::from_secs(1)).await;
+        runtime::sleep(Duration::from_secs(1)).await;
     }
 }
 
@@ -114,7 +114,7 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
 
 /// The offsets since a replay's time, in each partition that may hold its messages.
 async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range<i64>)> {
-    let (client, patience) = (context.client(), Instant::now() + REPLAY_PATIENCE);
+    let (client, patience) = (context.client(), runtime::now() + REPLAY_PATIENCE);
     let mut ranges = Vec::new();
     let filter = replay::filter(&plan.path);
     let mut topics = all_topics(client).await;
@@ -126,8 +126,8 @@ async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range
                 Ok::<_, Error>(start..offset_at(client, partition, LATEST).await?)
             };
             let mut found = find().await;
-            while found.as_ref().is_err_and(Error::is_retriable) && Instant::now() < patience {
-                Timer::after(PAUSE).await;
+            while found.as_ref().is_err_and(Error::is_retriable) && runtime::now() < patience {
+                runtime::sleep(PAUSE).await;
                 found = find().await;
             }
             match found {
@@ -146,7 +146,7 @@ pub(super) async fn all_topics(client: &Client) -> Vec<crate::client::Topic> {
         if let Some(cluster) = logged(client.cluster(None).await) {
             return cluster.topics;
         }
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 

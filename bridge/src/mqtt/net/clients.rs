@@ -2,9 +2,9 @@
 
 use super::context::Context;
 use crate::mqtt::status::ClientStatus;
+use crate::runtime;
 use async_channel::{Receiver, Sender};
 use std::rc::Rc;
-use std::time::Instant;
 
 pub(crate) enum Look {
     /// The channel closes when the status is up to date.
@@ -16,7 +16,7 @@ pub(crate) async fn answer(context: Rc<Context>, looked: Receiver<Look>) {
     while let Ok(look) = looked.recv().await {
         match look {
             Look::Status(_done) => context.peek().update_status(),
-            Look::Clients(answer) => _ = answer.try_send(context.peek().clients(Instant::now())),
+            Look::Clients(answer) => _ = answer.try_send(context.peek().clients(runtime::now())),
         }
     }
 }

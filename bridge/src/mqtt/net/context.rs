@@ -3,7 +3,8 @@
 use super::signal::Signal;
 use crate::client::{Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Fetched};
 use crate::mqtt::hub::Hub;
-use smol::{LocalExecutor, Timer};
+use crate::runtime;
+use smol::LocalExecutor;
 use std::cell::{RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -67,7 +68,7 @@ impl Context {
     pub async fn until(&self, condition: impl Fn(&mut Hub) -> bool) {
         let mut pause = CHECK_EVERY;
         while !condition(&mut self.peek()) {
-            Timer::after(pause).await;
+            runtime::sleep(pause).await;
             pause = (pause + pause / 4).min(CHECK_EVERY_MAX);
         }
     }

@@ -13,8 +13,8 @@ use crate::mqtt::delivery::groups::shared_filter;
 use crate::mqtt::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, each_record};
 use crate::mqtt::hub::{Copies, Forward};
 use crate::mqtt::notices::Cursor;
+use crate::runtime;
 use bytes::Bytes;
-use smol::Timer;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -108,7 +108,7 @@ impl Copier {
                     producer.append(context, RETAINED, copies.retained).await?;
                     producer.append(context, LOG, copies.log).await?;
                 }
-                None if is_full => _ = Timer::after(PAUSE).await,
+                None if is_full => runtime::sleep(PAUSE).await,
                 None => {}
             }
             cursor.next = next;

@@ -13,8 +13,8 @@ use crate::mqtt::headers;
 use crate::mqtt::hub::Hub;
 use crate::mqtt::notices::{Cursor, Position};
 use crate::rules::matches_pattern;
+use crate::runtime;
 use futures_lite::future::{self, BoxedLocal, FutureExt};
-use smol::Timer;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::Poll;
@@ -69,7 +69,7 @@ struct Feeds {
 /// Runs this gateway's feeds for ever.
 pub(crate) async fn run(context: Rc<Context>) {
     loop {
-        let now = Instant::now();
+        let now = runtime::now();
         let (by_key, pending) = Default::default();
         let mut feeds = Feeds { by_key, pending, list_at: now, store_at: now, legacy_seen_at: now };
         let error = loop {
@@ -83,18 +83,18 @@ pub(crate) async fn run(context: Rc<Context>) {
         };
         let level = if error.is_retriable() { log::Level::Debug } else { log::Level::Warn };
         log::log!(level, "mqtt: copying records for subscribers: {error}; trying again");
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 
 impl Feeds {
     async fn step(&mut self, context: &Context) -> Result<(), Error> {
-        if Instant::now() >= self.list_at {
+        if runtime::now() >= self.list_at {
             self.end_import(context);
             self.list(context).await?;
-            self.list_at = Instant::now() + LIST_EVERY;
+            self.list_at = runtime::now() + LIST_EVERY;
         }
-        if Instant::now() >= self.store_at {
+        if runtime::now() >= self.store_at {
             self.store(context).await;
         }
         self.ask(context, BTreeMap::new());
@@ -107,7 +107,7 @@ impl Feeds {
             ready.map_or(Poll::Pending, |ready| Poll::Ready(Some(ready)))
         });
         let time_to_list = async {
-            Timer::at(self.list_at).await;
+            runtime::sleep_until(self.list_at).await;
             None
         };
         let Some((at, response)) = answered.or(time_to_list).await else { return Ok(()) };
@@ -123,7 +123,8 @@ impl Feeds {
             }
         }
         if has_failed {
-            self.list_at = Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
+            self.list_at = runtime::now();
             return Ok(());
         }
         let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
@@ -209,7 +210,7 @@ impl Feeds {
         }
         context.until(|hub| hub.are_notices_stored()).await;
         context.peek().set_feeds_pin(None);
-        self.store_at = Instant::now() + STORE_EVERY;
+        self.store_at = runtime::now() + STORE_EVERY;
     }
 
     fn end_import(&mut self, context: &Context) {
@@ -219,13 +220,13 @@ impl Feeds {
         }
         let is_behind = |feed: &Feed| feed.purpose == Purpose::Import && feed.is_behind;
         if hub.notices().is_legacy_present() || self.by_key.values().any(is_behind) {
-            self.legacy_seen_at = Instant::now();
+            self.legacy_seen_at = runtime::now();
         }
         let nodes: Vec<_> = hub.elsewhere().nodes().collect();
         let is_any_legacy = nodes.into_iter().any(|node| hub.notices().is_legacy(node));
         let patience = if is_any_legacy { IMPORT_AFTER_ABSENCE } else { IMPORT_AFTER_UPGRADE };
         drop(hub);
-        if self.legacy_seen_at.elapsed() > patience {
+        if runtime::elapsed(self.legacy_seen_at) > patience {
             context.hub().notices().stop_importing();
         }
     }

@@ -5,6 +5,7 @@
 use crate::client::{Broker, Client, CommittedOffset, Error, GroupTimeouts, Membership, forgive};
 use crate::mqtt::delivery::LOG;
 use crate::mqtt::delivery::stripes::Stripes;
+use crate::runtime;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
@@ -45,7 +46,7 @@ impl Joined {
     /// Whether it stands for so many clients that the messages have to be divided again.
     fn is_outgrown(&self, clients: usize) -> bool {
         self.stripes != Stripes::ALL
-            && self.at.elapsed() > WEIGHED_EVERY
+            && runtime::elapsed(self.at) > WEIGHED_EVERY
             && clients.abs_diff(self.clients) * 4 > self.clients
     }
 }
@@ -53,17 +54,17 @@ impl Joined {
 impl Member {
     pub fn new(client: Client, group: &str) -> Member {
         let membership = Membership::outside(group);
-        Member { client, membership, joined: None, heartbeat_due: Instant::now() }
+        Member { client, membership, joined: None, heartbeat_due: runtime::now() }
     }
 
     /// Sends the heartbeat that is due. `false`: it has to join, for the first time or again.
     pub async fn stays(&mut self, clients: usize) -> Result<bool, Error> {
         let Some(joined) = &self.joined else { return Ok(false) };
         if !joined.is_outgrown(clients) {
-            if Instant::now() < self.heartbeat_due {
+            if runtime::now() < self.heartbeat_due {
                 return Ok(true);
             }
-            self.heartbeat_due = Instant::now() + HEARTBEAT;
+            self.heartbeat_due = runtime::now() + HEARTBEAT;
             match self.client.heartbeat(&self.membership).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Ok(true),
@@ -86,7 +87,7 @@ impl Member {
             }
         };
         let stripes = client.retry(Broker::Group(&group), join).await?;
-        let at = Instant::now();
+        let at = runtime::now();
         self.joined = Some(Joined { clients, at, stripes });
         self.heartbeat_due = at + HEARTBEAT;
         Ok(stripes)

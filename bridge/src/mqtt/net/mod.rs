@@ -26,6 +26,8 @@ pub(super) mod clients;
 pub(super) mod context;
 pub(super) mod copier;
 mod feeds;
+#[cfg(test)]
+mod inspect;
 mod membership;
 mod produce;
 pub(super) mod reactor;
@@ -40,22 +42,25 @@ mod takeover;
 mod unfinished;
 mod websocket;
 
+use self::clients::Look;
 use self::context::Context;
 use self::reactor::{Reactor, Ready, TRANSPORTS};
 use self::signal::Signal;
 use super::clock::Clock;
 use super::hub::Hub;
 use super::websocket::Guard;
+use crate::LocalNode;
 use crate::ingest::LOCAL;
+use crate::runtime;
 use crate::slab::Key;
 use crate::tls::Acceptor;
-use smol::Timer;
+use async_channel::Receiver;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// The least time between two ticks.
 const TICK_GAP: Duration = Duration::from_millis(100);
@@ -102,6 +107,17 @@ impl Net {
             tick: Signal::default(),
             tick_at: Cell::new(None),
         })
+    }
+
+    /// Starts the tasks that serve the connections and carry their records to the nodes.
+    pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, looked: Receiver<Look>) {
+        self.connect_brokers();
+        self.context.spawn(self.clone().follow_changes());
+        self.context.spawn(self.clone().local_broker(LOCAL, local));
+        self.context.spawn(self.clone().serve());
+        self.context.spawn(self.clone().look_after());
+        self.context.spawn(self.clone().watch_rights());
+        self.context.spawn(clients::answer(self.context.clone(), looked));
     }
 
     /// Runs the thread until `task` is done.
@@ -165,7 +181,7 @@ impl Net {
 
     /// Gives a connection its socket.
     pub fn register(&self, key: Key, socket: TcpStream) -> io::Result<()> {
-        let (mut hub, now) = (self.hub.borrow_mut(), Instant::now());
+        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
         if let Err(error) = self.reactor.add_connection(&socket, key) {
             hub.closed(key, now);
             return Err(error);
@@ -195,7 +211,7 @@ impl Net {
             self.tick_at.set(next.map(|next| next.max(clock.now + Duration::from_secs(1))));
             self.settle();
             let due = || self.tick_at.get().map(|at| at.max(clock.now + TICK_GAP));
-            while due().is_none_or(|at| at > Instant::now()) {
+            while due().is_none_or(|at| at > runtime::now()) {
                 self.tick.wait_until(due()).await;
             }
         }
@@ -203,8 +219,8 @@ impl Net {
 
     pub async fn watch_rights(self: Rc<Net>) {
         loop {
-            Timer::after(RIGHTS_EVERY).await;
-            let has_changed = self.hub.borrow_mut().look_at_rights(Instant::now());
+            runtime::sleep(RIGHTS_EVERY).await;
+            let has_changed = self.hub.borrow_mut().look_at_rights(runtime::now());
             if has_changed {
                 self.settle();
             }
@@ -214,6 +230,5 @@ impl Net {
 
 /// What the clocks say now.
 pub(super) fn clock() -> Clock {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Clock { now: Instant::now(), wall_ms: wall.as_millis() as i64 }
+    Clock { now: runtime::now(), wall_ms: runtime::wall_ms() }
 }

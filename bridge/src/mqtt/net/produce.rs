@@ -6,12 +6,12 @@
 use super::Net;
 use super::clock;
 use crate::ingest::Ingest;
+use crate::runtime;
 use crate::{LocalNode, MemoryConnection};
 use futures_lite::future;
-use smol::Timer;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_core::types::NodeId;
 
 /// Before a connection that has ended is opened again.
@@ -27,7 +27,7 @@ impl Net {
             let connection = local.connect();
             self.carry(broker, &connection).await;
             self.disconnected(broker);
-            Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
     }
 
@@ -60,7 +60,7 @@ impl Net {
             };
             future::or(serve, self.look_at(broker)).await;
             self.disconnected(broker);
-            Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
     }
 
@@ -71,7 +71,7 @@ impl Net {
     }
 
     fn disconnected(&self, broker: usize) {
-        self.hub.borrow_mut().ingest().disconnected(broker, Instant::now());
+        self.hub.borrow_mut().ingest().disconnected(broker, runtime::now());
         self.settle();
     }
 
@@ -109,7 +109,7 @@ impl Net {
         if !ingest.has_request(broker) {
             return false;
         }
-        let later = ingest.sends_at(broker).filter(|at| *at > Instant::now());
+        let later = ingest.sends_at(broker).filter(|at| *at > runtime::now());
         later.into_iter().for_each(|at| self.reactor.wake_at(at));
         later.is_none()
     }
@@ -134,8 +134,8 @@ impl Net {
     /// Returns when the connection to a broker is to be closed.
     async fn look_at(&self, broker: usize) {
         loop {
-            Timer::after(LOOK).await;
-            let given_up = self.hub.borrow_mut().ingest().look_at(broker, Instant::now());
+            runtime::sleep(LOOK).await;
+            let given_up = self.hub.borrow_mut().ingest().look_at(broker, runtime::now());
             self.settle();
             if given_up {
                 return;

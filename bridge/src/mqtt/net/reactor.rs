@@ -7,6 +7,7 @@
 //! edge-triggered, and only the node's answers come from another thread. Timers stay with
 //! `async-io`, as there are few, but for one that may be set for each message.
 
+use crate::runtime;
 use crate::slab::Key;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -124,8 +125,12 @@ impl Reactor {
         if self.timer_at.get().is_some_and(|set| set <= at) {
             return;
         }
+        #[cfg(test)]
+        if runtime::simulated::now().is_some() {
+            return self.timer_at.set(Some(at));
+        }
         // A timer of 0 is none.
-        let left = at.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1));
+        let left = at.saturating_duration_since(runtime::now()).max(Duration::from_nanos(1));
         let Ok(it_value) = Timespec::try_from(left) else { return };
         let it_interval = Timespec::default();
         let timer = Itimerspec { it_interval, it_value };
@@ -133,6 +138,12 @@ impl Reactor {
             Ok(_) => self.timer_at.set(Some(at)),
             Err(error) => log::error!("mqtt: setting a timer: {error}"),
         }
+    }
+
+    /// The time that [`Reactor::wake_at`] has asked for. In a simulation no kernel timer is set.
+    #[cfg(test)]
+    pub fn timer_at(&self) -> &Cell<Option<Instant>> {
+        &self.timer_at
     }
 
     /// From now on until the socket is closed, each change to readable or writable is told.

@@ -7,6 +7,7 @@ use crate::client::{Client, Error, OwnedRecord};
 use crate::mqtt::delivery::Ends;
 use crate::mqtt::hub::restore::Restored;
 use crate::mqtt::session;
+use crate::runtime;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 
@@ -16,13 +17,13 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 /// Reads everything back; tries until it can. Partitions whose gateways are away are waited for a
 /// while only: nobody could publish until they are back.
 pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
-    let patience = Instant::now() + AWAY_MAX;
+    let patience = runtime::now() + AWAY_MAX;
     loop {
         match restore_once(client, node, patience).await {
             Ok(restored) => return restored,
             Err(error) => log::warn!("mqtt: reading the sessions: {error}; trying again"),
         }
-        smol::Timer::after(Duration::from_millis(100)).await;
+        runtime::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -52,7 +53,7 @@ pub(crate) async fn find_publishes(
     for ((topic, index), offset) in restored.positions() {
         let each = |record| restored.publish(&topic, &record);
         match client.read_to_end(&topic, index, Some(offset), each).await {
-            Err(error) if Instant::now() > patience => log::warn!(
+            Err(error) if runtime::now() > patience => log::warn!(
                 "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the start may be \
                  stored twice"
             ),
@@ -72,7 +73,7 @@ pub(super) async fn upgrade(
     (mut ends, log_end): (Ends, i64),
 ) {
     let Some(named) = restored.legacy_topics() else { return };
-    let patience = Instant::now() + AWAY_MAX;
+    let patience = runtime::now() + AWAY_MAX;
     for topic in all_topics(context.client()).await {
         if !named.contains(&topic.name) && !context.peek().has_rule_for(&topic.name) {
             continue;

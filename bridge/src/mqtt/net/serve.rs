@@ -6,15 +6,15 @@
 use super::{Net, READ_BYTES, clock};
 use crate::mqtt::connection::login::Login;
 use crate::mqtt::connection::{Connection, Server, silence_ends};
+use crate::runtime;
 use crate::slab::Key;
 use crate::tls;
 use futures_lite::future;
-use smol::Timer;
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::net::Shutdown;
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_core::auth::Principal;
 
 /// So many connections have their turn before they are written what they are owed, and before other
@@ -124,7 +124,7 @@ impl Net {
             None => return,
             Some(Event::Over) => false,
             Some(Event::Writable) => {
-                self.hub.borrow_mut().write(key, Instant::now());
+                self.hub.borrow_mut().write(key, runtime::now());
                 true
             }
             Some(Event::Unblocked) => self.with_kept(key, |net, kept| {
@@ -253,17 +253,17 @@ impl Net {
             drop(hub);
             return self.context.spawn(self.clone().linger(key));
         }
-        hub.closed(key, Instant::now());
+        hub.closed(key, runtime::now());
     }
 
     async fn linger(self: Rc<Net>, key: Key) {
         let stops = self.hub.borrow_mut().connections().is_stopping();
         let patience = if stops { STOPPING_PATIENCE } else { Duration::from_secs(1) };
         let patience = async {
-            Timer::after(patience).await;
+            runtime::sleep(patience).await;
         };
         future::or(future::poll_fn(|cx| self.poll_end(cx, key)), patience).await;
-        self.hub.borrow_mut().closed(key, Instant::now());
+        self.hub.borrow_mut().closed(key, runtime::now());
         self.settle();
     }
 

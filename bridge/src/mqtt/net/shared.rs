@@ -27,8 +27,8 @@ use crate::client::{Broker, Client, CommittedOffset, Error, FetchFrom};
 use crate::mqtt::delivery::LOG;
 use crate::mqtt::delivery::groups::shared_filter;
 use crate::mqtt::notices::Cursor;
+use crate::runtime;
 use futures_lite::future;
-use smol::Timer;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
@@ -61,7 +61,7 @@ struct Group<'a> {
 
 /// Serves a shared subscription until it has no members here.
 pub(super) async fn serve(context: &Context, name: &str) {
-    let group = Group { context, name, begun: Instant::now(), copies: Cell::new(false) };
+    let group = Group { context, name, begun: runtime::now(), copies: Cell::new(false) };
     while group.is_wanted() {
         let Err(error) = group.serve().await else { continue };
         match error.code() {
@@ -75,7 +75,7 @@ pub(super) async fn serve(context: &Context, name: &str) {
             Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => group.admit(),
             _ => log::warn!("mqtt: shared subscription {name}: {error}; trying again"),
         }
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
     context.hub().delivery().groups_mut().end(name);
 }
@@ -86,7 +86,7 @@ impl Group<'_> {
         let mut hub = self.context.peek();
         let groups = hub.delivery().groups();
         groups.members_count(self.name) > 0
-            || !groups.is_over(self.name) && self.begun.elapsed() < PATIENCE
+            || !groups.is_over(self.name) && runtime::elapsed(self.begun) < PATIENCE
     }
 
     /// Lets in the clients that wait for the group.
@@ -120,9 +120,9 @@ impl Group<'_> {
     /// Until the group has no members here. A group without an offset begins at `first`.
     async fn take_part(&self, member: &mut Member, first: i64) -> Result<(), Error> {
         let (context, name) = (self.context, self.name);
-        let mut committed_at = Instant::now();
+        let mut committed_at = runtime::now();
         while self.is_wanted() {
-            let clients = context.peek().delivery().groups().weight(name, Instant::now());
+            let clients = context.peek().delivery().groups().weight(name, runtime::now());
             if !member.stays(clients).await? {
                 self.settle(member).await;
                 let stripes = member.join(clients).await?;
@@ -135,12 +135,12 @@ impl Group<'_> {
                 self.copies.set(stripes.to_bits() & 1 == 1);
                 self.admit();
             }
-            if committed_at.elapsed() >= COMMIT_EVERY {
+            if runtime::elapsed(committed_at) >= COMMIT_EVERY {
                 self.commit(member).await?;
                 self.store().await;
-                committed_at = Instant::now();
+                committed_at = runtime::now();
             }
-            Timer::after(CHECK_EVERY).await;
+            runtime::sleep(CHECK_EVERY).await;
         }
         self.commit(member).await
     }
@@ -150,7 +150,7 @@ impl Group<'_> {
         if !self.context.peek().notices().groups().contains(self.name) {
             self.context.hub().notices().write_group(self.name, true);
             let is_stored = self.context.until(|hub| hub.notices().groups().contains(self.name));
-            future::or(is_stored, async { _ = Timer::after(COMMIT_EVERY).await }).await;
+            future::or(is_stored, async { _ = runtime::sleep(COMMIT_EVERY).await }).await;
         }
     }
 
@@ -168,9 +168,9 @@ impl Group<'_> {
 
     /// Gives members a moment to acknowledge what they have before the messages are divided again.
     async fn settle(&self, member: &Member) {
-        let until = Instant::now() + SETTLED_WITHIN;
+        let until = runtime::now() + SETTLED_WITHIN;
         let is_settled = |hub: &mut crate::mqtt::hub::Hub| {
-            hub.delivery().groups_mut().pause(self.name) || Instant::now() >= until
+            hub.delivery().groups_mut().pause(self.name) || runtime::now() >= until
         };
         self.context.until(is_settled).await;
         if let Err(error) = self.commit(member).await {
@@ -184,7 +184,7 @@ impl Group<'_> {
         let mut ranges = Vec::new();
         for from in committed.iter().filter(|committed| committed.topic != LOG) {
             let end =
-                end_of(context, (&from.topic, from.partition), Instant::now() + PATIENCE).await;
+                end_of(context, (&from.topic, from.partition), runtime::now() + PATIENCE).await;
             ranges.extend(end.map(|end| (from, end)));
         }
         if ranges.is_empty() {

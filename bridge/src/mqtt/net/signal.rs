@@ -1,7 +1,7 @@
 //! Wakes one task of the MQTT thread from another.
 
+use crate::runtime;
 use futures_lite::future;
-use smol::Timer;
 use std::cell::{Cell, RefCell};
 use std::task::{Poll, Waker};
 use std::time::Instant;
@@ -38,7 +38,7 @@ impl Signal {
             None => self.wait().await,
             Some(deadline) => {
                 let timer = async {
-                    Timer::at(deadline).await;
+                    runtime::sleep_until(deadline).await;
                 };
                 future::or(self.wait(), timer).await;
             }

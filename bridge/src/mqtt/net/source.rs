@@ -12,18 +12,19 @@ use super::Net;
 use super::context::Context;
 use crate::client::{Error, OwnedRecord};
 use crate::mqtt::session::sources::{Hello, Record, Source, TOPIC};
+use crate::runtime;
 use crate::tls::client::{Trust, advice, server_name};
 use async_channel::{Receiver, Sender};
 use futures_lite::future;
 use futures_rustls::TlsConnector;
 use rustix::net::sockopt;
-use smol::{Async, Task, Timer};
+use smol::{Async, Task};
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The pause between connections doubles up to the maximum, until a connection is stable.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
     let (mut starting, mut pause) = (publishes.then_some(starting), PAUSE);
     loop {
         let Ok(first) = site_if_first(context).await else {
-            Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
             continue;
         };
         context.peek().counters().source(number, |status| status.standby = first.is_none());
@@ -69,7 +70,7 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
             let exists = context.until(|hub| hub.has_source_session(number));
             if starting.is_none() || within(PAUSE, exists).await.is_some() {
                 starting = None;
-                Timer::after(CHECK_EVERY).await;
+                runtime::sleep(CHECK_EVERY).await;
             }
             continue;
         };
@@ -79,7 +80,7 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
         if let Some(_starting) = starting.take() {
             within(SYNC_TIMEOUT, context.until(|hub| hub.is_source_session_durable(number))).await;
         }
-        let begun = Instant::now();
+        let begun = runtime::now();
         let result = match read_record(context, name).await {
             Ok(record) => {
                 let record = record.unwrap_or_else(|| Record::new(name, &site, is_upgraded));
@@ -88,14 +89,14 @@ pub(crate) async fn run(net: Rc<Net>, number: usize, is_upgraded: bool, starting
             Err(error) => Err(io::Error::other(error.to_string())),
         };
         let error = result.err().map(|error| error.to_string());
-        let error = context.peek().sources().on_ended(number, error, Instant::now());
-        if begun.elapsed() > STABLE_AFTER {
+        let error = context.peek().sources().on_ended(number, error, runtime::now());
+        if runtime::elapsed(begun) > STABLE_AFTER {
             pause = PAUSE;
         }
         log::warn!("mqtt: source \"{name}\": {error}; connecting again in {} s", pause.as_secs());
         // Up to a quarter more, so that gateways that lost the same broker do not return together.
         let jitter = context.peek().random() % (pause.as_millis() as u64 / 4 + 1);
-        Timer::after(pause + Duration::from_millis(jitter)).await;
+        runtime::sleep(pause + Duration::from_millis(jitter)).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
@@ -108,12 +109,12 @@ async fn prepare_session(context: &Context, number: usize) {
         within(SYNC_TIMEOUT, context.sync()).await;
         claim_session(context, number).await;
     }
-    context.hub().subscribe_source(number, Instant::now());
+    context.hub().subscribe_source(number, runtime::now());
 }
 
 async fn claim_session(context: &Context, number: usize) {
     while !context.hub().claim_source_session(number) {
-        Timer::after(Duration::from_millis(20)).await;
+        runtime::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -146,16 +147,16 @@ async fn serve(
     let socket = connect(source).await?;
     let (socket, tls) = match &source.tls {
         Some(trust) => step(tunnel(&source.host, trust, socket)).await?,
-        None => (socket.into_inner()?, smol::spawn(async { Ok(()) })),
+        None => (socket.into_inner()?, runtime::spawn(async { Ok(()) })),
     };
     let hello = Hello { record, site, password: &password };
-    let (key, closed) = net.context.hub().source_connected(number, hello, Instant::now());
+    let (key, closed) = net.context.hub().source_connected(number, hello, runtime::now());
     net.register(key, socket)?;
     let hand_over = async {
         while !matches!(site_if_first(&net.context).await, Ok(None)) {
-            Timer::after(CHECK_EVERY).await;
+            runtime::sleep(CHECK_EVERY).await;
         }
-        net.context.hub().source_leaves(key, Instant::now());
+        net.context.hub().source_leaves(key, runtime::now());
         future::pending().await
     };
     future::or(async { _ = closed.recv().await }, hand_over).await;
@@ -165,6 +166,10 @@ async fn serve(
 
 /// Tries the addresses of the broker in turn.
 async fn connect(source: &Source) -> io::Result<Async<TcpStream>> {
+    #[cfg(test)]
+    if let Some(socket) = runtime::simulated::connect().await {
+        return Async::new(socket);
+    }
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
     for address in step(async_net::resolve((&*source.host, source.port))).await? {
         match step(Async::<TcpStream>::connect(address)).await {
@@ -188,7 +193,7 @@ async fn step<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
 
 async fn within<T>(limit: Duration, task: impl Future<Output = T>) -> Option<T> {
     let late = async {
-        Timer::after(limit).await;
+        runtime::sleep(limit).await;
         None
     };
     future::or(async { Some(task.await) }, late).await

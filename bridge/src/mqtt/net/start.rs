@@ -10,8 +10,8 @@ use crate::mqtt::delivery::{Ends, LOG};
 use crate::mqtt::hub::Tail;
 use crate::mqtt::notices::{Cursor, Position};
 use crate::rules::matches_pattern;
+use crate::runtime;
 use futures_lite::future;
-use smol::Timer;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ pub(crate) async fn start(context: &Rc<Context>) {
     let found = join_all(internal.iter().map(|wanted| topics::open_by_all_means(client, wanted)));
     let ((), found) = future::zip(create_rule_topics(context), found).await;
     for (wanted, found) in internal.iter().zip(found) {
-        context.hub().ingest().opened(wanted.topic, &found, Instant::now());
+        context.hub().ingest().opened(wanted.topic, &found, runtime::now());
     }
     let mut restored = restore::restore(client, node).await;
     tails::catch_up(context, Tail::Notices).await;
@@ -38,14 +38,14 @@ pub(crate) async fn start(context: &Rc<Context>) {
             Ok(end) => break end,
             Err(error) => log::warn!("mqtt: {error}; trying again"),
         }
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     };
     let topics = all_topics(client).await;
     context.hub().start(topics.iter().map(|topic| topic.name.as_str()), log_end);
     takeover::learn_others(context, &topics).await;
     let ends = place_feeds(context, &topics, log_end).await;
     restore::upgrade(context, &mut restored, (ends, log_end)).await;
-    context.hub().restored(restored, Instant::now());
+    context.hub().restored(restored, runtime::now());
     unfinished::learn(context).await;
     spawn_tasks(context);
 }
@@ -83,7 +83,7 @@ async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends 
         let notices = hub.notices();
         (notices.is_legacy_present() || notices.has_importer(), !notices.has_importer())
     };
-    let (mut ends, patience) = (Ends::new(), Instant::now() + AWAY_MAX);
+    let (mut ends, patience) = (Ends::new(), runtime::now() + AWAY_MAX);
     for topic in topics {
         let name = topic.name.as_str();
         let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
@@ -133,11 +133,11 @@ pub(super) async fn end_of(
         let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
         match found {
             Ok(end) => return Some(end.max(0)),
-            Err(error) if Instant::now() > patience || !error.is_retriable() => {
+            Err(error) if runtime::now() > patience || !error.is_retriable() => {
                 log::warn!("mqtt: {error}: subscribers may miss messages or get them twice");
                 return None;
             }
-            Err(_) => _ = Timer::after(PAUSE).await,
+            Err(_) => runtime::sleep(PAUSE).await,
         }
     }
 }

@@ -4,9 +4,9 @@ use super::clock;
 use super::context::{Context, fetch_one, log_start};
 use crate::client::{Client, Error, FetchFrom};
 use crate::mqtt::hub::Tail;
-use smol::Timer;
+use crate::runtime;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a fetch waits for records. On a site, each answer renews the lease of the notices.
 const SITE_WAIT: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
             Ok(()) => pause = PAUSE,
             Err(error) => {
                 log::debug!("mqtt: {error}");
-                Timer::after(pause).await;
+                runtime::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
         }
@@ -47,21 +47,21 @@ pub(super) async fn catch_up(context: &Context, tail: Tail) {
         };
         if let Err(error) = result {
             log::warn!("mqtt: {error}; trying again");
-            Timer::after(PAUSE_MAX).await;
+            runtime::sleep(PAUSE_MAX).await;
             end = None;
         }
     }
 }
 
 async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
-    let (topic, asked) = (tail.topic(), Instant::now());
+    let (topic, asked) = (tail.topic(), runtime::now());
     let offset = context.peek().tail_offset(tail);
     let from = FetchFrom { topic: topic.clone(), partition: 0, offset };
     let fetched = fetch_one(client, from, wait, FETCH_BYTES).await?;
     if fetched.error_code.is_error() {
         let offsets = log_start(client, (&topic, 0)).await?..client.log_end(&topic, 0).await?;
         context.hub().tail_moved(tail, offsets, clock());
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     } else {
         context.hub().tail_read(tail, &fetched, asked, clock());
     }

@@ -10,10 +10,10 @@ use crate::mqtt::hub::restore::{Restored, epoch_of};
 use crate::mqtt::hub::takeover::{Entry, ToRead};
 use crate::mqtt::session;
 use crate::mqtt::session::SessionRecord;
-use smol::Timer;
+use crate::runtime;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weir_core::types::NodeId;
 
 /// How often the site's gateways are listed.
@@ -38,7 +38,7 @@ async fn open(context: &Context, node: NodeId) -> Option<PartitionHandle> {
     };
     let found = topics::open(context.client(), &wanted).await.ok()?;
     let mut hub = context.hub();
-    hub.ingest().opened(wanted.topic, &found, Instant::now());
+    hub.ingest().opened(wanted.topic, &found, runtime::now());
     Some(hub.ingest().place(wanted.topic, b""))
 }
 
@@ -46,7 +46,7 @@ async fn open(context: &Context, node: NodeId) -> Option<PartitionHandle> {
 pub(super) async fn learn_others(context: &Context, topics: &[Topic]) {
     let Ok(cluster) = context.client().cluster(Some(&[])).await else { return };
     let mut nodes = present(&cluster);
-    context.hub().notices().set_present(&nodes, Instant::now());
+    context.hub().notices().set_present(&nodes, runtime::now());
     for topic in topics {
         let node = topic.name.strip_prefix(session::TOPIC_PREFIX).and_then(|it| it.parse().ok());
         nodes.extend(node.map(NodeId));
@@ -75,7 +75,7 @@ pub(super) async fn watch_site(context: Rc<Context>) {
     known.into_iter().for_each(follow);
     let client = context.new_client();
     loop {
-        Timer::after(LIST_EVERY).await;
+        runtime::sleep(LIST_EVERY).await;
         let Ok(cluster) = client.cluster(Some(&[])).await else { continue };
         let present = present(&cluster);
         for node in &present {
@@ -94,7 +94,7 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
         ToRead::Session(entry) => {
             let record = session_at(context, &entry).await;
             if record.is_none() {
-                Timer::after(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
             context.hub().session_read(client_id, record, clock());
         }
@@ -118,7 +118,7 @@ async fn complete(context: &Context, client_id: &Rc<str>, entry: &Entry, record:
             Ok(_) => break,
             Err(error) => log::warn!("mqtt: {error}; trying again"),
         }
-        Timer::after(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
     if is_subscriber {
         // Its offsets may lie beyond what this gateway has read.
@@ -126,12 +126,12 @@ async fn complete(context: &Context, client_id: &Rc<str>, entry: &Entry, record:
     }
     let log_end = context.peek().delivery().log_durable();
     restore::upgrade(context, &mut restored, (Default::default(), log_end)).await;
-    let patience = Instant::now() + LIST_EVERY;
+    let patience = runtime::now() + LIST_EVERY;
     if let Err(error) = restore::find_publishes(client, &mut restored, patience).await {
         log::warn!("mqtt: {error}: QoS 2 publishes of \"{client_id}\" may be stored twice");
     }
     if let Some((record, found)) = restored.into_one() {
-        context.hub().take_up(client_id, &record, &found, Instant::now());
+        context.hub().take_up(client_id, &record, &found, runtime::now());
     }
 }
 

@@ -7,7 +7,7 @@
 use super::context::Context;
 use crate::client::{Broker, CommittedOffset, Error};
 use crate::mqtt::delivery::LOG;
-use smol::Timer;
+use crate::runtime;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -52,7 +52,7 @@ pub(super) async fn learn(context: &Context) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    let (group, patience) = (group(context.peek().ingest().node()), Instant::now() + AWAY_MAX);
+    let (group, patience) = (group(context.peek().ingest().node()), runtime::now() + AWAY_MAX);
     let learn = async || {
         let log_end = context.peek().delivery().log_end();
         match committed(context, &group).await? {
@@ -63,11 +63,11 @@ pub(super) async fn learn(context: &Context) {
         Ok::<(), Error>(())
     };
     while let Err(error) = learn().await {
-        if Instant::now() > patience {
+        if runtime::now() > patience {
             return log::warn!("mqtt: {error}: clients may miss what downlinks had sent them");
         }
         log::warn!("mqtt: {error}; trying again");
-        Timer::after(CHECK_EVERY / 10).await;
+        runtime::sleep(CHECK_EVERY / 10).await;
     }
 }
 
@@ -77,20 +77,20 @@ pub(super) async fn run(context: Rc<Context>) {
         return;
     }
     let own = group(context.peek().ingest().node());
-    let (mut last, mut last_at, mut last_bytes) = (None, Instant::now(), 0);
-    let (mut away, mut lost_at) = (BTreeMap::new(), Some(Instant::now()));
+    let (mut last, mut last_at, mut last_bytes) = (None, runtime::now(), 0);
+    let (mut away, mut lost_at) = (BTreeMap::new(), Some(runtime::now()));
     loop {
-        Timer::after(CHECK_EVERY).await;
+        runtime::sleep(CHECK_EVERY).await;
         if find_lost(&context, &mut away).await {
-            lost_at = Some(Instant::now());
+            lost_at = Some(runtime::now());
         }
-        if lost_at.take_if(|at| at.elapsed() > RETURN_WITHIN).is_some() {
+        if lost_at.take_if(|at| runtime::elapsed(*at) > RETURN_WITHIN).is_some() {
             context.hub().delivery().clients_have_returned();
         }
         let (finished, bytes) = {
             let mut hub = context.peek();
             // Clients that are told that the gateway stops come back for the rest.
-            if last_at.elapsed() < COMMIT_EVERY || hub.connections().is_stopping() {
+            if runtime::elapsed(last_at) < COMMIT_EVERY || hub.connections().is_stopping() {
                 continue;
             }
             let delivery = hub.delivery();
@@ -100,7 +100,7 @@ pub(super) async fn run(context: Rc<Context>) {
         };
         let Some(offset) = finished else { continue };
         if last != finished {
-            last_at = Instant::now();
+            last_at = runtime::now();
             if let Err(error) = context.client().commit(&own, &[in_log(offset)]).await {
                 log::debug!("mqtt: {error}");
                 continue;
@@ -122,12 +122,12 @@ async fn find_lost(context: &Context, away: &mut BTreeMap<NodeId, Option<Instant
             None => {
                 let Ok(from) = committed(context, &group).await else { continue };
                 if let Some(from) = from {
-                    context.hub().clients_return(from, Instant::now().checked_sub(NOTICED_WITHIN));
+                    context.hub().clients_return(from, runtime::now().checked_sub(NOTICED_WITHIN));
                     is_new = true;
                 }
-                away.insert(node, Some(Instant::now()));
+                away.insert(node, Some(runtime::now()));
             }
-            Some(Some(since)) if since.elapsed() > RETURN_WITHIN => {
+            Some(Some(since)) if runtime::elapsed(*since) > RETURN_WITHIN => {
                 let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
                 if context.client().request(Broker::Group(&group), &request).await.is_ok() {
                     away.insert(node, None);

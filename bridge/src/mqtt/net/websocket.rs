@@ -3,10 +3,10 @@
 use super::Net;
 use crate::mqtt::packet::Refusal;
 use crate::mqtt::websocket::{Frames, handshake};
+use crate::runtime;
 use crate::slab::Key;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 impl Net {
     /// Appends what has come to the request, and answers that when it is complete. Whether there
@@ -31,7 +31,7 @@ impl Net {
             connection.frames = Some(Box::new(Frames::after(&answer.bytes)));
         } else {
             hub.counters().refused.fetch_add(1, Relaxed);
-            hub.end(key, Instant::now());
+            hub.end(key, runtime::now());
         }
         true
     }
@@ -39,7 +39,7 @@ impl Net {
     /// Whether a WebSocket was closed, or broke the protocol: then its connection ends here, after
     /// all that came before was taken.
     pub(super) fn websocket_is_over(&self, key: Key) -> bool {
-        let (mut hub, now) = (self.hub.borrow_mut(), Instant::now());
+        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
         let frames = hub.connections().get(key).and_then(|connection| connection.frames.as_ref());
         let Some(closed) = frames.and_then(|frames| frames.closed()) else { return false };
         match closed.fault {
