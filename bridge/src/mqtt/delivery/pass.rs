@@ -244,6 +244,8 @@ impl Delivery {
         }
         // A sixteenth more than necessary is dropped, or each new message would cause a read.
         let max = self.limits.bytes - if reader.dropped > 0 { self.limits.bytes / 16 } else { 0 };
+        // The messages in memory are older, so they go first.
+        super::upkeep::drop_excess(subscriber, self.limits.bytes, &mut self.outlet);
         let is_excess = subscriber.queue.tally().bytes > max;
         let held = subscriber.queue.memory_bytes();
         if !is_excess && !self.outlet.capacity.admits_read(subscriber, held, size) {
