@@ -72,7 +72,14 @@ impl Hub {
         let topic = wanted.topic;
         let is_done = match result {
             Ok(found) => {
+                let places = self.ingest.places(topic);
+                let ends: Vec<_> = places.map(|place| (place, self.ingest.end(place))).collect();
                 self.ingest.opened(topic, &found, now);
+                for (place, end) in ends {
+                    if self.ingest.end(place) < end {
+                        self.renew_positions(place);
+                    }
+                }
                 true
             }
             Err(error) if error.is_retriable() && self.ingest.goes_on(topic, now) => true,

@@ -297,4 +297,14 @@ impl Hub {
         self.sessions.mark_dirty(is_new.then_some(session_key));
         is_durable && !is_new
     }
+
+    /// Has the sessions' positions in a partition stored again, because its topic was created anew.
+    /// A start would otherwise search beyond the publishes that go there now.
+    pub(super) fn renew_positions(&mut self, place: PartitionHandle) {
+        let all = self.sessions.iter();
+        let stale = all.filter(|(_, session)| session.positions.iter().any(|it| it.place == place));
+        for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.sessions.mark_dirty(Some(key));
+        }
+    }
 }
