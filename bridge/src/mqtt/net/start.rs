@@ -46,7 +46,7 @@ pub(crate) async fn start(context: &Rc<Context>) {
     let ends = place_feeds(context, &topics, log_end).await;
     restore::upgrade(context, &mut restored, (ends, log_end)).await;
     context.hub().restored(restored, runtime::now());
-    unfinished::learn(context).await;
+    unfinished::learn(context, &topics).await;
     spawn_tasks(context);
 }
 

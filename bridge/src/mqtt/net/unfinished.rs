@@ -4,8 +4,10 @@
 //! A gateway that starts reads its own group, and all gateways read that of one that is lost. A
 //! minute later it is deleted, so that a gateway that comes back after a week sends nothing old.
 
-use super::context::Context;
-use crate::client::{Broker, CommittedOffset, Error};
+use super::context::{Context, offset_at};
+use super::copier::Purpose;
+use super::feeds;
+use crate::client::{Broker, CommittedOffset, Error, LATEST, Topic};
 use crate::mqtt::delivery::LOG;
 use crate::runtime;
 use std::collections::BTreeMap;
@@ -48,15 +50,18 @@ async fn committed(context: &Context, group: &str) -> Result<Option<i64>, Error>
 }
 
 /// Finds where the gateway was with its clients when it stopped.
-pub(super) async fn learn(context: &Context) {
+pub(super) async fn learn(context: &Context, topics: &[Topic]) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
     }
     let (group, patience) = (group(context.peek().ingest().node()), runtime::now() + AWAY_MAX);
+    let has_uncopied = has_uncopied(context, topics).await;
     let learn = async || {
         let log_end = context.peek().delivery().log_end();
         match committed(context, &group).await? {
-            Some(from) if from < log_end => context.hub().clients_return(from, None),
+            Some(from) if from < log_end || from == log_end && has_uncopied => {
+                context.hub().clients_return(from, None)
+            }
             Some(from) if from == log_end => {}
             _ => context.client().commit(&group, &[in_log(log_end)]).await?,
         }
@@ -69,6 +74,23 @@ pub(super) async fn learn(context: &Context) {
         log::warn!("mqtt: {error}; trying again");
         runtime::sleep(CHECK_EVERY / 10).await;
     }
+}
+
+/// Whether a standalone gateway stopped before it had copied all commands into the delivery log.
+/// It does so before their clients are back. On a site another gateway has taken that over.
+async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
+    for topic in topics.iter().filter(|_| !context.peek().notices().is_site()) {
+        let key = feeds::key(Purpose::Downlink, &topic.name);
+        let position = context.peek().notices().positions().get(&key).cloned();
+        let cursors = position.into_iter().flat_map(|position| position.partitions);
+        for (partition, cursor) in topic.partitions.iter().zip(cursors) {
+            let end = offset_at(context.client(), (&topic.name, partition.index), LATEST).await;
+            if end.is_ok_and(|end| end > cursor.next.max(cursor.live_from)) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Commits what connected clients have acknowledged, for ever.
