@@ -398,3 +398,6 @@ async fn wind_down(context: &Context) {
     };
     future::or(finish, patience).await;
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,8 +5,14 @@
 //! 10^8.
 
 use super::scram;
-use super::users::{Site, arrives, login};
-use super::world::{Logs, World, packet, publish, text};
+use super::seeds::seeds;
+use super::users::{Site, login};
+use super::wire::{packet, publish, text};
+use super::world::World;
+use crate::listen::Admitted;
+use crate::mqtt::clock::Clock;
+use crate::runtime;
+use crate::tls::MaybeTls;
 use std::net::{IpAddr, Ipv4Addr};
 use weir_core::auth::scram::{Login, Mechanism};
 use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
@@ -31,19 +37,22 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 /// The most that a client holds of the gateway while it sends this, as its socket would be read.
-fn cost(world: &mut World, bytes: &[u8]) -> usize {
-    let (clock, key) = (world.clock(), world.hub.accepted(world.now).unwrap());
-    assert!(arrives(&mut world.hub, key, ADDRESS));
+fn cost(world: &World, bytes: &[u8]) -> usize {
+    let hub = &mut *world.gateway(0).hub();
+    let clock = Clock { now: runtime::now(), wall_ms: runtime::wall_ms() };
+    let key = hub.accepted(clock.now).unwrap();
+    let place = Some(world.authority.pending().enter(ADDRESS).unwrap());
+    hub.arrived(key, ADDRESS, Admitted { tls: MaybeTls::default(), place });
     let (mut kept, mut rest, mut begun, mut most) = (Vec::new(), bytes, 0, 0);
     while !rest.is_empty() {
-        let room = world.hub.read_bytes_max(key, kept.len()).min(rest.len());
+        let room = hub.read_bytes_max(key, kept.len()).min(rest.len());
         kept.extend_from_slice(&rest[..room]);
         rest = &rest[room..];
-        let used = world.hub.bytes(key, &kept, clock);
+        let used = hub.bytes(key, &kept, clock);
         kept.drain(..used);
-        let asked = world.hub.next_login();
-        asked.iter().for_each(|ask| world.hub.checked(ask, false, clock.now));
-        let connection = world.hub.connections.get_mut(key).unwrap();
+        let asked = hub.next_login();
+        asked.iter().for_each(|ask| hub.checked(ask, false, clock.now));
+        let connection = hub.connections().get_mut(key).unwrap();
         if connection.has_ended() || !connection.peer.awaits_login() {
             assert!(connection.has_ended(), "let in by {bytes:x?}");
             break;
@@ -57,8 +66,7 @@ fn cost(world: &mut World, bytes: &[u8]) -> usize {
             break;
         }
     }
-    world.hub.closed(key, clock.now);
-    world.hub.dirty.clear();
+    hub.closed(key, clock.now);
     most
 }
 
@@ -66,13 +74,11 @@ fn cost(world: &mut World, bytes: &[u8]) -> usize {
 #[test]
 fn a_client_holds_16_kib_before_login() {
     let samples = samples();
-    let mut world = World::new(Logs::new());
-    world.knows(Site { users: &["ann"], ..Site::default() }.authority());
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
+    let mut world = World::new();
+    world.knows(&Site { users: &["ann"], ..Site::default() });
     let runs = if std::env::var_os("WEIR_TESTS_LONG").is_some() { 100_000 } else { 20 };
-    let from: u64 = number("SIM_FROM").unwrap_or(1);
-    for seed in from..from + number("SIM_RUNS").unwrap_or(runs) {
-        println!("SIM_FROM={seed}");
+    for seed in seeds(runs) {
+        println!("SIM_SEED={seed}");
         let mut rng = Rng::new(seed);
         for _ in 0..500 {
             let mut sent = Vec::new();
@@ -81,9 +87,10 @@ fn a_client_holds_16_kib_before_login() {
                 rng.mutate(&mut bytes);
                 sent.extend(bytes);
             }
-            let cost = cost(&mut world, &sent);
+            let cost = cost(&world, &sent);
             assert!(cost <= BEFORE_LOGIN_BYTES_MAX, "{cost} bytes");
         }
-        assert_eq!((world.hub.connections.len(), world.hub.sessions.len()), (0, 0));
+        let status = world.status();
+        assert_eq!((status.connections, status.sessions), (0, 0));
     }
 }

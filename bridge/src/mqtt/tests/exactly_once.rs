@@ -1,9 +1,12 @@
 //! QoS 2 across power cuts: a publish that is repeated is stored once, wherever the power was cut.
 
-use super::world::{Device, Logs, SESSIONS, World, connect, packets, publish, pubrel};
+use super::wire::{connect, packets, publish, pubrel};
+use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBCOMP, PUBREC};
 use crate::mqtt::session::{SessionRecord, exchange, parse_exchange};
 use std::collections::{BTreeMap, VecDeque};
+
+const SESSIONS: &str = "__mqtt_sessions-1";
 
 /// What a device has in flight: its own memory survives, as the protocol wants it.
 #[derive(Debug, Default)]
@@ -28,12 +31,11 @@ impl Ledger {
     /// Connects, repeats what is open, and goes on until all is done or the power is cut. One
     /// packet is taken at a time, so releases and publishes mix.
     fn run(&mut self, world: &mut World, v5: bool) {
-        let mut device = world.connection();
-        let mut inbox =
-            VecDeque::from(packets(&world.send(&mut device, &connect(v5, "dev", false))));
+        let device = world.connection();
+        let mut inbox = VecDeque::from(packets(&world.send(device, &connect(v5, "dev", false))));
         let mut bytes = self.repeats(v5);
         while self.done < MESSAGES {
-            inbox.extend(packets(&world.send(&mut device, &bytes)));
+            inbox.extend(packets(&world.send(device, &bytes)));
             match inbox.pop_front() {
                 Some((first, body)) => self.take(first, &body),
                 None => return,
@@ -96,91 +98,94 @@ fn topic(message: u32) -> &'static str {
     if message.is_multiple_of(2) { "even" } else { "odd" }
 }
 
+/// Runs the device until the power is cut after some steps. Returns whether it was.
+fn is_cut(world: &mut World, ledger: &mut Ledger, v5: bool, steps: usize) -> bool {
+    world.machine().steps_left = steps;
+    ledger.run(world, v5);
+    let is_cut = !world.machine().is_up();
+    // Both a kill and a power cut, which loses what was not flushed.
+    if steps.is_multiple_of(3) {
+        world.kill(0)
+    } else {
+        world.cut_power(0)
+    }
+    world.start(0);
+    is_cut
+}
+
 #[test]
 fn each_publish_is_stored_once_whatever_two_steps_the_power_is_cut_at() {
-    for v5 in [false, true] {
-        let (mut first, mut cuts) = (1, 0);
-        loop {
-            let mut second = 1;
-            loop {
-                let (mut logs, mut ledger) = (Logs::new(), Ledger::default());
-                let mut ends = [false; 2];
-                for (steps, end) in [first, second].into_iter().zip(&mut ends) {
-                    let mut world = World::new(logs);
-                    world.steps_left = steps;
-                    ledger.run(&mut world, v5);
-                    *end = world.steps_left > 0;
-                    cuts += usize::from(!*end);
-                    logs = world.logs;
-                }
-                let mut world = World::new(logs);
-                ledger.run(&mut world, v5);
-                assert_eq!(ledger.done, MESSAGES, "cut at {first} and {second}: {ledger:?}");
-                let mut payloads = world.payloads();
-                payloads.sort();
-                let wanted: Vec<String> = (0..MESSAGES).map(|m| m.to_string()).collect();
-                assert_eq!(payloads, wanted, "cut at {first} and {second}");
-                if ends[1] {
-                    break;
-                }
-                second += 1;
-            }
-            if second == 1 {
-                break;
-            }
-            first += 1;
-            if first > 60 {
+    let mut cuts = 0;
+    for first in 1.. {
+        let mut has_ended = false;
+        // Each first cut with a different sixth of the second ones.
+        for second in (1 + first % 6..).step_by(6) {
+            let v5 = (first + second / 6) % 2 == 0;
+            let (mut world, mut ledger) = (World::new(), Ledger::default());
+            let are_cut = [first, second].map(|steps| is_cut(&mut world, &mut ledger, v5, steps));
+            ledger.run(&mut world, v5);
+            assert_eq!(ledger.done, MESSAGES, "cut at {first} and {second}: {ledger:?}");
+            let mut payloads = world.payloads();
+            payloads.sort();
+            let wanted: Vec<String> = (0..MESSAGES).map(|m| m.to_string()).collect();
+            assert_eq!(payloads, wanted, "cut at {first} and {second}");
+            cuts += are_cut.iter().filter(|is_cut| **is_cut).count();
+            has_ended = !are_cut[0];
+            if !are_cut[1] {
                 break;
             }
         }
-        assert!(cuts > 300, "only {cuts} cuts");
+        if has_ended {
+            break;
+        }
     }
+    assert!(cuts > 300, "only {cuts} cuts");
 }
 
 #[test]
 fn a_release_is_answered_only_when_it_is_durable() {
-    let mut world = World::new(Logs::new());
-    let mut device = world.connection();
-    world.send(&mut device, &connect(false, "dev", false));
-    let out = world.send(&mut device, &publish(false, 4, "a", 1, "one"));
+    let mut world = World::new();
+    let device = world.connection();
+    world.send(device, &connect(false, "dev", false));
+    let out = world.send(device, &publish(false, 4, "a", 1, "one"));
     assert_eq!(packets(&out), [(PUBREC, vec![0, 1])]);
-    world.steps_left = 1;
-    assert_eq!(world.send(&mut device, &pubrel(1)), []);
-    let mut world = World::new(world.logs);
-    let mut device = world.connection();
-    let out = world.send(&mut device, &connect(false, "dev", false));
+    world.machine().steps_left = 1;
+    assert_eq!(world.send(device, &pubrel(1)), []);
+    world.restart();
+    let device = world.connection();
+    let out = world.send(device, &connect(false, "dev", false));
     assert_eq!(packets(&out), [(CONNACK, vec![1, 0])]);
-    let out = world.send(&mut device, &publish(false, 0x0c, "a", 1, "one"));
+    let out = world.send(device, &publish(false, 0x0c, "a", 1, "one"));
     assert_eq!(packets(&out), [(PUBREC, vec![0, 1])]);
-    assert_eq!(packets(&world.send(&mut device, &pubrel(1))), [(PUBCOMP, vec![0, 1])]);
+    assert_eq!(packets(&world.send(device, &pubrel(1))), [(PUBCOMP, vec![0, 1])]);
     // The same identifier again is a new publish now.
-    world.send(&mut device, &publish(false, 4, "a", 1, "two"));
+    world.send(device, &publish(false, 4, "a", 1, "two"));
     assert_eq!(world.payloads(), ["one", "two"]);
 }
 
 /// Connects again with a session that is kept; says whether it was there.
 fn reconnect(world: &mut World, clean: bool) -> (Device, bool) {
-    let mut device = world.connection();
-    let out = world.send(&mut device, &connect(false, "dev", clean));
+    let device = world.connection();
+    let out = world.request(device, &connect(false, "dev", clean));
     let present = packets(&out)[0].1[0] == 1;
     (device, present)
 }
 
 #[test]
 fn a_repeat_after_a_reconnect_is_recognised_and_a_clean_start_forgets() {
-    let mut world = World::new(Logs::new());
-    let (mut device, present) = reconnect(&mut world, false);
+    let mut world = World::new();
+    let (device, present) = reconnect(&mut world, false);
     assert!(!present);
-    world.send(&mut device, &publish(false, 4, "a", 1, "one"));
-    world.hub.closed(device.key, world.now);
-    let (mut device, present) = reconnect(&mut world, false);
+    world.send(device, &publish(false, 4, "a", 1, "one"));
+    world.close(device);
+    let (device, present) = reconnect(&mut world, false);
     assert!(present);
-    let out = world.send(&mut device, &publish(false, 0x0c, "a", 1, "one"));
+    let out = world.send(device, &publish(false, 0x0c, "a", 1, "one"));
     assert_eq!(packets(&out), [(PUBREC, vec![0, 1])]);
     assert_eq!(world.payloads(), ["one"]);
     let (_, present) = reconnect(&mut world, true);
     assert!(!present);
-    let mut world = World::new(world.logs);
+    world.restart();
     let (_, present) = reconnect(&mut world, false);
     assert!(!present, "a clean session is forgotten for good");
 }
@@ -188,24 +193,22 @@ fn a_repeat_after_a_reconnect_is_recognised_and_a_clean_start_forgets() {
 #[test]
 fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
     for (steps, again) in (1..6).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let mut world = World::new(Logs::new());
+        let mut world = World::new();
         let (device, _) = reconnect(&mut world, false);
-        world.hub.closed(device.key, world.now);
+        world.close(device);
         if again {
             // The first time nobody waits for the answer.
-            world.is_slow = true;
-            let mut device = world.connection();
-            assert_eq!(world.send(&mut device, &connect(false, "dev", true)), []);
-            world.hub.closed(device.key, world.now);
-            world.is_slow = false;
+            world.delays().produce_requests = true;
+            let device = world.connection();
+            assert_eq!(world.send(device, &connect(false, "dev", true)), []);
+            world.close(device);
+            world.delays().produce_requests = false;
         }
-        world.steps_left = steps;
-        let mut device = world.connection();
-        let mut out = world.send(&mut device, &connect(false, "dev", true));
-        // What was written before the cut may have arrived.
-        out.append(&mut world.hub.connections.get_mut(device.key).unwrap().out);
+        world.machine().steps_left = steps;
+        let device = world.connection();
+        let out = world.send(device, &connect(false, "dev", true));
         let was_told = !out.is_empty();
-        let mut world = World::new(world.logs);
+        world.restart();
         let (_, present) = reconnect(&mut world, false);
         assert!(!present || !was_told, "cut after {steps} steps");
     }
@@ -213,50 +216,62 @@ fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
 
 #[test]
 fn a_session_expires_and_a_start_gives_it_its_time_again() {
-    let mut world = World::new(Logs::new());
-    let (device, _) = reconnect(&mut world, false);
-    world.hub.closed(device.key, world.now);
     let week = 7 * 24 * 3_600;
-    world.passes(week - 1);
-    let (device, present) = reconnect(&mut world, false);
-    assert!(present);
-    world.hub.closed(device.key, world.now);
-    let mut restarted = World::new(world.logs.clone());
-    let (_, present) = reconnect(&mut restarted, false);
-    assert!(present);
-    world.passes(week + 1);
-    let (_, present) = reconnect(&mut world, false);
-    assert!(!present);
+    let mut world = World::new();
+    for (before, restarts, after, is_present) in
+        [(0, false, week - 9, true), (week - 9, true, week - 9, true), (0, false, week + 9, false)]
+    {
+        let (device, _) = reconnect(&mut world, false);
+        world.close(device);
+        world.skips(before);
+        if restarts {
+            world.restart();
+        }
+        world.skips(after);
+        let (device, present) = reconnect(&mut world, false);
+        assert_eq!(present, is_present, "{before} s, restart {restarts}, {after} s");
+        world.close(device);
+    }
 }
 
 #[test]
 fn the_sessions_topic_is_written_anew_when_it_has_grown() {
-    let mut world = World::new(Logs::new());
-    let (mut device, _) = reconnect(&mut world, false);
-    world.hub.written_count = 20_000;
-    world.passes(0);
-    let before = world.logs[&(SESSIONS.to_string(), 0)].len();
-    assert_eq!(world.hub.trimmed(), None);
-    world.run(&mut device);
-    let below = world.hub.trimmed().unwrap();
-    assert_eq!(below, before as i64);
-    world.logs.get_mut(&(SESSIONS.to_string(), 0)).unwrap().drain(..below as usize);
-    let mut world = World::new(world.logs);
-    let (_, present) = reconnect(&mut world, false);
-    assert!(present);
+    let mut world = World::new();
+    let idle = world.connection();
+    world.send(idle, &connect(false, "idle", false));
+    world.close(idle);
+    // Each round makes each session write its record.
+    let devices: Vec<Device> = (0..200).map(|_| world.connection()).collect();
+    for (number, device) in devices.iter().enumerate() {
+        world.send_only(*device, &connect(false, &format!("busy-{number}"), false));
+    }
+    for round in 0.. {
+        assert!(round < 200, "the topic grows without a bound");
+        for packet in [publish(false, 4, "a", 1, "x"), pubrel(1)] {
+            devices.iter().for_each(|device| world.send_only(*device, &packet));
+            world.passes(1);
+        }
+        // A gateway looks at the topic when it checks its timeouts, as a new connection makes it.
+        world.connection();
+        if world.log_start(SESSIONS, 0) > 0 {
+            break;
+        }
+    }
+    world.restart();
+    let idle = world.connection();
+    let out = world.send(idle, &connect(false, "idle", false));
+    assert_eq!(packets(&out), [(CONNACK, vec![1, 0])]);
 }
 
 #[test]
 fn stored_sessions_and_identities_come_back_as_they_were() {
     let record = SessionRecord {
-        owner: None,
-        subscriber: None,
         id: 0xfedc,
         expiry: 9,
         next: 1 << 40,
         open: vec![(1, 2, true), (65_535, 3, false)],
         positions: vec![("t".into(), 3, 1 << 50)],
-        will: None,
+        ..SessionRecord::default()
     };
     let bytes = record.encode();
     assert_eq!(SessionRecord::decode(&bytes), Some(record));
@@ -275,37 +290,53 @@ fn stored_sessions_and_identities_come_back_as_they_were() {
 
 #[test]
 fn identifiers_in_a_restored_session_do_not_swallow_new_publishes() {
-    let settings =
-        crate::settings::Mqtt { default_partitions: 1, receive_maximum: 2, ..Default::default() };
-    let run = |logs: Logs, publishes: &[(u8, u16, &str)]| {
-        let mut world = World::with(logs, settings.clone());
-        world.hub.has_sessions_from_backup = true;
-        let mut device = world.connection();
-        world.send(&mut device, &connect(true, "dev", false));
+    let mut world = World::with(crate::settings::Mqtt { receive_maximum: 2, ..defaults() });
+    let run = |world: &mut World, publishes: &[(u8, u16, &str)]| {
+        let device = world.connection();
+        world.send(device, &connect(true, "dev", false));
         for (flags, identifier, payload) in publishes {
-            let out = world.send(&mut device, &publish(true, *flags, "t", *identifier, payload));
+            let out = world.send(device, &publish(true, *flags, "t", *identifier, payload));
             assert_eq!(packets(&out), [(PUBREC, identifier.to_be_bytes().to_vec())], "{payload}");
         }
-        world
     };
     // The backup is taken while the window is full. The device releases both afterwards.
-    let backup = run(Logs::new(), &[(4, 1, "a"), (4, 2, "b")]).logs;
-    let restored = run(backup, &[(4, 3, "c"), (4, 1, "d"), (0x0c, 1, "d")]);
-    assert_eq!(restored.payloads(), ["a", "b", "c", "d"]);
-    assert_eq!(run(restored.logs, &[(0x0c, 1, "d")]).payloads(), ["a", "b", "c", "d"]);
+    run(&mut world, &[(4, 1, "a"), (4, 2, "b")]);
+    world.machine().is_restored = true;
+    world.restart();
+    run(&mut world, &[(4, 3, "c"), (4, 1, "d"), (0x0c, 1, "d")]);
+    assert_eq!(world.payloads(), ["a", "b", "c", "d"]);
+    world.restart();
+    run(&mut world, &[(0x0c, 1, "d")]);
+    assert_eq!(world.payloads(), ["a", "b", "c", "d"]);
 }
 
 /// paho 2.1 resends without DUP after a failed reconnect.
 #[test]
 fn after_a_plain_restart_a_stored_identifier_is_a_duplicate_also_without_dup() {
-    let settings = crate::settings::Mqtt { default_partitions: 1, ..Default::default() };
-    let mut logs = Logs::new();
+    let mut world = World::new();
     for _ in 0..2 {
-        let mut world = World::with(logs, settings.clone());
-        let mut device = world.connection();
-        world.send(&mut device, &connect(true, "dev", false));
-        world.send(&mut device, &publish(true, 4, "t", 1, "a"));
+        let device = world.connection();
+        world.send(device, &connect(true, "dev", false));
+        world.send(device, &publish(true, 4, "t", 1, "a"));
         assert_eq!(world.payloads(), ["a"]);
-        logs = world.logs;
+        world.restart();
     }
+}
+
+#[test]
+fn a_publish_is_stored_once_in_a_topic_that_was_created_again() {
+    let mut world = World::new();
+    let (device, _) = reconnect(&mut world, false);
+    for payload in ["1", "2", "3"] {
+        world.send(device, &publish(false, 4, "a", 1, payload));
+        world.send(device, &pubrel(1));
+    }
+    world.delete_topic("sensors");
+    for flags in [4, 0x0c] {
+        let (device, _) = if flags == 4 { (device, true) } else { reconnect(&mut world, false) };
+        let out = world.request(device, &publish(false, flags, "a", 1, "new"));
+        assert_eq!(packets(&out), [(PUBREC, vec![0, 1])]);
+        world.restart();
+    }
+    assert_eq!(world.payloads(), ["new"]);
 }

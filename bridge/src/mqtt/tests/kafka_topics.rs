@@ -1,14 +1,14 @@
 //! ACLs of Kafka topics, and hosts, as MQTT clients meet them.
 
-use super::rights::{enters, gets, leaves};
+use super::downlinks::FIND_SECONDS;
+use super::rights::{enters, gets};
 use super::subscribing::{messages, subscribe};
 use super::users::Site;
-use super::world::{Device, Logs, World, append, packet, packets, publish, text};
+use super::wire::{packet, packets, publish, text};
+use super::world::{Device, World};
 use super::{CONNACK, PUBACK};
-use crate::client::FetchFrom;
 use crate::mqtt::delivery::RETAINED;
 use crate::settings;
-use weir_core::error::ErrorCode;
 
 fn world(acls: &[&str]) -> World {
     let (filter, topic) = ("home/{room}/#".into(), "home-{room}".into());
@@ -16,8 +16,8 @@ fn world(acls: &[&str]) -> World {
     let (topic, to) = ("commands".into(), "cmd/{key}".into());
     let downlink = vec![settings::Downlink { topic, to, retain: true, ..Default::default() }];
     let settings = settings::Mqtt { default_partitions: 1, rule, downlink, ..Default::default() };
-    let mut world = World::with(Logs::new(), settings);
-    world.knows(Site { anonymous: false, users: &["ann", "bob"], acls }.authority());
+    let mut world = World::with(settings);
+    world.knows(&Site { anonymous: false, users: &["ann", "bob"], acls });
     world
 }
 
@@ -25,20 +25,14 @@ fn world(acls: &[&str]) -> World {
 fn dies(world: &mut World, user: &str, address: [u8; 4], topic: &str) {
     let (head, name) = ([4, 0b1110_0110, 0, 10], text(user));
     let all = [&text("MQTT")[..], &head, &text("w"), &text(topic), &text("will"), &name, &name];
-    let mut device = world.connection();
-    world.hub.connections.get_mut(device.key).unwrap().peer.address = Some(address.into());
-    assert_eq!(packets(&world.send(&mut device, &packet(0x10, &all))), [(CONNACK, vec![0, 0])]);
-    leaves(world, &device);
-    // The first round may only open the will's topics.
-    for _ in 0..2 {
-        world.passes(1);
-        let mut other = world.connection();
-        world.run(&mut other);
-    }
+    let device = world.connection_from(0, address.into()).unwrap();
+    assert_eq!(packets(&world.send(device, &packet(0x10, &all))), [(CONNACK, vec![0, 0])]);
+    world.close(device);
+    world.passes(2);
 }
 
 /// The payloads that a new subscription brings.
-fn subscribes(world: &mut World, device: &mut Device, filter: &str) -> Vec<String> {
+fn subscribes(world: &mut World, device: Device, filter: &str) -> Vec<String> {
     let mut all = messages(&world.send(device, &subscribe(false, 9, filter, 1))[5..]);
     all.extend(gets(world, device));
     all.into_iter().map(|(.., payload)| payload).collect()
@@ -48,11 +42,11 @@ fn subscribes(world: &mut World, device: &mut Device, filter: &str) -> Vec<Strin
 fn a_publish_does_not_reach_a_kafka_topic_that_is_denied() {
     let acls = ["deny bob write kafka:home-vault", "deny bob write kafka:sensors"];
     let mut world = world(&[&acls[..], &["allow ann read kafka:home-hall"]].concat());
-    world.topics.refused.insert("home-attic".into(), ErrorCode::POLICY_VIOLATION);
-    let mut bob = enters(&mut world, true, "b", "bob");
-    // The attic's messages would be diverted to `sensors`.
-    for (room, reason) in [("vault", &[0x87][..]), ("attic", &[0x87]), ("hall", &[])] {
-        let out = world.send(&mut bob, &publish(true, 3, &format!("home/{room}/x"), 1, room));
+    world.create_topic("home-top.floor", 1, &[]);
+    let bob = enters(&mut world, true, "b", "bob");
+    // The top floor's topic cannot be created, so its messages would be diverted to `sensors`.
+    for (room, reason) in [("vault", &[0x87][..]), ("top_floor", &[0x87]), ("hall", &[])] {
+        let out = world.request(bob, &publish(true, 3, &format!("home/{room}/x"), 1, room));
         assert_eq!(packets(&out), [(PUBACK, [&[0, 1][..], reason].concat())], "{room}");
         dies(&mut world, "bob", [10, 0, 0, 7], &format!("home/{room}/will"));
     }
@@ -73,18 +67,18 @@ fn a_will_is_authorized_by_the_address_of_its_client() {
 fn a_subscriber_gets_nothing_from_a_kafka_topic_that_is_denied() {
     for filter in ["home/#", "$replay/0/home/#", "$share/g/home/#"] {
         let mut world = world(&["deny bob read kafka:home-vault"]);
-        let mut ann = enters(&mut world, false, "a", "ann");
-        let mut says = |world: &mut World, flags| {
+        let ann = enters(&mut world, false, "a", "ann");
+        let says = |world: &mut World, flags| {
             for room in ["vault", "hall"] {
-                world.send(&mut ann, &publish(false, flags, &format!("home/{room}/x"), 1, room));
+                world.send(ann, &publish(false, flags, &format!("home/{room}/x"), 1, room));
             }
         };
         says(&mut world, 3);
-        let mut bob = enters(&mut world, false, "b", "bob");
-        let mut got = subscribes(&mut world, &mut bob, filter);
+        let bob = enters(&mut world, false, "b", "bob");
+        let mut got = subscribes(&mut world, bob, filter);
         says(&mut world, 0);
         says(&mut world, 2);
-        got.extend(gets(&mut world, &mut bob).into_iter().map(|(.., payload)| payload));
+        got.extend(gets(&mut world, bob).into_iter().map(|(.., payload)| payload));
         assert!(!got.is_empty() && got.iter().all(|room| room == "hall"), "{filter}: {got:?}");
     }
 }
@@ -93,19 +87,11 @@ fn a_subscriber_gets_nothing_from_a_kafka_topic_that_is_denied() {
 fn a_downlink_sends_nothing_from_a_kafka_topic_that_is_denied() {
     let mut world = world(&["deny bob read kafka:commands", "deny ann read kafka:sensors"]);
     world.write("commands", "pump", "retained", &[]);
-    world.find_topics();
-    let mut other = enters(&mut world, false, "other", "ann");
-    world.send(&mut other, &publish(false, 1, "home/hall/x", 0, "opens the topic"));
-    let records = world.logs[&("commands".to_string(), 0)].clone();
-    for (index, batch) in world.hub.copies(("commands", 0), &records, true, world.clock()) {
-        append(world.logs.get_mut(&(RETAINED.into(), index)).unwrap(), &batch.build(None));
-    }
-    world.run(&mut other);
-    world.hub.retained_to(&[FetchFrom { topic: "commands".into(), partition: 0, offset: 1 }]);
-    let mut devices = ["ann", "bob"].map(|user| enters(&mut world, false, user, user));
-    let retained = devices.each_mut().map(|it| subscribes(&mut world, it, "cmd/#").len());
+    world.passes(FIND_SECONDS);
+    let devices = ["ann", "bob"].map(|user| enters(&mut world, false, user, user));
+    let retained = devices.map(|it| subscribes(&mut world, it, "cmd/#").len());
     world.write("commands", "pump", "live", &[]);
-    let live = devices.each_mut().map(|device| gets(&mut world, device).len());
+    let live = devices.map(|device| gets(&mut world, device).len());
     assert_eq!((retained, live), ([1, 0], [1, 0]));
 }
 
@@ -113,9 +99,9 @@ fn a_downlink_sends_nothing_from_a_kafka_topic_that_is_denied() {
 fn the_state_of_a_bridge_needs_a_permission_too() {
     let mut world = world(&["allow ann write $SYS/broker/connection/#"]);
     for (user, reason) in [("ann", &[][..]), ("bob", &[0x87])] {
-        let mut device = enters(&mut world, true, user, user);
+        let device = enters(&mut world, true, user, user);
         let state = publish(true, 3, "$SYS/broker/connection/b/state", 1, "1");
-        let out = world.send(&mut device, &state);
+        let out = world.send(device, &state);
         assert_eq!(packets(&out), [(PUBACK, [&[0, 1][..], reason].concat())], "{user}");
     }
 }

@@ -2,10 +2,9 @@
 
 use super::subscribing::{SUBACK, messages, puback, subscribe, told};
 use super::users::{Site, login};
-use super::world::{Device, Logs, World, packet, packets, publish, pubrel, text};
+use super::wire::{packet, packets, publish, pubrel, text};
+use super::world::{Device, World};
 use super::{CONNACK, PUBACK, PUBCOMP, PUBREC};
-use crate::auth::Authority;
-use std::sync::Arc;
 
 pub(super) const SITE: Site = Site {
     anonymous: true,
@@ -13,17 +12,17 @@ pub(super) const SITE: Site = Site {
     acls: &["allow ann all plant/#", "allow bob read plant/open", "allow bob write plant/open"],
 };
 
-pub(super) fn world(site: &Site) -> (World, Arc<Authority>) {
-    let (mut world, authority) = (World::new(Logs::new()), site.authority());
-    world.knows(authority.clone());
-    (world, authority)
+pub(super) fn world(site: &Site) -> World {
+    let mut world = World::new();
+    world.knows(site);
+    world
 }
 
 fn tries(world: &mut World, v5: bool, client_id: &str, user: &str) -> (Device, Vec<u8>) {
-    let mut device = world.connection();
+    let device = world.connection();
     let user = Some(user).filter(|user| !user.is_empty());
     let bytes = login(v5, client_id, false, user, user.map(str::as_bytes));
-    let out = world.send(&mut device, &bytes);
+    let out = world.request(device, &bytes);
     let (first, body) = packets(&out).into_iter().next().unwrap();
     assert_eq!(first, CONNACK);
     (device, body[..2].to_vec())
@@ -36,53 +35,47 @@ pub(super) fn enters(world: &mut World, v5: bool, client_id: &str, user: &str) -
     device
 }
 
-pub(super) fn leaves(world: &mut World, device: &Device) {
-    world.hub.closed(device.key, world.now);
-}
-
 #[test]
 fn a_publish_without_the_right_is_answered_and_dropped() {
-    let (mut world, _) = world(&SITE);
+    let mut world = world(&SITE);
     for (v5, reason) in [(false, &[][..]), (true, &[0x87])] {
-        let mut bob = enters(&mut world, v5, "b", "bob");
+        let bob = enters(&mut world, v5, "b", "bob");
         let bytes = [
             publish(v5, 0, "plant/a", 0, "no"),
             publish(v5, 2, "plant/a", 1, "no"),
             publish(v5, 5, "plant/a", 2, "no"),
             publish(v5, 2, "plant/open", 3, "yes"),
         ];
-        let out = packets(&world.send(&mut bob, &bytes.concat()));
+        let out = packets(&world.send(bob, &bytes.concat()));
         let answer = |identifier: u8, reason: &[u8]| [&[0, identifier][..], reason].concat();
         let expected =
             [(PUBACK, answer(1, reason)), (PUBREC, answer(2, reason)), (PUBACK, vec![0, 3])];
         assert_eq!(out, expected);
         if !v5 {
-            assert_eq!(packets(&world.send(&mut bob, &pubrel(2))), [(PUBCOMP, vec![0, 2])]);
+            assert_eq!(packets(&world.send(bob, &pubrel(2))), [(PUBCOMP, vec![0, 2])]);
         }
-        leaves(&mut world, &bob);
+        world.close(bob);
     }
     assert_eq!(world.payloads(), ["yes", "yes"]);
-    assert_eq!(world.hub.counters.status().publishes_denied, 6);
+    assert_eq!(world.status().publishes_denied, 6);
     assert_eq!(world.records("__mqtt_retained").len(), 0);
 }
 
 #[test]
 fn a_will_needs_the_right_when_it_is_published() {
-    let (mut world, authority) = world(&SITE);
+    let mut world = world(&SITE);
     let mut will = |topic: &str, user: &str, site: &Site| {
-        authority.set_rights(SITE.rights());
+        world.knows(&SITE);
         let head = [4, 0b1100_0110, 0, 10];
         let (id, topic, payload) = (text("w"), text(topic), text(topic));
         let (user, password) = (text(user), text(user));
         let all = [&text("MQTT")[..], &head, &id, &topic, &payload, &user, &password];
-        let mut device = world.connection();
-        let out = world.send(&mut device, &packet(0x10, &all));
+        let device = world.connection();
+        let out = world.send(device, &packet(0x10, &all));
         assert_eq!(packets(&out), [(CONNACK, vec![0, 0])]);
-        authority.set_rights(site.rights());
-        leaves(&mut world, &device);
+        world.knows(site);
+        world.close(device);
         world.passes(1);
-        let mut nobody = world.connection();
-        world.run(&mut nobody);
         world.payloads()
     };
     assert_eq!(will("plant/a", "bob", &SITE), [""; 0]);
@@ -96,8 +89,8 @@ fn a_will_needs_the_right_when_it_is_published() {
 #[test]
 fn a_subscription_needs_something_that_it_may_bring() {
     for (v5, refused) in [(false, 0x80), (true, 0x87)] {
-        let (mut world, _) = world(&SITE);
-        let mut bob = enters(&mut world, v5, "b", "bob");
+        let mut world = world(&SITE);
+        let bob = enters(&mut world, v5, "b", "bob");
         for (filter, answer) in [
             ("plant/open", 1),
             ("plant/+", 1),
@@ -106,21 +99,21 @@ fn a_subscription_needs_something_that_it_may_bring() {
             ("$share/g/plant/open", 1),
             ("$replay/1h/plant/open", 1),
         ] {
-            let out = packets(&world.send(&mut bob, &subscribe(v5, 9, filter, 1)));
+            let out = packets(&world.send(bob, &subscribe(v5, 9, filter, 1)));
             let suback = out.iter().find(|(first, _)| *first == SUBACK).unwrap();
             assert_eq!(suback.1.last(), Some(&answer), "{filter}");
         }
         let file = Site { acls: &["deny bob all plant/#"], ..SITE };
-        world.knows(file.authority());
+        world.knows(&file);
         for filter in ["plant/a", "plant/#", "$share/g/plant/a", "$replay/1h/plant/a"] {
-            let out = packets(&world.send(&mut bob, &subscribe(v5, 9, filter, 1)));
+            let out = packets(&world.send(bob, &subscribe(v5, 9, filter, 1)));
             assert_eq!(out[0].1.last(), Some(&refused), "{filter}");
         }
     }
 }
 
 /// What a device is sent, which it acknowledges.
-pub(super) fn gets(world: &mut World, device: &mut Device) -> Vec<(u8, String, u16, String)> {
+pub(super) fn gets(world: &mut World, device: Device) -> Vec<(u8, String, u16, String)> {
     let mut all = Vec::new();
     loop {
         let new = messages(&world.run(device));
@@ -138,54 +131,54 @@ pub(super) fn gets(world: &mut World, device: &mut Device) -> Vec<(u8, String, u
 /// NATS advisory 2026-26: what was retained ignored the rules.
 #[test]
 fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
-    let (mut world, authority) = world(&SITE);
-    let mut ann = enters(&mut world, false, "a", "ann");
-    let mut bob = enters(&mut world, false, "b", "bob");
-    world.send(&mut ann, &publish(false, 3, "plant/a", 1, "retained"));
-    world.send(&mut ann, &publish(false, 3, "plant/open", 2, "open"));
-    world.send(&mut bob, &subscribe(false, 9, "plant/#", 1)[..]);
+    let mut world = world(&SITE);
+    let ann = enters(&mut world, false, "a", "ann");
+    let bob = enters(&mut world, false, "b", "bob");
+    world.send(ann, &publish(false, 3, "plant/a", 1, "retained"));
+    world.send(ann, &publish(false, 3, "plant/open", 2, "open"));
+    world.send(bob, &subscribe(false, 9, "plant/#", 1)[..]);
     // The SUBACK came first.
-    let got = gets(&mut world, &mut bob);
+    let got = gets(&mut world, bob);
     assert!(got.iter().all(|(_, topic, ..)| topic == "plant/open"), "{got:?}");
     // Live, with each QoS.
     for (flags, topic) in [(0, "plant/a"), (2, "plant/a"), (0, "plant/open"), (2, "plant/open")] {
-        world.send(&mut ann, &publish(false, flags, topic, 3, "live"));
+        world.send(ann, &publish(false, flags, topic, 3, "live"));
     }
     let topics = |got: Vec<(u8, String, u16, String)>| -> Vec<String> {
         got.into_iter().map(|(_, topic, ..)| topic).collect()
     };
-    assert_eq!(topics(gets(&mut world, &mut bob)), ["plant/open", "plant/open"]);
+    assert_eq!(topics(gets(&mut world, bob)), ["plant/open", "plant/open"]);
     // What was queued while it was away, and while it had the right.
-    leaves(&mut world, &bob);
-    world.send(&mut ann, &publish(false, 2, "plant/open", 4, "queued"));
-    authority.set_rights(Site { acls: &["allow ann all plant/#"], ..SITE }.rights());
-    let mut bob = enters(&mut world, false, "b", "bob");
-    assert_eq!(gets(&mut world, &mut bob), []);
+    world.close(bob);
+    world.send(ann, &publish(false, 2, "plant/open", 4, "queued"));
+    world.knows(&Site { acls: &["allow ann all plant/#"], ..SITE });
+    let bob = enters(&mut world, false, "b", "bob");
+    assert_eq!(gets(&mut world, bob), []);
     // And it gets what it may have again.
-    authority.set_rights(SITE.rights());
-    world.send(&mut ann, &publish(false, 2, "plant/open", 5, "again"));
-    let got = gets(&mut world, &mut bob);
+    world.knows(&SITE);
+    world.send(ann, &publish(false, 2, "plant/open", 5, "again"));
+    let got = gets(&mut world, bob);
     assert_eq!(got.len(), 1, "{got:?}");
     assert_eq!((&*got[0].1, &*got[0].3), ("plant/open", "again"));
-    assert!(world.hub.delivery.withheld >= 4);
+    assert!(world.status().withheld >= 4);
 }
 
 /// NATS advisory 2026-18: the same through queue groups.
 #[test]
 fn a_shared_message_goes_to_a_member_that_may_have_it() {
-    let (mut world, _) = world(&SITE);
-    let mut ann = enters(&mut world, false, "a", "ann");
-    let mut bob = enters(&mut world, false, "b", "bob");
-    for device in [&mut ann, &mut bob] {
+    let mut world = world(&SITE);
+    let ann = enters(&mut world, false, "a", "ann");
+    let bob = enters(&mut world, false, "b", "bob");
+    for device in [ann, bob] {
         let out = world.send(device, &subscribe(false, 9, "$share/g/plant/#", 1));
         assert_eq!(packets(&out)[0], (SUBACK, vec![0, 9, 1]));
     }
-    let mut device = enters(&mut world, false, "d", "ann");
+    let device = enters(&mut world, false, "d", "ann");
     for number in 1..=6 {
         let topic = if number % 2 == 0 { "plant/open" } else { "plant/a" };
-        world.send(&mut device, &publish(false, 2, topic, number, &number.to_string()));
+        world.send(device, &publish(false, 2, topic, number, &number.to_string()));
     }
-    let (ann, bob) = (gets(&mut world, &mut ann), gets(&mut world, &mut bob));
+    let (ann, bob) = (gets(&mut world, ann), gets(&mut world, bob));
     assert_eq!(ann.len() + bob.len(), 6);
     assert!(bob.iter().all(|(_, topic, ..)| topic == "plant/open"), "{bob:?}");
 }
@@ -194,51 +187,49 @@ fn a_shared_message_goes_to_a_member_that_may_have_it() {
 #[test]
 fn a_session_is_its_users() {
     for v5 in [false, true] {
-        let (mut world, authority) = world(&SITE);
+        let mut world = world(&SITE);
         let other = if v5 { 0x85 } else { 2 };
         let ann = enters(&mut world, v5, "c", "ann");
         for user in ["bob", ""] {
             assert_eq!(tries(&mut world, v5, "c", user).1, [0, other], "{user} takes it over");
         }
-        assert!(!world.hub.connections.get(ann.key).unwrap().has_ended());
-        leaves(&mut world, &ann);
+        assert!(!world.has_ended(ann));
+        world.close(ann);
         // After a start, too.
-        let logs = std::mem::take(&mut world.logs);
-        let mut world = World::new(logs);
-        world.knows(authority.clone());
+        world.restart();
         for user in ["bob", ""] {
             assert_eq!(tries(&mut world, v5, "c", user).1, [0, other], "{user} resumes it");
         }
         let (ann, answer) = tries(&mut world, v5, "c", "ann");
         assert_eq!(answer, [1, 0]);
-        leaves(&mut world, &ann);
+        world.close(ann);
         // A user who is gone leaves it to the first who comes.
-        authority.set_rights(Site { users: &["bob"], ..SITE }.rights());
+        world.knows(&Site { users: &["bob"], ..SITE });
         let (bob, answer) = tries(&mut world, v5, "c", "bob");
         assert_eq!(answer, [1, 0]);
-        leaves(&mut world, &bob);
+        world.close(bob);
         assert_eq!(tries(&mut world, v5, "c", "").1, [0, other]);
         // One without a user does as well.
         let nobody = enters(&mut world, v5, "d", "");
         assert_eq!(tries(&mut world, v5, "d", "bob").1, [1, 0]);
-        assert!(world.hub.connections.get(nobody.key).unwrap().has_ended());
+        assert!(world.has_ended(nobody));
     }
 }
 
 #[test]
 fn what_is_sent_again_is_judged_again() {
-    let (mut world, authority) = world(&SITE);
-    let mut ann = enters(&mut world, false, "a", "ann");
-    let mut bob = enters(&mut world, false, "b", "bob");
-    world.send(&mut bob, &subscribe(false, 9, "plant/open", 2));
-    world.send(&mut ann, &publish(false, 4, "plant/open", 1, "secret"));
-    world.send(&mut ann, &publish(false, 2, "plant/open", 2, "secret"));
-    let got = messages(&world.run(&mut bob));
+    let mut world = world(&SITE);
+    let ann = enters(&mut world, false, "a", "ann");
+    let bob = enters(&mut world, false, "b", "bob");
+    world.send(bob, &subscribe(false, 9, "plant/open", 2));
+    world.send(ann, &publish(false, 4, "plant/open", 1, "secret"));
+    world.send(ann, &publish(false, 2, "plant/open", 2, "secret"));
+    let got = messages(&world.run(bob));
     assert_eq!(got, [told(4, "plant/open", 1, "secret"), told(2, "plant/open", 2, "secret")]);
-    leaves(&mut world, &bob);
-    authority.set_rights(Site { acls: &["deny bob all plant/#"], ..SITE }.rights());
-    let mut bob = world.connection();
-    let out = world.send(&mut bob, &login(false, "b", false, Some("bob"), Some(b"bob")));
+    world.close(bob);
+    world.knows(&Site { acls: &["deny bob all plant/#"], ..SITE });
+    let bob = world.connection();
+    let out = world.send(bob, &login(false, "b", false, Some("bob"), Some(b"bob")));
     // It has the first one already, and waits for the PUBREL.
     assert_eq!(packets(&out), [(CONNACK, vec![1, 0]), (0x62, vec![0, 1])]);
 }

@@ -1,13 +1,14 @@
 //! Logins by AUTH packets.
 
-use super::users::{arrives, login};
-use super::world::{Device, Logs, World, packet, packets, publish, text};
+use super::users::login;
+use super::wire::{packet, packets, publish, text};
+use super::world::{Device, World, header};
 use super::{CONNACK, DISCONNECT};
-use crate::auth::{Authority, salted};
+use crate::auth::salted;
 use crate::mqtt::packet::put_length;
 use std::sync::Arc;
 use weir_core::auth::scram::{Credential, ITERATIONS_MIN, Login, Mechanism};
-use weir_core::auth::{Access, Local, Principal, Rights};
+use weir_core::auth::{Access, Local, Rights};
 
 const AUTH: u8 = 0xf0;
 
@@ -22,10 +23,8 @@ fn world() -> World {
         }
     }
     let local = Local { anonymous: false, ..Local::default() };
-    let authority = Authority::new(&[7; 32]);
-    authority.set_rights(Arc::new(Rights::new(access.into(), local.into())));
-    let mut world = World::new(Logs::new());
-    world.knows(authority);
+    let world = World::new();
+    world.authority.set_rights(Arc::new(Rights::new(access.into(), local.into())));
     world
 }
 
@@ -60,7 +59,7 @@ fn data(body: &[u8]) -> &[u8] {
 /// Sends a first message, and the proof of this password. The last answer, and what it has to say.
 fn proves(
     world: &mut World,
-    device: &mut Device,
+    device: Device,
     (user, password): (&str, &str),
     mechanism: Mechanism,
     begin: impl FnOnce(&[u8]) -> Vec<u8>,
@@ -71,33 +70,26 @@ fn proves(
     assert_eq!((*kind, asked[0]), (AUTH, 0x18));
     let salted = |salt: &[u8], rounds| salted(mechanism, password.as_bytes(), salt, rounds);
     let (proof, expected) = login.answer(data(asked), salted).unwrap();
-    let mut out = world.send(device, &auth(0x18, mechanism.name(), &proof));
-    if out.is_empty() {
-        world.passes(1);
-        out = world.run(device);
-    }
-    // Its length may have two bytes.
-    let body = if out[1] < 0x80 { &out[2..] } else { &out[3..] };
-    (out[0], body.to_vec(), expected)
+    let out = world.request(device, &auth(0x18, mechanism.name(), &proof));
+    let (kind, body) = packets(&out).remove(0);
+    (kind, body, expected)
 }
 
 #[test]
 fn a_client_logs_in_without_telling_its_password() {
     for mechanism in Mechanism::ALL {
         let mut world = world();
-        let mut device = world.connection();
-        assert!(arrives(&mut world.hub, device.key, "10.0.0.9".parse().unwrap()));
+        let device = world.connection_from(0, "10.0.0.9".parse().unwrap()).unwrap();
         let begin = |first: &[u8]| connect(mechanism.name(), first);
-        let found = proves(&mut world, &mut device, ("ann", "ann"), mechanism, begin);
+        let found = proves(&mut world, device, ("ann", "ann"), mechanism, begin);
         assert_eq!((found.0, found.1[1], data(&found.1)), (CONNACK, 0, &found.2[..]));
-        let peer = &world.hub.connections.get(device.key).unwrap().peer;
-        assert_eq!(peer.principal, Principal::User("ann".into()));
-        assert!(!peer.awaits_login());
+        world.send(device, &publish(true, 2, "a", 1, "x"));
+        assert_eq!(header(&world.records("sensors")[0], "mqtt.user").as_deref(), Some("ann"));
         // Later it does so again, as the same user only.
         let begin = |first: &[u8]| auth(0x19, mechanism.name(), first);
-        let found = proves(&mut world, &mut device, ("ann", "ann"), mechanism, begin);
+        let found = proves(&mut world, device, ("ann", "ann"), mechanism, begin);
         assert_eq!((found.0, found.1[0], data(&found.1)), (AUTH, 0, &found.2[..]));
-        let found = proves(&mut world, &mut device, ("bob", "bob"), mechanism, begin);
+        let found = proves(&mut world, device, ("bob", "bob"), mechanism, begin);
         assert_eq!((found.0, &found.1[..]), (DISCONNECT, &[0x87][..]));
     }
 }
@@ -106,12 +98,12 @@ fn a_client_logs_in_without_telling_its_password() {
 fn a_wrong_proof_and_an_unknown_user_are_refused_alike() {
     for user in ["ann", "nobody"] {
         let mut world = world();
-        let mut device = world.connection();
+        let device = world.connection();
         let mechanism = Mechanism::Sha256;
         let begin = |first: &[u8]| connect(mechanism.name(), first);
-        let found = proves(&mut world, &mut device, (user, "wrong"), mechanism, begin);
+        let found = proves(&mut world, device, (user, "wrong"), mechanism, begin);
         assert_eq!((found.0, found.1[1]), (CONNACK, 0x86));
-        assert!(world.hub.connections.get(device.key).unwrap().has_ended());
+        assert!(world.has_ended(device));
     }
 }
 
@@ -121,12 +113,14 @@ fn a_login_by_auth_packets_has_its_order() {
     let begun = connect("SCRAM-SHA-256", &first);
     let check = |sent: &[Vec<u8>], answer: (u8, u8)| {
         let mut world = world();
-        let mut device = world.connection();
-        let out = packets(&world.send(&mut device, &sent.concat()));
+        let device = world.connection();
+        world.send_only(device, &sent.concat());
+        world.passes(2);
+        let out = packets(&world.take(device));
         let (kind, body) = out.last().unwrap();
         let reason = if *kind == CONNACK { body[1] } else { body[0] };
         assert_eq!((*kind, reason), answer, "{sent:x?}");
-        assert!(world.hub.connections.get(device.key).unwrap().has_ended());
+        assert!(world.has_ended(device));
     };
     check(&[connect("GS2-KRB5", b"")], (CONNACK, 0x8c));
     check(&[connect("SCRAM-SHA-256", b"n,,n=ann")], (CONNACK, 0x87));

@@ -1,7 +1,8 @@
 //! What a source says to its broker, and when it says nothing.
 
 use super::PUBACK;
-use super::world::{Device, Logs, World, packet, packets, publish, text};
+use super::wire::{packet, packets, publish, text};
+use super::world::{Device, World};
 use crate::settings;
 
 const CONNECT: u8 = 0x10;
@@ -11,7 +12,7 @@ const UNSUBSCRIBE: u8 = 0xa2;
 pub(super) fn settings(version: &str, filters: &[&str]) -> settings::Mqtt {
     let source = settings::Source {
         name: "z".into(),
-        url: "mqtt://broker".into(),
+        url: "mqtt://broker.invalid".into(),
         filters: filters.iter().map(|filter| (*filter).into()).collect(),
         version: version.into(),
         ..settings::Source::default()
@@ -25,13 +26,14 @@ pub(super) fn let_in(
     v5: bool,
     session_present: bool,
 ) -> (Device, Vec<(u8, Vec<u8>)>) {
-    let mut broker = world.broker();
-    let hello = packets(&world.run(&mut broker));
+    let broker = world.broker();
+    let hello = packets(&world.request(broker, &[]));
     assert_eq!(hello[0].0, CONNECT);
-    assert!(String::from_utf8_lossy(&hello[0].1).contains("weir-site-z"));
+    let client_id = String::from_utf8_lossy(&hello[0].1[10..]);
+    assert!(client_id.contains("weir-") && client_id.ends_with("-z"), "{client_id}");
     let connack = [u8::from(session_present), 0];
     let properties: &[u8] = if v5 { &[0] } else { &[] };
-    let said = world.send(&mut broker, &packet(0x20, &[&connack, properties]));
+    let said = world.send(broker, &packet(0x20, &[&connack, properties]));
     (broker, packets(&said))
 }
 
@@ -44,32 +46,34 @@ fn filter(said: &(u8, Vec<u8>), v5: bool) -> (u8, String) {
 #[test]
 fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
     for (version, v5) in [("3.1.1", false), ("5", true)] {
-        let mut world = World::with(Logs::new(), settings(version, &["a/#", "b", "secret"]));
-        let (mut broker, said) = let_in(&mut world, v5, false);
+        let mut world = World::with(settings(version, &["a/#", "b", "secret"]));
+        let (broker, said) = let_in(&mut world, v5, false);
         let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
         let wanted = ["a/#", "b", "secret"].map(|filter| (SUBSCRIBE, filter.to_string()));
         assert_eq!(asked, wanted);
         for (said, code) in said.iter().zip([1, 0, 0x80]) {
             let properties: &[u8] = if v5 { &[0] } else { &[] };
-            world.send(&mut broker, &packet(0x90, &[&said.1[..2], properties, &[code]]));
+            world.send(broker, &packet(0x90, &[&said.1[..2], properties, &[code]]));
         }
         let message = publish(v5, 2, "a/b", 7, "x");
-        assert_eq!(packets(&world.send(&mut broker, &message)), [(PUBACK, vec![0, 7])]);
+        assert_eq!(packets(&world.send(broker, &message)), [(PUBACK, vec![0, 7])]);
         assert_eq!(world.payloads(), ["x"]);
-        let status = &world.hub.counters.status().sources;
-        assert!(status.is_empty(), "the world has no status of sources");
         // The next start: only the refused one is asked for again, and "b" is taken back.
-        let mut world = World::with(world.logs, settings(version, &["a/#", "secret"]));
-        let (mut broker, said) = let_in(&mut world, v5, true);
+        world.settings = settings(version, &["a/#", "secret"]);
+        world.restart();
+        let (broker, said) = let_in(&mut world, v5, true);
         let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
         assert_eq!(asked, [(SUBSCRIBE, "secret".into()), (UNSUBSCRIBE, "b".into())]);
         for (said, first) in said.iter().zip([0x90, 0xb0]) {
             let properties: &[u8] = if v5 { &[0] } else { &[] };
             let codes: &[u8] = if v5 || first == 0x90 { &[0] } else { &[] };
-            world.send(&mut broker, &packet(first, &[&said.1[..2], properties, codes]));
+            world.send(broker, &packet(first, &[&said.1[..2], properties, codes]));
         }
-        let mut world = World::with(world.logs, settings(version, &["a/#", "secret"]));
-        assert_eq!(let_in(&mut world, v5, true).1, [], "nothing has changed");
+        world.settings = settings(version, &["a/#", "secret"]);
+        world.restart();
+        let (broker, said) = let_in(&mut world, v5, true);
+        assert_eq!(said, [], "nothing has changed");
+        world.close(broker);
         // A broker that has lost the session is asked for everything.
         assert_eq!(let_in(&mut world, v5, false).1.len(), 2);
     }
@@ -77,24 +81,24 @@ fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
 
 #[test]
 fn a_filter_is_remembered_before_it_is_subscribed_to() {
-    let mut world = World::with(Logs::new(), settings("3.1.1", &["a"]));
-    let mut broker = world.broker();
-    world.run(&mut broker);
-    world.steps_left = 1;
-    assert_eq!(world.send(&mut broker, &packet(0x20, &[&[0, 0]])), []);
+    let mut world = World::with(settings("3.1.1", &["a"]));
+    let broker = world.broker();
+    world.request(broker, &[]);
+    world.machine().steps_left = 1;
+    assert_eq!(world.send(broker, &packet(0x20, &[&[0, 0]])), []);
 }
 
 #[test]
 fn a_large_message_of_a_broker_is_left_out_and_the_source_goes_on() {
     for (version, v5) in [("3.1.1", false), ("5", true)] {
         let small = settings::Mqtt { packet_bytes_max: 1_000, ..settings(version, &["a"]) };
-        let mut world = World::with(Logs::new(), small);
-        let (mut broker, _) = let_in(&mut world, v5, true);
+        let mut world = World::with(small);
+        let (broker, _) = let_in(&mut world, v5, true);
         let properties: &[u8] = if v5 { &[4, 3, 0, 1, b'j'] } else { &[] };
         let large = packet(0x32, &[&text("a"), &[0, 1], properties, &[b'x'; 3_000]]);
         let mut said = Vec::new();
         for piece in [large, publish(v5, 2, "a", 2, "next")].concat().chunks(100) {
-            said.extend(world.send(&mut broker, piece));
+            said.extend(world.send(broker, piece));
         }
         let acks: Vec<_> =
             packets(&said).into_iter().filter(|(first, _)| *first == PUBACK).collect();
@@ -110,12 +114,13 @@ fn a_broker_that_refuses_a_source_or_says_nonsense_is_left() {
         (packet(0x10, &[&[0, 5]]), "no broker sends"),
         (packet(0x34, &[&text("a"), &[0, 1]]), "QoS 2"),
     ] {
-        let mut world = World::with(Logs::new(), settings("3.1.1", &["a"]));
-        let mut broker = world.broker();
-        world.run(&mut broker);
-        world.send(&mut broker, &answer);
-        assert!(world.hub.connections.get(broker.key).unwrap().has_ended(), "{why}");
-        let said = world.hub.source_ended(0, Ok(()), world.now);
+        let mut world = World::with(settings("3.1.1", &["a"]));
+        let broker = world.broker();
+        world.request(broker, &[]);
+        world.send(broker, &answer);
+        assert!(world.has_ended(broker), "{why}");
+        world.close(broker);
+        let said = world.status().sources.remove(0).error.unwrap();
         assert!(said.contains(why), "{said}");
     }
 }

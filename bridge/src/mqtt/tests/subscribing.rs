@@ -1,6 +1,7 @@
 //! What a subscriber may rely on.
 
-use super::world::{Device, Logs, World, connect, packet, packets, publish, text};
+use super::wire::{connect, packet, packets, publish, text};
+use super::world::{Device, World};
 use super::{CONNACK, PUBACK, connected};
 
 pub(super) const SUBACK: u8 = 0x90;
@@ -34,8 +35,8 @@ pub(super) fn messages(out: &[u8]) -> Vec<(u8, String, u16, String)> {
 }
 
 pub(super) fn subscribed(world: &mut World, client_id: &str, filter: &str, qos: u8) -> Device {
-    let mut device = connected(world, false, client_id);
-    let out = world.send(&mut device, &subscribe(false, 9, filter, qos));
+    let device = connected(world, false, client_id);
+    let out = world.request(device, &subscribe(false, 9, filter, qos));
     assert_eq!(packets(&out)[0], (SUBACK, vec![0, 9, qos]));
     device
 }
@@ -52,21 +53,20 @@ pub(super) fn told(
 #[test]
 fn a_subscriber_gets_each_message_once_with_the_lower_qos() {
     for qos in 0..3 {
-        let mut world = World::new(Logs::new());
-        let mut listener = subscribed(&mut world, "listener", "plant/+/temp", qos);
-        let mut device = connected(&mut world, false, "device");
+        let mut world = World::new();
+        let listener = subscribed(&mut world, "listener", "plant/+/temp", qos);
+        let device = connected(&mut world, false, "device");
         for (flags, identifier) in [(0, 0), (2, 1), (4, 2)] {
             let publish = publish(false, flags, "plant/a/temp", identifier, &flags.to_string());
-            world.send(&mut device, &publish);
+            world.send(device, &publish);
         }
-        world.send(&mut device, &publish(false, 2, "plant/a/humidity", 3, "not for it"));
+        world.send(device, &publish(false, 2, "plant/a/humidity", 3, "not for it"));
         let wanted = [0u8, 1, 2].map(|published| {
             let least = published.min(qos);
             let identifier = if least == 0 { 0 } else { u16::from(published) };
             told(least << 1, "plant/a/temp", identifier, &(published << 1).to_string())
         });
-        let mut got = messages(&world.run(&mut listener));
-        got.sort_by(|a, b| a.3.cmp(&b.3));
+        let got = messages(&world.run(listener));
         assert_eq!(got.len(), 3, "qos {qos}: {got:?}");
         for (got, wanted) in got.iter().zip(&wanted) {
             assert_eq!((got.0, &got.1, &got.3), (wanted.0, &wanted.1, &wanted.3), "qos {qos}");
@@ -76,36 +76,36 @@ fn a_subscriber_gets_each_message_once_with_the_lower_qos() {
 
 #[test]
 fn the_newest_retained_message_waits_for_who_subscribes() {
-    let mut world = World::new(Logs::new());
-    let mut device = connected(&mut world, false, "device");
+    let mut world = World::new();
+    let device = connected(&mut world, false, "device");
     for (topic, payload) in
         [("a/1", "old"), ("a/1", "new"), ("a/2", "gone"), ("a/2", ""), ("b", "b")]
     {
-        world.send(&mut device, &publish(false, 1, topic, 0, payload));
+        world.send(device, &publish(false, 1, topic, 0, payload));
     }
-    let mut listener = connected(&mut world, false, "listener");
-    let mut out = packets(&world.send(&mut listener, &subscribe(false, 9, "a/#", 1)));
+    let listener = connected(&mut world, false, "listener");
+    let mut out = packets(&world.send(listener, &subscribe(false, 9, "a/#", 1)));
     assert_eq!(out.remove(0), (SUBACK, vec![0, 9, 1]));
     assert_eq!(out.iter().map(message).collect::<Vec<_>>(), [told(1, "a/1", 0, "new")]);
-    world.send(&mut device, &publish(false, 1, "a/1", 0, "newer"));
-    assert_eq!(messages(&world.run(&mut listener)), [told(0, "a/1", 0, "newer")]);
+    world.send(device, &publish(false, 1, "a/1", 0, "newer"));
+    assert_eq!(messages(&world.run(listener)), [told(0, "a/1", 0, "newer")]);
 }
 
 #[test]
 fn what_was_acknowledged_before_a_subscription_comes_as_retained_only() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     subscribed(&mut world, "watcher", "a", 1);
-    let mut device = connected(&mut world, false, "device");
-    let mut listener = connected(&mut world, false, "listener");
+    let device = connected(&mut world, false, "device");
+    let listener = connected(&mut world, false, "listener");
     // The node acknowledges the message, and takes its time to tell subscribers.
-    world.fetches.answers_left = Some(0);
-    let out = world.send(&mut device, &publish(false, 3, "a", 1, "before"));
+    world.delays().fetch_responses = true;
+    let out = world.send(device, &publish(false, 3, "a", 1, "before"));
     assert_eq!(packets(&out), [(PUBACK, vec![0, 1])]);
-    let mut out = world.send(&mut listener, &subscribe(false, 9, "a", 1));
-    world.fetches.answers_left = None;
-    out.extend(world.run(&mut listener));
-    world.send(&mut device, &publish(false, 2, "a", 2, "after"));
-    out.extend(world.run(&mut listener));
+    let mut out = world.send(listener, &subscribe(false, 9, "a", 1));
+    world.delays().fetch_responses = false;
+    out.extend(world.run(listener));
+    world.send(device, &publish(false, 2, "a", 2, "after"));
+    out.extend(world.run(listener));
     let mut out = packets(&out);
     assert_eq!(out.remove(0), (SUBACK, vec![0, 9, 1]));
     let got: Vec<_> = out.iter().map(message).collect();
@@ -114,38 +114,39 @@ fn what_was_acknowledged_before_a_subscription_comes_as_retained_only() {
 
 #[test]
 fn retained_messages_come_that_were_read_before_the_log_had_answered() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     subscribed(&mut world, "first", "b", 0);
-    let mut device = connected(&mut world, false, "device");
-    world.is_late = true;
-    world.send(&mut device, &publish(false, 3, "a", 1, "retained"));
-    let mut listener = subscribed(&mut world, "listener", "a", 0);
-    assert_eq!(messages(&world.run(&mut listener)), []);
-    world.is_late = false;
-    assert_eq!(messages(&world.run(&mut listener)), [told(1, "a", 0, "retained")]);
+    let device = connected(&mut world, false, "device");
+    world.delays().produce_responses = true;
+    world.send(device, &publish(false, 3, "a", 1, "retained"));
+    let listener = connected(&mut world, false, "listener");
+    let mut out = world.send(listener, &subscribe(false, 9, "a", 0));
+    world.delays().produce_responses = false;
+    out.extend(world.run(listener));
+    assert_eq!(messages(&out[5..]), [told(1, "a", 0, "retained")]);
 }
 
 #[test]
 fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
     for restart in [false, true] {
-        let mut world = World::new(Logs::new());
-        let mut listener = world.connection();
-        world.send(&mut listener, &connect(false, "listener", false));
-        let out = world.send(&mut listener, &subscribe(false, 9, "a", 1));
+        let mut world = World::new();
+        let listener = world.connection();
+        world.send(listener, &connect(false, "listener", false));
+        let out = world.send(listener, &subscribe(false, 9, "a", 1));
         assert_eq!(packets(&out), [(SUBACK, vec![0, 9, 1])]);
-        let mut device = connected(&mut world, false, "device");
-        world.send(&mut device, &publish(false, 2, "a", 1, "seen, not acknowledged"));
-        let seen = messages(&world.run(&mut listener));
+        let device = connected(&mut world, false, "device");
+        world.send(device, &publish(false, 2, "a", 1, "seen, not acknowledged"));
+        let seen = messages(&world.run(listener));
         assert_eq!(seen, [told(2, "a", 1, "seen, not acknowledged")]);
-        world.hub.closed(listener.key, world.now);
+        world.close(listener);
         for number in 0..3 {
-            world.send(&mut device, &publish(false, 2, "a", 2, &number.to_string()));
+            world.send(device, &publish(false, 2, "a", 2, &number.to_string()));
         }
         if restart {
-            world = World::new(world.logs);
+            world.restart();
         }
-        let mut listener = world.connection();
-        let mut out = packets(&world.send(&mut listener, &connect(false, "listener", false)));
+        let listener = world.connection();
+        let mut out = packets(&world.send(listener, &connect(false, "listener", false)));
         assert_eq!(out.remove(0), (CONNACK, vec![1, 0]));
         let got: Vec<_> = out.iter().map(message).collect();
         let wanted = [
@@ -156,25 +157,25 @@ fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
         ];
         assert_eq!(got, wanted, "restart {restart}");
         let acks: Vec<u8> = (1..5).flat_map(puback).collect();
-        assert_eq!(world.send(&mut listener, &acks), []);
-        let mut device = connected(&mut world, false, "device");
-        let out = world.send(&mut device, &publish(false, 2, "a", 9, "new"));
+        assert_eq!(world.send(listener, &acks), []);
+        let device = connected(&mut world, false, "device");
+        let out = world.send(device, &publish(false, 2, "a", 9, "new"));
         assert_eq!(packets(&out), [(PUBACK, vec![0, 9])]);
-        assert_eq!(messages(&world.run(&mut listener)), [told(2, "a", 5, "new")]);
+        assert_eq!(messages(&world.run(listener)), [told(2, "a", 5, "new")]);
     }
 }
 
 #[test]
 fn two_clients_with_one_name_throw_each_other_out_once_in_a_while_only() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let mut let_in = 0;
     for _ in 0..60 {
-        let mut device = world.connection();
-        let out = world.send(&mut device, &connect(false, "twin", true));
+        let device = world.connection();
+        let out = world.send(device, &connect(false, "twin", true));
         let_in += usize::from(!out.is_empty());
         if out.is_empty() {
             world.passes(2);
-            assert_eq!(packets(&world.run(&mut device))[0].0, CONNACK, "it only waits");
+            assert_eq!(packets(&world.run(device))[0].0, CONNACK, "it only waits");
         }
     }
     // The first, and then five in each of two minutes.
@@ -183,70 +184,65 @@ fn two_clients_with_one_name_throw_each_other_out_once_in_a_while_only() {
 
 #[test]
 fn what_is_stored_is_replayed_to_who_asks_for_it() {
-    let mut world = World::new(Logs::new());
-    let mut device = connected(&mut world, false, "device");
+    let mut world = World::new();
+    let device = connected(&mut world, false, "device");
     for (flags, topic, payload) in
         [(0, "a", "1"), (2, "a", "2"), (2, "b", "not for it"), (0, "a", "3")]
     {
-        world.send(&mut device, &publish(false, flags, topic, 1, payload));
+        world.send(device, &publish(false, flags, topic, 1, payload));
     }
-    let mut listener = subscribed(&mut world, "listener", "a", 1);
-    world.send(&mut device, &publish(false, 2, "a", 1, "4"));
-    assert_eq!(messages(&world.run(&mut listener)), [told(2, "a", 1, "4")]);
-    world.send(&mut listener, &puback(1));
-    let mut out = world.send(&mut listener, &subscribe(false, 10, "$replay/0/a", 1));
+    let listener = subscribed(&mut world, "listener", "a", 1);
+    world.send(device, &publish(false, 2, "a", 1, "4"));
+    assert_eq!(messages(&world.run(listener)), [told(2, "a", 1, "4")]);
+    world.send(listener, &puback(1));
+    let mut out = world.send(listener, &subscribe(false, 10, "$replay/0/a", 1));
     assert_eq!(packets(&out.split_off(5)).len() + packets(&out).len(), 5);
     let again = subscribe(false, 11, "$replay/soon/a", 1);
-    assert_eq!(packets(&world.send(&mut listener, &again)), [(SUBACK, vec![0, 11, 0x80])]);
-    world.send(&mut device, &publish(false, 2, "a", 1, "5"));
-    let got: Vec<_> = messages(&world.run(&mut listener)).into_iter().map(|m| m.3).collect();
+    assert_eq!(packets(&world.send(listener, &again)), [(SUBACK, vec![0, 11, 0x80])]);
+    world.send(device, &publish(false, 2, "a", 1, "5"));
+    let got: Vec<_> = messages(&world.run(listener)).into_iter().map(|m| m.3).collect();
     assert_eq!(got, ["5"], "once, though two subscriptions match");
 }
 
 #[test]
 fn a_client_is_sent_a_long_topic_once_if_it_takes_aliases() {
-    let mut world = World::new(Logs::new());
-    let mut listener = world.connection();
+    let mut world = World::new();
+    let listener = world.connection();
     // Topic Alias Maximum 1.
-    let head = [5, 2, 0, 10];
+    let head = [5, 2, 0, 0];
     let connect = packet(0x10, &[&text("MQTT"), &head, &[3, 34, 0, 1], &text("listener")]);
-    world.send(&mut listener, &connect);
-    world.send(&mut listener, &subscribe(true, 9, "#", 0));
-    let mut device = connected(&mut world, false, "device");
+    world.send(listener, &connect);
+    world.send(listener, &subscribe(true, 9, "#", 0));
+    let device = connected(&mut world, false, "device");
     for (topic, body) in [
         ("plant/temp", [&text("plant/temp")[..], &[3, 35, 0, 1], b"x"].concat()),
         ("plant/temp", [&text("")[..], &[3, 35, 0, 1], b"x"].concat()),
         ("other", [&text("other")[..], &[0], b"x"].concat()),
     ] {
-        world.send(&mut device, &publish(false, 0, topic, 0, "x"));
-        assert_eq!(packets(&world.run(&mut listener)), [(0x30, body)]);
+        world.send(device, &publish(false, 0, topic, 0, "x"));
+        assert_eq!(packets(&world.run(listener)), [(0x30, body)]);
     }
 }
 
 #[test]
 fn large_messages_go_out_as_fast_as_clients_take_them() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let mut listeners = Vec::new();
     for number in 0..12 {
-        let mut device = world.connection();
-        world.send(&mut device, &connect(false, &format!("listener-{number}"), true));
-        world.send(&mut device, &subscribe(false, 9, "a", 1));
+        let device = world.connection();
+        world.send(device, &connect(false, &format!("listener-{number}"), true));
+        world.send(device, &subscribe(false, 9, "a", 1));
         listeners.push(device);
     }
-    let mut device = connected(&mut world, false, "device");
+    let device = connected(&mut world, false, "device");
     let picture = "x".repeat(3_900_000);
-    world.send(&mut device, &publish(false, 2, "a", 1, &picture));
-    let waits = |world: &mut World| -> usize {
-        let outputs = world.hub.connections.iter_mut().map(|(_, one)| one.out.len());
-        outputs.sum()
-    };
-    assert_eq!(waits(&mut world), 8 * (picture.len() + 10), "as many as fit 32 MiB");
+    world.send(device, &publish(false, 2, "a", 1, &picture));
+    // A listener that does not read holds its copy in the gateway's memory.
+    assert_eq!(world.status().delivered, 8, "as many as fit 32 MiB");
     let mut got = 0;
     for _ in 0..3 {
-        for listener in &mut listeners {
-            let out = world.run(listener);
-            world.written(listener);
-            got += usize::from(out.len() > picture.len());
+        for listener in &listeners {
+            got += usize::from(world.run(*listener).len() > picture.len());
         }
     }
     assert_eq!(got, 12);
@@ -254,18 +250,18 @@ fn large_messages_go_out_as_fast_as_clients_take_them() {
 
 #[test]
 fn filters_that_would_fill_the_memory_are_refused() {
-    let mut world = World::new(Logs::new());
-    let mut device = connected(&mut world, false, "device");
-    let codes = |world: &mut World, device: &mut Device, filter: &str| {
+    let mut world = World::new();
+    let device = connected(&mut world, false, "device");
+    let codes = |world: &mut World, device: Device, filter: &str| {
         let out = world.send(device, &subscribe(false, 9, filter, 0));
         packets(&out)[0].1[2]
     };
-    assert_eq!(codes(&mut world, &mut device, &"a/".repeat(127)), 0);
-    assert_eq!(codes(&mut world, &mut device, &"a/".repeat(128)), 0x80, "too many levels");
+    assert_eq!(codes(&mut world, device, &"a/".repeat(127)), 0);
+    assert_eq!(codes(&mut world, device, &"a/".repeat(128)), 0x80, "too many levels");
     let long = |number: usize| format!("{number}{}", "x".repeat(60_000));
-    let taken = (0..200).filter(|n| codes(&mut world, &mut device, &long(*n)) == 0).count();
+    let taken = (0..200).filter(|n| codes(&mut world, device, &long(*n)) == 0).count();
     assert!((130..142).contains(&taken), "{taken} of 60 KB each");
-    let out = world.send(&mut device, &packet(0xa2, &[&[0, 1], &text(&long(0))]));
+    let out = world.send(device, &packet(0xa2, &[&[0, 1], &text(&long(0))]));
     assert_eq!(packets(&out), [(0xb0, vec![0, 1])]);
-    assert_eq!(codes(&mut world, &mut device, &long(0)), 0, "there is room again");
+    assert_eq!(codes(&mut world, device, &long(0)), 0, "there is room again");
 }

@@ -1,12 +1,8 @@
 //! Users and rights for the tests, as short texts.
 
-use super::world::{packet, text};
-use crate::auth::{Authority, salted};
-use crate::listen::Admitted;
-use crate::mqtt::hub::Hub;
-use crate::slab::Key;
-use crate::tls::MaybeTls;
-use std::net::IpAddr;
+use super::wire::{packet, text};
+use super::world::World;
+use crate::auth::salted;
 use std::sync::Arc;
 use weir_core::auth::scram::{Credential, Mechanism};
 use weir_core::auth::{
@@ -24,6 +20,14 @@ pub(in crate::mqtt::tests) struct Site<'a> {
     pub acls: &'a [&'a str],
 }
 
+impl World {
+    /// Replaces the users and their permissions.
+    pub fn knows(&mut self, site: &Site) {
+        self.authority.set_rights(site.rights());
+        self.settle();
+    }
+}
+
 impl Site<'_> {
     pub fn rights(&self) -> Arc<Rights> {
         let mut access = Access::default();
@@ -35,12 +39,6 @@ impl Site<'_> {
         access.acls = self.acls.iter().map(|text| acl(text)).collect();
         let local = Local { anonymous: self.anonymous, ..Local::default() };
         Arc::new(Rights::new(access.into(), local.into()))
-    }
-
-    pub fn authority(&self) -> Arc<Authority> {
-        let authority = Authority::new(&[7; 32]);
-        authority.set_rights(self.rights());
-        authority
     }
 }
 
@@ -60,16 +58,6 @@ fn acl(text: &str) -> Acl {
     }
 }
 
-/// A connection comes from an address. Whether it is wanted.
-pub(in crate::mqtt::tests) fn arrives(hub: &mut Hub, key: Key, address: IpAddr) -> bool {
-    let pending = hub.delivery.access.authority().pending();
-    let place = hub.wants_logins().then(|| pending.enter(address));
-    let is_wanted = !matches!(place, Some(None));
-    let admitted = Admitted { tls: MaybeTls::default(), place: place.flatten() };
-    hub.arrived(key, address, admitted);
-    is_wanted
-}
-
 /// A CONNECT with a user name and a password, if there are any.
 pub(in crate::mqtt::tests) fn login(
     v5: bool,
@@ -84,7 +72,7 @@ pub(in crate::mqtt::tests) fn login(
     let properties = if v5 { expiry } else { &[] };
     let user = user.map(text).unwrap_or_default();
     let password = password.map(|bytes| [&(bytes.len() as u16).to_be_bytes(), bytes].concat());
-    let head = [if v5 { 5 } else { 4 }, flags, 0, 10];
+    let head = [if v5 { 5 } else { 4 }, flags, 0, 0];
     let password = password.unwrap_or_default();
     packet(0x10, &[&text("MQTT"), &head, properties, &text(client_id), &user, &password])
 }

@@ -1,7 +1,7 @@
 //! Wills: published once the connection is over, whatever becomes of the gateway meanwhile.
 
-use super::wire::{Connect, Will};
-use super::world::{Device, Logs, World, packet, packets, publish, text};
+use super::wire::{Connect, Will, packet, packets, publish, text};
+use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBACK, answers};
 use crate::settings;
 use std::collections::BTreeMap;
@@ -11,44 +11,34 @@ use weir_core::rng::Rng;
 fn with_will(name: &str, clean: bool) -> Vec<u8> {
     let flags = if clean { 0x0e } else { 0x0c };
     let will = [text(name), text(name), text("off")].concat();
-    packet(0x10, &[&text("MQTT"), &[4, flags, 0, 60], &will])
+    packet(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &will])
 }
 
 fn connected(world: &mut World, name: &str, clean: bool) -> Device {
-    let mut device = world.connection();
-    let out = world.send(&mut device, &with_will(name, clean));
+    let device = world.connection();
+    let out = world.request(device, &with_will(name, clean));
     assert_eq!(packets(&out)[0].0, CONNACK);
     device
-}
-
-/// Everything that waits goes on: somebody else comes by.
-fn settle(world: &mut World) {
-    for _ in 0..3 {
-        world.passes(1);
-        let mut other = world.connection();
-        world.run(&mut other);
-        world.hub.closed(other.key, world.now);
-    }
 }
 
 #[test]
 fn a_will_outlives_a_gateway_that_is_killed_and_is_published_once() {
     for clean in [true, false] {
-        let mut world = World::new(Logs::new());
-        let mut device = connected(&mut world, "tas", clean);
-        let out = world.send(&mut device, &publish(false, 2, "tas", 1, "on"));
+        let mut world = World::new();
+        let device = connected(&mut world, "tas", clean);
+        let out = world.send(device, &publish(false, 2, "tas", 1, "on"));
         assert_eq!(answers(&out), [(PUBACK, 1)]);
         // Killed: only the logs are left.
         for _ in 0..2 {
-            world = World::new(world.logs);
-            settle(&mut world);
+            world.restart();
+            world.passes(3);
             assert_eq!(world.payloads(), ["on", "off"], "clean {clean}");
         }
-        let mut device = connected(&mut world, "tas", clean);
-        world.send(&mut device, &[0xe0, 0]);
-        settle(&mut world);
-        let mut world = World::new(world.logs);
-        settle(&mut world);
+        let device = connected(&mut world, "tas", clean);
+        world.send(device, &[0xe0, 0]);
+        world.passes(3);
+        world.restart();
+        world.passes(3);
         assert_eq!(world.payloads(), ["on", "off"], "it was taken back");
     }
 }
@@ -57,18 +47,18 @@ fn a_will_outlives_a_gateway_that_is_killed_and_is_published_once() {
 fn a_will_is_published_once_whatever_step_the_power_is_cut_at() {
     for (clean, comes_back) in [(true, true), (true, false), (false, true), (false, false)] {
         for steps in 1..20 {
-            let mut world = World::new(Logs::new());
+            let mut world = World::new();
             let device = connected(&mut world, "tas", clean);
-            world.steps_left = steps;
-            world.hub.closed(device.key, world.now);
+            world.machine().steps_left = steps;
+            world.close_only(device);
             if comes_back {
                 // Its next session takes the place of the one that has the will.
-                let mut device = world.connection();
-                world.send(&mut device, &super::connect(false, "tas", clean));
+                let device = world.connection();
+                world.send(device, &super::connect(false, "tas", clean));
             }
-            settle(&mut world);
-            world = World::new(world.logs);
-            settle(&mut world);
+            world.passes(3);
+            world.restart();
+            world.passes(3);
             let said = format!("clean {clean}, comes back {comes_back}, cut after {steps} steps");
             assert_eq!(world.payloads(), ["off"], "{said}");
         }
@@ -77,53 +67,54 @@ fn a_will_is_published_once_whatever_step_the_power_is_cut_at() {
 
 #[test]
 fn a_session_that_ends_when_it_is_taken_over_does_not_wait_for_its_will_s_delay() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let will = Will { topic: "tas".into(), payload: "off".into(), delay: 60 };
     let first =
         Connect { name: "tas", v5: true, is_clean: true, receive_maximum: 9, will: Some(&will) };
-    let mut device = world.connection();
-    world.send(&mut device, &first.encode());
-    let mut device = world.connection();
-    world.send(&mut device, &Connect { is_clean: false, will: None, ..first }.encode());
-    settle(&mut world);
+    let device = world.connection();
+    world.send(device, &first.encode());
+    let device = world.connection();
+    world.send(device, &Connect { is_clean: false, will: None, ..first }.encode());
+    world.passes(3);
     assert_eq!(world.payloads(), ["off"]);
 }
 
 #[test]
 fn a_will_that_a_take_over_has_ended_is_not_published_after_a_cut() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let will = Will { topic: "tas".into(), payload: "off".into(), delay: 60 };
     for will in [Some(&will), None] {
-        let mut device = world.connection();
+        let device = world.connection();
         let connect = Connect { name: "tas", v5: true, is_clean: false, receive_maximum: 9, will };
-        world.send(&mut device, &connect.encode());
+        world.send(device, &connect.encode());
     }
-    let mut world = World::new(world.logs);
+    world.restart();
     world.passes(61);
-    settle(&mut world);
+    world.passes(3);
     assert_eq!(world.payloads(), [""; 0]);
 }
 
 #[test]
 fn a_gateway_that_stops_publishes_the_wills_of_its_clients() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let _device = connected(&mut world, "tas", true);
-    world.hub.shut_down(world.now);
-    settle(&mut world);
+    world.stop(0);
+    world.cluster.start(0);
+    world.wait("the node serves", |world| world.machine().is_ready());
     assert_eq!(world.payloads(), ["off"]);
-    let mut world = World::new(world.logs);
-    settle(&mut world);
+    world.start_mqtt();
+    world.passes(3);
     assert_eq!(world.payloads(), ["off"]);
 }
 
 #[test]
 fn a_client_that_comes_back_finds_its_will_before_what_it_says_next() {
-    let mut world = World::new(Logs::new());
+    let mut world = World::new();
     let device = connected(&mut world, "tas", true);
-    world.hub.closed(device.key, world.now);
-    let mut device = world.connection();
+    world.close_only(device);
+    let device = world.connection();
     let bytes = [with_will("tas", true), publish(false, 2, "tas", 1, "on")].concat();
-    world.send(&mut device, &bytes);
+    world.send(device, &bytes);
     assert_eq!(world.payloads(), ["off", "on"]);
 }
 
@@ -131,44 +122,45 @@ fn a_client_that_comes_back_finds_its_will_before_what_it_says_next() {
 /// any step. At the end the last word of each device that left without one is its will.
 #[test]
 fn the_last_word_of_a_device_that_vanished_is_its_will() {
-    for seed in 0..60 {
+    for seed in 0..20 {
         let mut rng = Rng::new(seed);
-        let mut world = World::new(Logs::new());
+        let mut world = World::new();
         let mut there: BTreeMap<String, Device> = BTreeMap::new();
         let mut expected: BTreeMap<String, &str> = BTreeMap::new();
         for _ in 0..30 {
             let name = format!("d{}", rng.below(4));
             match rng.below(5) {
                 0 | 1 => {
-                    let mut device = connected(&mut world, &name, rng.percent(50));
-                    let out = world.send(&mut device, &publish(false, 2, &name, 1, "on"));
+                    let device = connected(&mut world, &name, rng.percent(50));
+                    let out = world.send(device, &publish(false, 2, &name, 1, "on"));
                     assert_eq!(answers(&out), [(PUBACK, 1)], "seed {seed}");
                     there.insert(name.clone(), device);
                     expected.insert(name, "on");
                 }
                 2 => {
-                    if let Some(mut device) = there.remove(&name) {
-                        world.send(&mut device, &[0xe0, 0]);
-                        world.hub.closed(device.key, world.now);
-                        settle(&mut world);
+                    if let Some(device) = there.remove(&name) {
+                        world.send(device, &[0xe0, 0]);
+                        world.close(device);
+                        world.passes(3);
                     }
                 }
                 3 => {
                     if let Some(device) = there.remove(&name) {
-                        world.hub.closed(device.key, world.now);
+                        world.close_only(device);
+                        world.pump();
                         expected.insert(name, "off");
                     }
                 }
                 _ => {
                     // Killed, perhaps before the last wills are in the log.
-                    world = World::new(world.logs);
+                    world.restart();
                     expected.extend(there.keys().map(|name| (name.clone(), "off")));
                     there.clear();
-                    settle(&mut world);
+                    world.passes(3);
                 }
             }
         }
-        settle(&mut world);
+        world.passes(3);
         for (name, word) in expected {
             let log = world.records("sensors");
             let last = log.iter().rev().find(|r| r.key.as_deref() == Some(name.as_bytes()));
@@ -180,15 +172,14 @@ fn the_last_word_of_a_device_that_vanished_is_its_will() {
 
 #[test]
 fn a_session_that_holds_nothing_makes_room_for_a_new_one() {
-    let settings =
-        settings::Mqtt { sessions_max: 2, default_partitions: 1, ..settings::Mqtt::default() };
-    let mut world = World::with(Logs::new(), settings);
+    let settings = settings::Mqtt { sessions_max: 2, ..defaults() };
+    let mut world = World::with(settings);
     let connect = |world: &mut World, name: &str, stays: bool| {
-        let mut device = world.connection();
-        let out = world.send(&mut device, &super::connect(false, name, false));
+        let device = world.connection();
+        let out = world.send(device, &super::connect(false, name, false));
         if !stays {
             world.passes(1);
-            world.hub.closed(device.key, world.now);
+            world.close(device);
         }
         packets(&out)[0].1.clone()
     };

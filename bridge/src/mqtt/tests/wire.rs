@@ -1,7 +1,5 @@
 //! Packets between a client and the gateway, as far as the simulated clients use them.
 
-use super::world::{packet, text};
-
 /// A message that a client gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Arrival {
@@ -88,7 +86,8 @@ pub(super) fn decode(v5: bool, mut bytes: &[u8]) -> Vec<Packet> {
     all
 }
 
-fn frame(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+/// Splits off the first packet, if it is complete: its first byte, its body and the rest.
+pub(super) fn frame(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (first, mut rest) = bytes.split_first()?;
     let (mut len, mut shift) = (0, 0);
     loop {
@@ -126,4 +125,50 @@ fn message(v5: bool, first: u8, body: &[u8]) -> Arrival {
 pub(super) fn unpadded(mut payload: String) -> String {
     payload.truncate(payload.find(' ').unwrap_or(payload.len()));
     payload
+}
+
+/// A packet with this first byte.
+pub(super) fn packet(first: u8, body: &[&[u8]]) -> Vec<u8> {
+    let (body, mut out) = (body.concat(), vec![first]);
+    let mut len = body.len();
+    while len > 0x7f {
+        out.push(len as u8 | 0x80);
+        len >>= 7;
+    }
+    out.push(len as u8);
+    out.extend(body);
+    out
+}
+
+pub(super) fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// A CONNECT whose session outlives its connection unless it is clean. No keep alive.
+pub(super) fn connect(v5: bool, client_id: &str, clean: bool) -> Vec<u8> {
+    let head = [if v5 { 5 } else { 4 }, if clean { 2 } else { 0 }, 0, 0];
+    let expiry: &[u8] = if clean { &[0] } else { &[5, 17, 0, 0, 1, 0] };
+    let properties = if v5 { expiry } else { &[] };
+    packet(0x10, &[&text("MQTT"), &head, properties, &text(client_id)])
+}
+
+pub(super) fn publish(v5: bool, flags: u8, topic: &str, identifier: u16, payload: &str) -> Vec<u8> {
+    let identifier = identifier.to_be_bytes();
+    let identifier: &[u8] = if flags & 6 == 0 { &[] } else { &identifier };
+    let properties: &[u8] = if v5 { &[0] } else { &[] };
+    packet(0x30 | flags, &[&text(topic), identifier, properties, payload.as_bytes()])
+}
+
+pub(super) fn pubrel(identifier: u16) -> Vec<u8> {
+    packet(0x62, &[&identifier.to_be_bytes()])
+}
+
+/// First bytes and bodies.
+pub(super) fn packets(mut bytes: &[u8]) -> Vec<(u8, Vec<u8>)> {
+    let mut all = Vec::new();
+    while let Some((first, body, rest)) = frame(bytes) {
+        all.push((first, body.to_vec()));
+        bytes = rest;
+    }
+    all
 }

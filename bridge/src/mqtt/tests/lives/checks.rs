@@ -3,14 +3,22 @@
 /// What a client may rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Checker {
-    /// An acknowledged publish is in the log, with QoS 2 once (MQTT 5, 4.3).
+    /// An acknowledged publish is in a Kafka topic.
+    AckedIsDurable,
+    /// A publish with QoS 2 is stored once (MQTT 5, 4.3).
     StoredOnce,
+    /// A partition has the messages of a connection and topic in the order they were published.
+    StoredInOrder,
     /// A session is there again, unless its client or MQTT has ended it (MQTT 5, 3.2.2.1.1).
     SessionPresent,
     /// Every message with QoS 1 or 2 reaches every session with a subscription that matches.
     Complete,
-    /// Messages with the same topic and QoS come in the order in which they were published
-    /// (MQTT-4.6.0-5).
+    /// A message that a session loses to its queue limits is counted.
+    LossReported,
+    /// The messages of a connection arrive in the order they were published, across topics and QoS
+    /// levels.
+    ConnectionOrder,
+    /// Messages on one topic arrive in the order they were acknowledged.
     TopicOrder,
     /// With QoS 2 once, end to end.
     ExactlyOnce,
@@ -34,11 +42,11 @@ pub(super) enum Checker {
     PacketIdentifiers,
     /// No more messages are in flight than the client's Receive Maximum (MQTT-3.3.4-9).
     ReceiveMaximum,
-    /// Nobody gets what he may not.
+    /// No client receives what it may not read.
     OnlyAllowed,
-    /// Nobody who may misses anything.
+    /// A client misses nothing that it may read.
     AllowedComplete,
-    /// Nobody publishes where he may not.
+    /// No client publishes where it may not.
     OnlyAllowedStored,
     /// A session is there for its user, and for nobody else.
     OwnSession,

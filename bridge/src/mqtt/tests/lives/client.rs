@@ -1,7 +1,8 @@
 //! A client that keeps to MQTT: its connection, its memory, and what it may expect.
 
 use super::checks::{Checker, Violation, require};
-use super::history::{Ends, History};
+use super::history::{History, Name, Tick};
+use super::order::Order;
 use crate::mqtt::tests::wire::{Arrival, Packet};
 use crate::mqtt::tests::world::Device;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,12 +19,12 @@ pub(super) enum Session {
 #[derive(Clone, Debug)]
 pub(super) struct Subscription {
     pub qos: u8,
-    /// Where the log ended when the client asked for it: nothing older is for it.
-    pub from: Ends,
-    /// Where the log ended when it was granted: everything newer is for it.
-    pub since: Option<Ends>,
-    /// Where the log of retained messages ended when they were asked for.
-    pub retained_from: Option<usize>,
+    /// When the client asked for it. No message is for it that was acknowledged earlier.
+    pub from: Tick,
+    /// When it was granted. Every message is for it that is published later.
+    pub since: Option<Tick>,
+    /// When the client first asked for retained messages.
+    pub retained_from: Option<Tick>,
     /// The client wants it no longer.
     pub is_ending: bool,
 }
@@ -31,8 +32,15 @@ pub(super) struct Subscription {
 /// A SUBSCRIBE or an UNSUBSCRIBE that is not answered.
 #[derive(Clone, Debug)]
 pub(super) enum Asked {
-    Subscribe { filter: String, qos: u8, wants_retained: bool },
-    Unsubscribe { filter: String },
+    /// `retained`: the topics and numbers of the retained messages that it has to bring.
+    Subscribe {
+        filter: String,
+        qos: u8,
+        retained: Vec<(&'static str, u32)>,
+    },
+    Unsubscribe {
+        filter: String,
+    },
 }
 
 impl Asked {
@@ -45,10 +53,6 @@ impl Asked {
 #[derive(Clone, Debug)]
 pub(super) struct Outgoing {
     pub number: u32,
-    pub attempt: u32,
-    pub topic: String,
-    pub qos: u8,
-    pub retain: bool,
     /// PUBREL was sent.
     pub is_released: bool,
 }
@@ -56,7 +60,7 @@ pub(super) struct Outgoing {
 /// A retained message that a new subscription brings.
 #[derive(Clone, Debug)]
 pub(super) struct Expected {
-    pub payload: String,
+    pub number: u32,
     /// With QoS 1 or 2: also if the connection ends first.
     pub is_acknowledged: bool,
 }
@@ -65,7 +69,7 @@ pub(super) struct Expected {
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     qos: u8,
-    connection: u32,
+    connection: Tick,
     kills: u32,
 }
 
@@ -74,6 +78,9 @@ pub(super) struct Client {
     pub v5: bool,
     pub receive_maximum: u16,
     pub device: Option<Device>,
+    pub gateway: usize,
+    /// When its last connection began.
+    pub connection: Tick,
     /// CONNACK has come.
     pub is_in: bool,
     /// This connection's session ends with it.
@@ -102,11 +109,16 @@ pub(super) struct Client {
     taken: BTreeMap<u16, String>,
     /// Messages with QoS 1 that it did not acknowledge on earlier connections.
     unacknowledged: BTreeSet<String>,
+    /// By payload.
     seen: BTreeMap<String, Seen>,
-    retained_seen: BTreeSet<String>,
-    /// By topic and QoS: the offset of the last message on this connection.
-    last: BTreeMap<(String, u8), usize>,
-    connections: u32,
+    /// The numbers of the messages that have arrived, not counting retained ones.
+    numbers: BTreeSet<u32>,
+    /// The numbers of those that have arrived with QoS 2.
+    numbers_once: BTreeSet<u32>,
+    retained_seen: BTreeSet<u32>,
+    /// Of all arrivals on this connection, and of the first arrivals in this session.
+    connection_order: Order,
+    session_order: Order,
 }
 
 impl Client {
@@ -116,6 +128,8 @@ impl Client {
             v5,
             receive_maximum,
             device: None,
+            gateway: 0,
+            connection: 0,
             is_in: false,
             is_clean: true,
             session: Session::None,
@@ -134,8 +148,10 @@ impl Client {
             unacknowledged: BTreeSet::new(),
             seen: BTreeMap::new(),
             retained_seen: BTreeSet::new(),
-            last: BTreeMap::new(),
-            connections: 0,
+            numbers: BTreeSet::new(),
+            numbers_once: BTreeSet::new(),
+            connection_order: Order::default(),
+            session_order: Order::default(),
         }
     }
 
@@ -148,8 +164,7 @@ impl Client {
         let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         let again = in_flight.map(|(_, sent)| sent).filter(|(_, comes_again)| *comes_again);
         self.unacknowledged.extend(again.map(|(payload, _)| payload));
-        self.last.clear();
-        self.connections += 1;
+        self.connection_order = Order::default();
         self.expected.retain(|_, expected| expected.is_acknowledged);
         if !was_in {
             // What was there before may be there yet.
@@ -162,9 +177,6 @@ impl Client {
 
     /// The gateway was killed: it may not know what it has sent with QoS 1.
     pub fn gateway_killed(&mut self) {
-        if self.device.is_some() {
-            self.disconnected();
-        }
         self.unacknowledged.clear();
     }
 
@@ -184,20 +196,23 @@ impl Client {
         self.unacknowledged.clear();
         self.seen.clear();
         self.retained_seen.clear();
+        self.numbers.clear();
+        self.numbers_once.clear();
+        self.session_order = Order::default();
     }
 
-    pub fn take(&mut self, packet: Packet, history: &History) -> Result<(), Violation> {
+    pub fn take(&mut self, packet: Packet, history: &mut History) -> Result<(), Violation> {
         match packet {
             Packet::Connack { present, reason } => self.admitted(present, reason)?,
             Packet::Publish(arrival) => self.message(arrival, history)?,
             Packet::Puback(identifier) => {
                 if let Some(done) = self.publishes.remove(&identifier) {
-                    history.acknowledged(done.number, &done.topic, done.retain)?;
+                    history.acknowledge(done.number);
                 }
             }
             Packet::Pubrec(identifier) => {
                 if let Some(publish) = self.publishes.get_mut(&identifier) {
-                    history.acknowledged(publish.number, &publish.topic, publish.retain)?;
+                    history.acknowledge(publish.number);
                     publish.is_released = true;
                 }
                 self.owed.push_back((0x62, identifier));
@@ -246,27 +261,20 @@ impl Client {
         Ok(())
     }
 
-    fn subscribed(&mut self, identifier: u16, history: &History) {
+    fn subscribed(&mut self, identifier: u16, history: &mut History) {
         let asked = self.asked.remove(&identifier);
-        let Some(Asked::Subscribe { filter, qos, wants_retained }) = asked else { return };
+        let Some(Asked::Subscribe { filter, qos, retained }) = asked else { return };
         let Some(subscription) = self.subscriptions.get_mut(&filter) else { return };
         let is_last = !self.asked.values().any(|asked| asked.is_subscribe(&filter));
         if is_last
             && !subscription.is_ending
             && (subscription.qos != qos || subscription.since.is_none())
         {
-            (subscription.qos, subscription.since) = (qos, Some(history.ends.clone()));
+            (subscription.qos, subscription.since) = (qos, Some(history.tick()));
         }
-        if wants_retained && !subscription.is_ending {
-            for topic in history.retained.keys().filter(|topic| matches(&filter, topic)) {
-                let end = subscription.retained_from.unwrap_or(0);
-                if let Some(payload) = history.newest_below(topic, end) {
-                    let published = history.stored.get(payload).map_or(0, |stored| stored.qos);
-                    let is_acknowledged = qos.min(published) > 0;
-                    let expected = Expected { payload: payload.into(), is_acknowledged };
-                    self.expected.insert(topic.clone(), expected);
-                }
-            }
+        for (topic, number) in retained.into_iter().filter(|_| !subscription.is_ending) {
+            let is_acknowledged = qos.min(history.messages[&number].qos) > 0;
+            self.expected.insert(topic.into(), Expected { number, is_acknowledged });
         }
     }
 
@@ -281,10 +289,15 @@ impl Client {
         if !*dup {
             self.wanted(&arrival, history)?;
         }
-        if arrival.retain {
-            self.retained_seen.insert(payload.clone());
-        } else {
-            self.in_order(&arrival, history)?;
+        match Name::parse(payload) {
+            Some(name) if arrival.retain => _ = self.retained_seen.insert(name.number),
+            Some(name) => {
+                self.connection_order.arrive(&self.name, name, history)?;
+                if self.numbers.insert(name.number) {
+                    self.session_order.arrive(&self.name, name, history)?;
+                }
+            }
+            None => {}
         }
         if *qos == 2 && self.taken.insert(*identifier, payload.clone()).is_some() {
             // It has it, and only its PUBREC was lost.
@@ -298,7 +311,7 @@ impl Client {
     fn identified(&mut self, arrival: &Arrival) -> Result<(), Violation> {
         let Arrival { payload, identifier, .. } = arrival;
         let (name, maximum) = (&self.name, usize::from(self.receive_maximum));
-        let comes_again = arrival.qos == 1 && !arrival.retain;
+        let comes_again = arrival.qos == 1 && !arrival.retain && !payload.is_empty();
         let before = self.in_flight.insert(*identifier, (payload.clone(), comes_again));
         let what = || format!("{name}: {identifier} is {before:?} and {payload}");
         require(Checker::PacketIdentifiers, before.is_none() && *identifier > 0, what)?;
@@ -324,36 +337,27 @@ impl Client {
             let Some(end) = ends.min() else {
                 return require(Checker::RetainedNewest, false, what);
             };
-            return history.check_retained(topic, payload, end);
+            let name = Name::parse(payload);
+            require(Checker::RetainedNewest, name.is_some(), what)?;
+            return name.map_or(Ok(()), |name| history.check_retained(name, end));
         }
-        let stored = history.stored.get(payload);
-        let is_for_it = matching.any(|subscription| {
-            let from = |stored: &super::history::Stored| {
-                subscription.from.get(&stored.place).copied().unwrap_or(0)
-            };
-            stored.is_none_or(|stored| from(stored) <= stored.offset)
-        });
+        let name = Name::parse(payload);
+        let done = name.and_then(|name| history.messages[&name.number].acknowledged(name.attempt));
+        let is_for_it = matching.any(|subscription| done.is_none_or(|at| subscription.from < at));
         let what = || {
             let all = &self.subscriptions;
-            format!("{}: {payload} of {topic}: {stored:?}, subscribed: {all:?}", self.name)
+            format!("{}: {payload} of {topic}, acknowledged at {done:?}, for: {all:?}", self.name)
         };
         require(Checker::OnlyWanted, is_for_it, what)
     }
 
-    fn in_order(&mut self, arrival: &Arrival, history: &History) -> Result<(), Violation> {
-        let Some(stored) = history.stored.get(&arrival.payload) else { return Ok(()) };
-        if arrival.qos > 0 {
-            let before = self.last.insert((arrival.topic.clone(), arrival.qos), stored.offset);
-            let what =
-                || format!("{}: {} after {before:?}: {stored:?}", self.name, arrival.payload);
-            require(Checker::TopicOrder, before.is_none_or(|last| last < stored.offset), what)?;
-        }
-        Ok(())
-    }
-
     fn once(&mut self, arrival: &Arrival, history: &History) -> Result<(), Violation> {
         let Arrival { payload, qos, dup, .. } = arrival;
-        let (connection, kills) = (self.connections, history.kills);
+        let (connection, kills) = (self.connection, history.kills);
+        if let Some(name) = Name::parse(payload).filter(|_| *qos == 2) {
+            let what = || format!("{}: {payload} again", self.name);
+            require(Checker::ExactlyOnce, self.numbers_once.insert(name.number), what)?;
+        }
         let before = self.seen.insert(payload.clone(), Seen { qos: *qos, connection, kills });
         let Some(before) = before else { return Ok(()) };
         self.repeated += 1;
@@ -386,34 +390,34 @@ impl Client {
         bytes
     }
 
-    /// Whether it has got everything that it was promised.
-    pub fn check_complete(&self, history: &History, starts: &Ends) -> Result<(), Violation> {
-        for (filter, subscription) in self.subscriptions.iter().filter(|(_, one)| one.qos > 0) {
-            let Some(since) = &subscription.since else { continue };
-            for (payload, stored) in &history.stored {
-                let from = |ends: &Ends| ends.get(&stored.place).copied().unwrap_or(0);
-                let is_for_it = stored.qos > 0
-                    && stored.offset >= from(since).max(from(starts))
-                    && matches(filter, &stored.topic);
-                let has_it = !is_for_it || self.seen.contains_key(payload);
-                let what = || format!("{}: {payload} for {filter}: {stored:?}", self.name);
-                require(Checker::Complete, has_it, what)?;
-            }
-        }
+    /// The numbers of the messages that it was promised and has not received.
+    pub fn missing(&self, history: &History) -> Vec<u32> {
+        let is_promised = |message: &super::history::Message| {
+            self.subscriptions.iter().any(|(filter, subscription)| {
+                subscription.qos > 0
+                    && subscription.since.is_some_and(|since| since < message.first_sent())
+                    && matches(filter, message.topic)
+            })
+        };
+        let all = history.messages.iter().filter(|(number, message)| {
+            let counts = message.acknowledged.is_some() && !message.is_deletion;
+            counts && !self.numbers.contains(number) && is_promised(message)
+        });
+        all.map(|(number, _)| *number).collect()
+    }
+
+    /// What was begun is finished, and each new subscription has brought its retained messages.
+    /// `may_lose`: queue limits may have dropped messages.
+    pub fn check_finished(&self, history: &History, may_lose: bool) -> Result<(), Violation> {
         let what = || format!("{}: {:?} wait for PUBREL", self.name, self.taken);
         require(Checker::Finished, self.taken.is_empty(), what)?;
-        for payload in &self.unacknowledged {
-            let stored = history.stored.get(payload);
-            let start = |place| starts.get(place).copied().unwrap_or(0);
-            let is_there = stored.is_some_and(|stored| stored.offset >= start(&stored.place));
-            require(Checker::Finished, !is_there, || format!("{}: {payload}", self.name))?;
-        }
-        for (topic, Expected { payload, .. }) in &self.expected {
-            let is_newest = history.newest_below(topic, usize::MAX) == Some(payload);
-            let has_come = self.retained_seen.contains(payload) || self.seen.contains_key(payload);
-            let has_it = !is_newest || has_come;
-            let what = || format!("{}: {payload} of {topic}", self.name);
-            require(Checker::RetainedComplete, has_it, what)?;
+        let what = || format!("{}: {:?} did not come again", self.name, self.unacknowledged);
+        require(Checker::Finished, may_lose || self.unacknowledged.is_empty(), what)?;
+        for (topic, Expected { number, .. }) in &self.expected {
+            let is_newest = history.newest_retained(topic) == Some(*number);
+            let has_come = self.retained_seen.contains(number) || self.numbers.contains(number);
+            let what = || format!("{}: {number} of {topic}", self.name);
+            require(Checker::RetainedComplete, !is_newest || has_come, what)?;
         }
         Ok(())
     }

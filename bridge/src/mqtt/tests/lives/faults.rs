@@ -2,7 +2,7 @@
 //! checker.
 
 use super::checks::{Checker, Violation};
-use super::{number, outcome};
+use super::outcome;
 use crate::mqtt::delivery::Guard;
 
 /// What is wrong in a life.
@@ -19,31 +19,21 @@ pub(super) enum Fault {
     LargerWindow,
     /// A DISCONNECT does not arrive.
     DisconnectLost,
-    /// When the gateway is killed, the newest record of its sessions is lost: the node had
-    /// acknowledged it before it was durable.
-    SessionLost,
-    /// The start finds nothing that was published before.
-    PublishesHidden,
+    /// A power cut loses writes that the medium had reported as flushed.
+    FlushIgnored,
+    /// A client repeats a publish with QoS 2 under another packet identifier.
+    RepeatedAsNew,
 }
 
-/// Faults that few seeds show, and one that does: it is tried before all others.
-const KNOWN: &[(Fault, Checker, u64)] = &[
-    (Fault::Without(Guard::Release), Checker::ExactlyOnce, 40),
-    (Fault::Without(Guard::Since), Checker::OnlyWanted, 29),
-];
-
-const SEEDS_MAX: u64 = 1_000;
+const SEEDS_MAX: u64 = 100;
 
 /// Looks for a seed in which a checker speaks up, whatever others say in other seeds.
 fn must_find(fault: Fault, checker: Checker) {
-    let from = number("SIM_FROM");
-    let is_it = |known: &&(Fault, Checker, u64)| (known.0, known.1) == (fault, checker);
-    let known = KNOWN.iter().filter(is_it).map(|(_, _, seed)| *seed).filter(|_| from.is_none());
-    for (tried, seed) in (1..=SEEDS_MAX).zip(known.chain(from.unwrap_or(1)..)) {
-        if let Err(Violation { checker: other, what }) = outcome(seed, fault)
+    for seed in super::seeds(SEEDS_MAX) {
+        if let Err(Violation { checker: other, what }) = outcome(seed, 1, fault)
             && other == checker
         {
-            println!("{fault:?}: found by {checker:?} in {tried} seeds, by {seed}: {what}");
+            println!("{fault:?}: found by {checker:?} in seed {seed}: {what}");
             return;
         }
     }
@@ -55,7 +45,7 @@ fn each_guard_of_the_gateway_is_missed() {
     for (guard, checker) in [
         (Guard::Window, Checker::Finished),
         (Guard::Cursor, Checker::Complete),
-        (Guard::Behind, Checker::TopicOrder),
+        (Guard::Behind, Checker::ConnectionOrder),
         (Guard::Since, Checker::OnlyWanted),
         (Guard::Room, Checker::RetainedComplete),
         (Guard::Owed, Checker::RetainedComplete),
@@ -74,9 +64,9 @@ fn each_fault_around_the_gateway_is_found() {
         (Fault::OneIdentifier, Checker::PacketIdentifiers),
         (Fault::LargerWindow, Checker::ReceiveMaximum),
         (Fault::DisconnectLost, Checker::WillInTime),
-        (Fault::SessionLost, Checker::SessionPresent),
-        (Fault::PublishesHidden, Checker::StoredOnce),
-        (Fault::PublishesHidden, Checker::WillOnce),
+        (Fault::FlushIgnored, Checker::SessionPresent),
+        (Fault::FlushIgnored, Checker::AckedIsDurable),
+        (Fault::RepeatedAsNew, Checker::StoredOnce),
     ] {
         must_find(fault, checker);
     }

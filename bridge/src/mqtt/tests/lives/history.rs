@@ -1,24 +1,22 @@
-//! What the log has of the messages that clients published, and whether that is what they were
-//! promised.
+//! What clients have published and when, as far as they can know it.
+//!
+//! Time is a counter of events at the clients. The checkers use nothing else, so they hold for any
+//! design of the broker.
 
 use super::checks::{Checker, Violation, require};
-use crate::mqtt::delivery::RETAINED;
-use crate::mqtt::tests::wire::unpadded;
-use crate::mqtt::tests::world::Logs;
 use std::collections::BTreeMap;
 
-/// Where each partition ends at a moment.
-pub(super) type Ends = BTreeMap<(String, i32), usize>;
+pub(super) type Tick = u64;
 
-/// A message that a client publishes. Each attempt to publish it has a payload of its own, so that
-/// the log shows which of them was stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One attempt to publish a message. It is the payload, so that an arrival shows which it was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Name {
     pub number: u32,
-    pub attempt: u32,
+    pub attempt: usize,
 }
 
 impl Name {
+    /// `None` for a will and for an empty payload.
     pub fn parse(payload: &str) -> Option<Name> {
         let (number, attempt) = payload.split_once('.')?;
         Some(Name { number: number.parse().ok()?, attempt: attempt.parse().ok()? })
@@ -26,110 +24,96 @@ impl Name {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
-    pub place: (String, i32),
-    pub offset: usize,
-    pub topic: String,
+pub(super) struct Message {
+    pub topic: &'static str,
     pub qos: u8,
+    pub retain: bool,
+    /// It has no payload, and deletes a retained message.
+    pub is_deletion: bool,
+    pub attempts: Vec<Attempt>,
+    pub acknowledged: Option<Tick>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    /// Unique among all clients.
+    pub connection: Tick,
+    pub sent: Tick,
+}
+
+impl Message {
+    pub fn first_sent(&self) -> Tick {
+        self.attempts[0].sent
+    }
+
+    /// When an attempt was acknowledged. With QoS 1 each attempt is a message of its own.
+    pub fn acknowledged(&self, attempt: usize) -> Option<Tick> {
+        self.acknowledged.filter(|_| self.qos == 2 || attempt + 1 == self.attempts.len())
+    }
+
+    /// Whether it was certainly published after an attempt of another message.
+    fn follows(&self, other: &Message, attempt: usize) -> bool {
+        let (own, others) = (self.attempts[0], other.attempts[attempt]);
+        own.connection == others.connection && own.sent > others.sent
+            || other.acknowledged(attempt).is_some_and(|at| at < own.sent)
+    }
 }
 
 #[derive(Default)]
 pub(super) struct History {
-    /// By payload.
-    pub stored: BTreeMap<String, Stored>,
-    /// By MQTT topic: offsets and payloads of its retained messages; an empty one deletes.
-    pub retained: BTreeMap<String, Vec<(usize, String)>>,
-    /// By number: how many attempts were stored.
-    attempts: BTreeMap<u32, u32>,
-    /// By client and MQTT topic: the last new message.
-    last: BTreeMap<(String, String), u32>,
-    pub ends: Ends,
-    /// How often the gateway was killed.
+    now: Tick,
+    /// By number.
+    pub messages: BTreeMap<u32, Message>,
+    /// How often a gateway was killed.
     pub kills: u32,
 }
 
 impl History {
-    /// Takes in what is new in the log. Returns the new payloads.
-    pub fn read(&mut self, logs: &Logs) -> Result<Vec<String>, Violation> {
-        let mut new = Vec::new();
-        for (place, log) in logs {
-            let from = self.ends.insert(place.clone(), log.len()).unwrap_or(0);
-            if place.0.starts_with("__") && place.0 != RETAINED {
-                continue;
-            }
-            for (offset, record) in log.iter().enumerate().skip(from) {
-                let text = |bytes: Option<&[u8]>| {
-                    String::from_utf8(bytes.unwrap_or_default().to_vec()).unwrap()
-                };
-                let header = |name: &str| {
-                    let found = record.headers.iter().find(|(key, _)| key == name);
-                    text(found.and_then(|(_, value)| value.as_deref()))
-                };
-                let (topic, payload) = (header("mqtt.topic"), text(record.value.as_deref()));
-                let payload = unpadded(payload);
-                if place.0 == RETAINED {
-                    self.retained.entry(topic).or_default().push((offset, payload));
-                } else if !payload.is_empty() {
-                    let qos = header("mqtt.qos").parse().unwrap();
-                    let stored = Stored { place: place.clone(), offset, topic, qos };
-                    self.add(&header("mqtt.client_id"), &payload, stored)?;
-                    new.push(payload);
-                }
-            }
-        }
-        Ok(new)
+    pub fn tick(&mut self) -> Tick {
+        self.now += 1;
+        self.now
     }
 
-    fn add(&mut self, client_id: &str, payload: &str, stored: Stored) -> Result<(), Violation> {
-        let Some(Name { number, .. }) = Name::parse(payload) else {
-            let before = self.stored.insert(payload.into(), stored);
-            return require(Checker::WillOnce, before.is_none(), || format!("{payload} twice"));
+    /// A client sends a message, perhaps again. Returns the payload.
+    pub fn send(&mut self, number: u32, connection: Tick) -> String {
+        let sent = self.tick();
+        let message = self.messages.get_mut(&number).unwrap();
+        message.attempts.push(Attempt { connection, sent });
+        let attempt = message.attempts.len() - 1;
+        if message.is_deletion { String::new() } else { format!("{number}.{attempt}") }
+    }
+
+    pub fn acknowledge(&mut self, number: u32) {
+        let now = self.tick();
+        self.messages.get_mut(&number).unwrap().acknowledged.get_or_insert(now);
+    }
+
+    /// Checks that a message may be the retained one for a subscription that was sent at `asked`.
+    pub fn check_retained(&self, name: Name, asked: Tick) -> Result<(), Violation> {
+        let message = &self.messages[&name.number];
+        require(Checker::RetainedNewest, message.retain, || format!("{name:?} is not retained"))?;
+        let replaces = |(_, other): &(&u32, &Message)| {
+            other.acknowledged.is_some_and(|at| at < asked) && other.follows(message, name.attempt)
         };
-        let attempts = self.attempts.entry(number).or_default();
-        *attempts += 1;
-        let (is_first, qos) = (*attempts == 1, stored.qos);
-        require(Checker::StoredOnce, is_first || qos < 2, || format!("{payload}: {stored:?}"))?;
-        let topic = (client_id.to_string(), stored.topic.clone());
-        let before = self.stored.insert(payload.into(), stored);
-        require(Checker::StoredOnce, before.is_none(), || format!("{payload} twice"))?;
-        if is_first {
-            let last = self.last.insert(topic, number).unwrap_or(0);
-            let what = || format!("{payload} after {last}");
-            require(Checker::TopicOrder, last < number, what)?;
-        }
-        Ok(())
-    }
-
-    /// The gateway has acknowledged a publish.
-    pub fn acknowledged(&self, number: u32, topic: &str, retain: bool) -> Result<(), Violation> {
-        let is_stored = self.attempts.contains_key(&number);
-        require(Checker::StoredOnce, is_stored, || format!("{number} is not in the log"))?;
-        let mut retained = self.retained.get(topic).into_iter().flatten();
-        let is_it = |payload: &str| Name::parse(payload).is_some_and(|name| name.number == number);
-        let is_retained = !retain || retained.any(|(_, payload)| is_it(payload));
-        require(Checker::RetainedNewest, is_retained, || format!("{number} is not retained"))
-    }
-
-    pub fn end(&self, place: &(String, i32)) -> usize {
-        self.ends.get(place).copied().unwrap_or(0)
-    }
-
-    /// Whether a message was retained at some time after its topic's log had this end.
-    pub fn check_retained(&self, topic: &str, payload: &str, end: usize) -> Result<(), Violation> {
-        let versions = self.retained.get(topic).map_or(&[][..], Vec::as_slice);
-        let at = versions.iter().position(|(_, other)| other == payload);
-        let what = || format!("{topic}: {payload} was never retained");
-        require(Checker::RetainedNewest, at.is_some(), what)?;
-        let next = at.and_then(|at| versions.get(at + 1)).filter(|(offset, _)| *offset < end);
-        let Some((_, next)) = next else { return Ok(()) };
+        let Some((number, newer)) = self.retained(message.topic).rfind(replaces) else {
+            return Ok(());
+        };
         let checker =
-            if next.is_empty() { Checker::RetainedDeleted } else { Checker::RetainedNewest };
-        require(checker, false, || format!("{topic}: {payload}, but {next:?} came after it"))
+            if newer.is_deletion { Checker::RetainedDeleted } else { Checker::RetainedNewest };
+        require(checker, false, || format!("{name:?} is retained after {number}: {newer:?}"))
     }
 
-    /// The retained message of a topic, if it is there and stands below an offset.
-    pub fn newest_below(&self, topic: &str, end: usize) -> Option<&str> {
-        let (offset, payload) = self.retained.get(topic)?.last()?;
-        (!payload.is_empty() && *offset < end).then_some(payload)
+    /// The number of a topic's retained message, if there certainly is one and it is certain which.
+    pub fn newest_retained(&self, topic: &str) -> Option<u32> {
+        let (number, newest) = self.retained(topic).next_back()?;
+        let is_older = |(other, message): (&u32, &Message)| {
+            other == number || (0..message.attempts.len()).all(|at| newest.follows(message, at))
+        };
+        let is_certain = newest.acknowledged.is_some() && self.retained(topic).all(is_older);
+        (is_certain && !newest.is_deletion).then_some(*number)
+    }
+
+    fn retained(&self, topic: &str) -> impl DoubleEndedIterator<Item = (&u32, &Message)> {
+        self.messages.iter().filter(move |(_, message)| message.retain && message.topic == topic)
     }
 }

@@ -1,25 +1,23 @@
 //! What happens to a gateway and its clients, drawn from a seed.
 
 use super::checks::{Checker, Violation, require};
-use super::client::{Asked, Client, Outgoing, Session, Subscription};
+use super::client::{Asked, Client, Outgoing, Subscription, matches};
 use super::faults::Fault;
-use super::gateway::begin;
-use super::history::{Ends, History};
+use super::gateway::configure;
+use super::history::{History, Message};
+use super::store::Store;
 use super::wills::Wills;
-use crate::mqtt::delivery::RETAINED;
+use crate::mqtt::delivery::Guard;
+use crate::mqtt::tests::cluster::Medium;
 use crate::mqtt::tests::subscribing::subscribe;
-use crate::mqtt::tests::wire::{Connect, Packet, Will, decode};
-use crate::mqtt::tests::world::{Logs, World, packet, publish, pubrel, text};
-use crate::settings;
+use crate::mqtt::tests::wire::{Connect, Packet, Will, decode, packet, publish, pubrel, text};
+use crate::mqtt::tests::world::World;
+use crate::{runtime, settings};
 use std::time::Duration;
 use weir_core::rng::Rng;
-use weir_core::types::NodeId;
 
-const TOPICS: &[&str] = &["a", "a/1", "a/2", "b/1", "b/1/x"];
+pub(super) const TOPICS: &[&str] = &["a", "a/1", "a/2", "b/1", "b/1/x"];
 const FILTERS: &[&str] = &["#", "a/#", "a/+", "a/1", "+/1", "b/1/#", "+/+", "b/1"];
-
-/// Before the power is cut.
-const STEPS_MAX: usize = 15;
 
 /// What came about in a life, or in many: a seed that shows nothing proves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +26,12 @@ pub(super) struct Tally {
     pub published: u64,
     pub arrived: u64,
     pub repeated: u64,
+    pub topic_changes: u64,
+    /// How often the delivery log was found trimmed.
+    pub trims: u64,
+    /// Messages that sessions lost to their queue limits, and those that the gateways counted.
+    pub lost: u64,
+    pub reported: u64,
 }
 
 impl Tally {
@@ -36,6 +40,10 @@ impl Tally {
         self.published += other.published;
         self.arrived += other.arrived;
         self.repeated += other.repeated;
+        self.topic_changes += other.topic_changes;
+        self.trims += other.trims;
+        self.lost += other.lost;
+        self.reported += other.reported;
     }
 }
 
@@ -43,7 +51,14 @@ pub(super) struct Life {
     pub rng: Rng,
     pub fault: Fault,
     pub world: World,
-    pub settings: settings::Mqtt,
+    /// The gateway that waits for its start.
+    pub down: Option<usize>,
+    /// The first gateway's medium as it was a few moments ago.
+    pub earlier_medium: Medium,
+    /// Sessions have such small queue limits that they lose messages.
+    pub may_lose: bool,
+    pub store: Store,
+    pub tally: Tally,
     pub clients: Vec<Client>,
     pub history: History,
     pub wills: Wills,
@@ -56,55 +71,57 @@ pub(super) struct Life {
     pub is_told: bool,
 }
 
-/// A gateway and its clients for a while; then everybody takes what it is sent, and nothing may be
-/// missing.
-pub(super) fn live(seed: u64, fault: Fault) -> Result<Tally, Violation> {
-    let mut life = Life::new(seed, fault);
-    for _ in 0..80 {
+/// Gateways and their clients for a while; then all clients take what they are sent, and nothing
+/// may be missing.
+pub(super) fn live(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
+    let mut life = Life::new(seed, gateways, fault);
+    for moment in 0..80 {
+        if moment % 5 == 0 && fault == Fault::FlushIgnored {
+            life.earlier_medium = life.world.machine().medium.clone();
+        }
         life.moment()?;
     }
     life.finish()?;
     let sum = |count: fn(&Client) -> u64| life.clients.iter().map(count).sum();
     Ok(Tally {
         kills: life.history.kills.into(),
-        published: life.history.stored.len() as u64,
+        published: life.history.messages.len() as u64,
         arrived: sum(|client| client.arrived),
         repeated: sum(|client| client.repeated),
+        ..life.tally
     })
 }
 
 impl Life {
-    fn new(seed: u64, fault: Fault) -> Life {
-        let mut rng = Rng::new(seed);
-        let default_partitions = 1 + rng.below(3) as u32;
-        // One topic, a second one, or one for each site, made when its first message comes.
-        let rule = |filter: &str, topic: &str| settings::Rule {
-            filter: filter.into(),
-            topic: topic.into(),
-            ..settings::Rule::default()
-        };
-        let rule = match rng.below(4) {
-            0 => vec![rule("b/#", "machines")],
-            1 => vec![rule("{site}/#", "{site}")],
-            _ => Vec::new(),
-        };
-        let settings = settings::Mqtt { default_partitions, rule, ..settings::Mqtt::default() };
+    fn new(seed: u64, gateways: usize, fault: Fault) -> Life {
+        Guard::remove(if let Fault::Without(guard) = fault { Some(guard) } else { None });
+        let (mut rng, mut settings) = (Rng::new(seed), settings::Mqtt::default());
+        configure(&mut settings, &mut rng);
+        let may_lose = rng.percent(15);
+        let padding = if rng.percent(30) { 30_000 } else { 0 };
+        if may_lose {
+            settings.session_queue_bytes = 5 * (padding as u64 + 10);
+            settings.session_queue_seconds = 60 + 600 * rng.below(2) as u32;
+        }
         let clients = (0..2 + rng.below(3)).map(|number| {
             let v5 = rng.percent(50);
             let maximum = [1, 2, 3, 10, 100][rng.below(5) as usize];
             // What the gateway allows itself with a client that says nothing.
-            Client::new(format!("c{number}"), v5, if v5 { maximum } else { 100 })
+            Client::new(format!("c{number}"), v5, if v5 { maximum } else { 20 })
         });
         let clients = clients.collect();
-        let padding = if rng.percent(10) { 8_000 } else { 0 };
         Life {
             rng,
             fault,
-            world: begin(NodeId(1), Logs::new(), &settings, fault),
-            settings,
+            world: World::site(gateways, settings),
+            down: None,
+            earlier_medium: Medium::default(),
+            may_lose,
+            store: Store::default(),
+            tally: Tally::default(),
             clients,
             history: History::default(),
-            wills: Wills::default(),
+            wills: Wills::new(gateways > 1),
             number: 0,
             packets_count: 0,
             padding,
@@ -114,7 +131,7 @@ impl Life {
 
     pub fn tell(&self, what: impl FnOnce() -> String) {
         if self.is_told {
-            println!("{}", what());
+            println!("{:>7} {}", runtime::wall_ms() % 10_000_000, what());
         }
     }
 
@@ -125,14 +142,7 @@ impl Life {
     /// Something happens, and the power may be cut meanwhile.
     fn moment(&mut self) -> Result<(), Violation> {
         let at = self.rng.below(self.clients.len() as u64) as usize;
-        if self.world.steps_left > STEPS_MAX && self.rng.percent(5) {
-            self.world.steps_left = 1 + self.rng.below(STEPS_MAX as u64) as usize;
-        }
-        self.world.fetches.answers_left = self.rng.percent(30).then(|| self.rng.below(3) as usize);
-        self.world.fetch_records_max =
-            if self.rng.percent(50) { 1 + self.rng.below(3) as usize } else { usize::MAX };
-        self.world.is_slow = self.rng.percent(15);
-        self.world.is_late = self.rng.percent(15);
+        self.disturb();
         let seconds = 1 + self.rng.below(40);
         if !self.clients[at].is_in {
             match self.clients[at].device.is_some() && self.rng.percent(70) {
@@ -148,51 +158,47 @@ impl Life {
                 20..24 => self.unsubscribe(at)?,
                 24..60 => self.publish(at)?,
                 60..85 => self.answer(at)?,
-                85..90 => self.pass(seconds)?,
-                90..93 => self.retention(),
-                93..95 => self.compaction(),
+                85..91 => self.pass(seconds),
+                91..94 => self.change_topic()?,
+                97 if !self.is_site() => self.trim_log()?,
+                94..97 if !self.is_site() => self.bring_back(),
                 _ => self.talk(at, &[])?,
             }
         }
-        match self.world.steps_left {
-            0 => self.kill(),
-            _ => {
-                if self.world.hub.is_idle() {
-                    self.wills.idle();
-                }
-                Ok(())
+        self.fail_if_due()?;
+        if !self.is_site() {
+            self.read_store()?;
+            if !self.is_disturbed() && self.world.machine().is_up() {
+                self.wills.idle();
             }
         }
+        Ok(())
     }
 
     /// A client sends something and takes what it is sent.
-    fn talk(&mut self, at: usize, bytes: &[u8]) -> Result<(), Violation> {
-        let Some(mut device) = self.clients[at].device.take() else { return Ok(()) };
-        self.tell(|| format!("{} sends {:x?}", self.clients[at].name, bytes));
-        let out = self.world.send(&mut device, bytes);
-        let connection = self.world.hub.connections.get(device.key);
-        let has_ended = connection.is_none_or(|connection| connection.has_ended());
-        let client = &mut self.clients[at];
-        client.device = Some(device);
-        let was_in = client.is_in;
+    pub fn talk(&mut self, at: usize, bytes: &[u8]) -> Result<(), Violation> {
+        let Client { device: Some(device), is_in: was_in, .. } = self.clients[at] else {
+            return Ok(());
+        };
+        if !bytes.is_empty() {
+            let name = &self.clients[at].name;
+            self.tell(|| format!("{name} sends {}", bytes[..bytes.len().min(150)].escape_ascii()));
+        }
+        let out = self.world.send(device, bytes);
         self.take(at, &out, usize::MAX)?;
-        let client = &self.clients[at];
-        let (is_in, key) = (client.is_in, client.device.as_ref().map(|device| device.key));
+        let (has_ended, client) = (self.world.has_ended(device), &self.clients[at]);
+        let is_in = client.is_in;
         let what = || format!("{}: the connection has ended", client.name);
         require(Checker::Serves, !has_ended || !is_in, what)?;
-        if let Some(key) = key.filter(|_| has_ended) {
+        if has_ended {
             // The log was so slow that the gateway did not let it wait any longer.
             self.ended(at);
-            self.world.hub.closed(key, self.world.now);
         }
         if is_in && !was_in { self.publish_again(at) } else { Ok(()) }
     }
 
     /// A client gets some of the packets that were on their way.
     pub fn take(&mut self, at: usize, out: &[u8], count: usize) -> Result<(), Violation> {
-        for payload in self.history.read(&self.world.logs)? {
-            self.wills.published(&payload, self.world.now)?;
-        }
         for mut packet in decode(self.clients[at].v5, out).into_iter().take(count) {
             if let Packet::Publish(arrival) = &mut packet {
                 match self.fault {
@@ -207,17 +213,18 @@ impl Life {
             if let (Packet::Connack { .. }, Some(will)) = (&packet, &client.will) {
                 self.wills.holds(will);
             }
-            client.take(packet, &self.history)?;
+            client.take(packet, &mut self.history)?;
         }
         Ok(())
     }
 
-    fn connect(&mut self, at: usize, is_clean: Option<bool>) -> Result<(), Violation> {
-        let now = self.world.now;
+    pub fn connect(&mut self, at: usize, is_clean: Option<bool>) -> Result<(), Violation> {
+        let (now, gateway) = (runtime::now(), self.pick_gateway());
         // The first clients have sessions that last, but for a mood.
         let often = if at == 0 || at % 2 == 1 { 4 } else { 85 };
         let is_clean = is_clean.unwrap_or(self.rng.percent(often)) || self.clients[at].wants_new;
-        let older = self.clients[at].device.as_ref().map(|device| device.key);
+        // An older connection stays open until the new one has taken the session over.
+        let older = self.clients[at].device.take();
         if older.is_some() {
             self.ended(at);
         }
@@ -241,7 +248,8 @@ impl Life {
         if is_clean {
             client.begins_anew();
         }
-        client.device = Some(self.world.connection());
+        (client.gateway, client.connection) = (gateway, self.history.tick());
+        client.device = Some(self.world.connection_at(gateway));
         let connect = Connect {
             name: &client.name,
             v5: client.v5,
@@ -253,77 +261,68 @@ impl Life {
             will: will.as_ref(),
         };
         let bytes = connect.encode();
+        self.tell(|| format!("c{at} connects to gateway {gateway}, clean {is_clean}, {will:?}"));
         self.talk(at, &bytes)?;
         if let Some(older) = older {
-            self.world.hub.closed(older, now);
+            self.world.close(older);
         }
         Ok(())
     }
 
     /// What was not finished on an earlier connection is sent again, in the same order.
     fn publish_again(&mut self, at: usize) -> Result<(), Violation> {
-        let (v5, padding) = (self.clients[at].v5, self.padding);
-        let mut all: Vec<_> = self.clients[at].publishes.iter_mut().collect();
+        let mut all: Vec<_> = self.clients[at].publishes.clone().into_iter().collect();
         all.sort_by_key(|(_, publish)| publish.number);
-        let again = all.into_iter().flat_map(|(identifier, one)| match one.is_released {
-            true => pubrel(*identifier),
-            false => {
-                one.attempt += 1;
-                bytes(v5, *identifier, one, padding)
+        let mut again = Vec::new();
+        for (mut identifier, one) in all {
+            if self.fault == Fault::RepeatedAsNew && !one.is_released {
+                let publishes = &mut self.clients[at].publishes;
+                publishes.remove(&identifier);
+                identifier += 1_000;
+                publishes.insert(identifier, one.clone());
             }
-        });
-        let again: Vec<u8> = again.collect();
+            again.extend(match one.is_released {
+                true => pubrel(identifier),
+                false => self.encode(at, identifier, one.number),
+            });
+        }
         self.talk(at, &again)
     }
 
     /// The client hears no more of its connection.
     fn ended(&mut self, at: usize) {
         self.tell(|| format!("{} has no connection", self.clients[at].name));
+        self.clients[at].device.into_iter().for_each(|device| self.world.close_only(device));
         self.clients[at].disconnected();
         if let Some(will) = &self.clients[at].will {
-            self.wills.due(will, self.world.now);
+            self.wills.due(will, runtime::now());
         }
     }
 
     /// Without a word, and with packets on their way.
     fn drop_connection(&mut self, at: usize) -> Result<(), Violation> {
-        let Some(device) = &self.clients[at].device else { return Ok(()) };
-        let key = device.key;
-        let connection = self.world.hub.connections.get_mut(key);
-        let out = connection.map(|one| std::mem::take(&mut one.out)).unwrap_or_default();
-        let count = self.rng.below(6) as usize;
+        let Some(device) = self.clients[at].device else { return Ok(()) };
+        let (out, count) = (self.world.take(device), self.rng.below(6) as usize);
         self.take(at, &out, count)?;
         self.ended(at);
-        self.world.hub.closed(key, self.world.now);
-        self.idle()
+        self.world.settle();
+        Ok(())
     }
 
     /// With a DISCONNECT, which takes the will back.
     fn leave(&mut self, at: usize) -> Result<(), Violation> {
         self.talk(at, &[])?;
-        let Some(mut device) = self.clients[at].device.take() else { return Ok(()) };
+        let Some(device) = self.clients[at].device else { return Ok(()) };
         let bytes: &[u8] = if self.fault == Fault::DisconnectLost { &[] } else { &[0xe0, 0] };
-        let out = self.world.send(&mut device, bytes);
-        // It is not read while an earlier packet waits for the log.
-        let connection = self.world.hub.connections.get(device.key);
-        let is_read = connection.is_none_or(|one| one.has_ended()) || bytes.is_empty();
-        if let Some(will) = self.clients[at].will.take_if(|_| is_read) {
-            self.wills.taken_back(&will);
-        }
+        let out = self.world.send(device, bytes);
         self.take(at, &out, usize::MAX)?;
-        self.ended(at);
-        self.world.hub.closed(device.key, self.world.now);
-        self.idle()
-    }
-
-    /// The gateway does what it has to do without any client.
-    pub fn idle(&mut self) -> Result<(), Violation> {
-        let mut nobody = self.world.connection();
-        self.world.run(&mut nobody);
-        self.world.hub.closed(nobody.key, self.world.now);
-        for payload in self.history.read(&self.world.logs)? {
-            self.wills.published(&payload, self.world.now)?;
+        // It is not read while an earlier packet waits for the log, but it may be later.
+        let is_read = self.world.has_ended(device) || bytes.is_empty();
+        if let Some(will) = self.clients[at].will.take() {
+            self.wills.taken_back(&will, is_read);
         }
+        self.ended(at);
+        self.world.settle();
         Ok(())
     }
 
@@ -332,11 +331,7 @@ impl Life {
         let client = &mut self.clients[at];
         // Retained messages are sent always, for a new subscription, or never.
         let handling = if client.v5 { self.rng.below(3) as u8 } else { 0 };
-        let from = read_to(&self.world, &self.history.ends);
-        // Those who have published what follows were not answered yet.
-        let ingest = &self.world.hub.ingest;
-        let retained_end = ingest.place_named(RETAINED, 0).map_or(0, |place| ingest.end(place));
-        let retained_end = retained_end as usize;
+        let from = self.history.tick();
         let known = client.subscriptions.get(filter);
         let (is_new, is_known) = (known.is_none(), known.is_some_and(|one| one.since.is_some()));
         let subscription = client.subscriptions.entry(filter.into()).or_insert_with(|| {
@@ -349,11 +344,13 @@ impl Life {
         }
         if handling == 0 || handling == 1 && !is_known {
             // What an earlier request brings may still be on its way.
-            subscription.retained_from.get_or_insert(retained_end);
+            subscription.retained_from.get_or_insert(from);
         }
         let wants_retained = handling == 0 || handling == 1 && is_new;
+        let topics = TOPICS.iter().filter(|topic| wants_retained && matches(filter, topic));
+        let retained = topics.filter_map(|it| Some((*it, self.history.newest_retained(it)?)));
         let identifier = client.free_identifier();
-        let asked = Asked::Subscribe { filter: filter.into(), qos, wants_retained };
+        let asked = Asked::Subscribe { filter: filter.into(), qos, retained: retained.collect() };
         client.asked.insert(identifier, asked);
         let bytes = subscribe(client.v5, identifier, filter, qos | handling << 4);
         self.talk(at, &bytes)
@@ -366,7 +363,7 @@ impl Life {
         let Some((filter, subscription)) = one else { return Ok(()) };
         (subscription.is_ending, subscription.since) = (true, None);
         let filter = filter.clone();
-        client.expected.retain(|topic, _| !super::client::matches(&filter, topic));
+        client.expected.retain(|topic, _| !matches(&filter, topic));
         let identifier = client.free_identifier();
         client.asked.insert(identifier, Asked::Unsubscribe { filter: filter.clone() });
         let properties: &[u8] = if client.v5 { &[0] } else { &[] };
@@ -377,29 +374,37 @@ impl Life {
     fn publish(&mut self, at: usize) -> Result<(), Violation> {
         let mut all = Vec::new();
         for _ in 0..1 + self.rng.below(5) {
-            let (topic, v5) = (self.pick(TOPICS), self.clients[at].v5);
-            if self.rng.percent(6) {
-                // Nothing is retained any more.
-                all.extend(publish(v5, 1, topic, 0, ""));
-                continue;
-            }
-            self.number += 1;
-            let one = Outgoing {
-                number: self.number,
-                attempt: 0,
-                topic: topic.into(),
-                qos: self.rng.below(3) as u8,
-                retain: self.rng.percent(20),
-                is_released: false,
-            };
-            let client = &mut self.clients[at];
-            let identifier = client.free_identifier();
-            all.extend(bytes(v5, identifier, &one, self.padding));
-            if one.qos > 0 {
-                client.publishes.insert(identifier, one);
-            }
+            let (topic, is_deletion) = (self.pick(TOPICS), self.rng.percent(6));
+            let (qos, retain) = (self.rng.below(3) as u8, is_deletion || self.rng.percent(20));
+            let (attempts, acknowledged) = (Vec::new(), None);
+            let message = Message { topic, qos, retain, is_deletion, attempts, acknowledged };
+            all.extend(self.begin_publish(at, message));
         }
         self.talk(at, &all)
+    }
+
+    /// Returns the packet of a new message.
+    pub fn begin_publish(&mut self, at: usize, message: Message) -> Vec<u8> {
+        self.number += 1;
+        let (number, client) = (self.number, &mut self.clients[at]);
+        let identifier = client.free_identifier();
+        if message.qos > 0 {
+            client.publishes.insert(identifier, Outgoing { number, is_released: false });
+        }
+        self.history.messages.insert(number, message);
+        self.encode(at, identifier, number)
+    }
+
+    /// The packet of the next attempt to publish a message.
+    fn encode(&mut self, at: usize, identifier: u16, number: u32) -> Vec<u8> {
+        let mut payload = self.history.send(number, self.clients[at].connection);
+        let message = &self.history.messages[&number];
+        let dup = if message.attempts.len() > 1 { 8 } else { 0 };
+        let flags = dup | message.qos << 1 | u8::from(message.retain);
+        if self.padding > 0 && !message.is_deletion {
+            payload = format!("{payload} {}", "x".repeat(self.padding));
+        }
+        publish(self.clients[at].v5, flags, message.topic, identifier, &payload)
     }
 
     /// A client acknowledges some of what it has got.
@@ -410,68 +415,9 @@ impl Life {
         self.talk(at, &answers)
     }
 
-    fn pass(&mut self, seconds: u64) -> Result<(), Violation> {
-        self.world.passes(seconds);
-        self.idle()
+    /// Requests are delayed for a moment only: a longer delay is a failure of the node.
+    fn pass(&mut self, seconds: u64) {
+        self.end_delays();
+        self.world.passes(if self.is_site() { seconds / 4 } else { seconds });
     }
-
-    /// Everybody is there, and takes and acknowledges everything.
-    fn finish(&mut self) -> Result<(), Violation> {
-        self.world.steps_left = usize::MAX;
-        (self.world.is_slow, self.world.is_late) = (false, false);
-        self.world.fetches.answers_left = None;
-        for at in 0..self.clients.len() {
-            if !self.clients[at].is_in {
-                let is_clean = self.clients[at].session == Session::None;
-                self.connect(at, Some(is_clean))?;
-            }
-        }
-        self.pass(60)?;
-        for at in 0..self.clients.len() {
-            // Who connects too often has to wait.
-            while !self.clients[at].is_in {
-                self.connect(at, None)?;
-                self.pass(3)?;
-                self.talk(at, &[])?;
-            }
-        }
-        let mut before = None;
-        while before != Some(self.packets_count) {
-            before = Some(self.packets_count);
-            for at in 0..self.clients.len() {
-                while !self.clients[at].owed.is_empty() {
-                    let answers = self.clients[at].answers(usize::MAX);
-                    self.talk(at, &answers)?;
-                }
-                self.talk(at, &[])?;
-            }
-        }
-        self.wills.check_published(self.world.now)?;
-        for client in &self.clients {
-            client.check_complete(&self.history, &self.world.fetches.starts)?;
-        }
-        let is_behind = self.world.hub.delivery.is_anybody_behind();
-        require(Checker::Complete, !is_behind, || "somebody is behind for ever".into())
-    }
-}
-
-/// Up to where everybody has everything who is not behind: what follows is on its way, and may
-/// reach a client that subscribes now.
-fn read_to(world: &World, ends: &Ends) -> Ends {
-    let next = |place: &(String, i32)| {
-        let place = world.hub.ingest.place_named(&place.0, place.1)?;
-        Some(world.hub.delivery.readers.next(place)? as usize)
-    };
-    let read = |(place, end): (&_, &usize)| (Clone::clone(place), next(place).unwrap_or(*end));
-    ends.iter().map(read).collect()
-}
-
-fn bytes(v5: bool, identifier: u16, one: &Outgoing, padding: usize) -> Vec<u8> {
-    let dup = if one.qos > 0 && one.attempt > 0 { 8 } else { 0 };
-    let flags = dup | one.qos << 1 | u8::from(one.retain);
-    let mut payload = format!("{}.{}", one.number, one.attempt);
-    if padding > 0 {
-        payload = format!("{payload} {}", "x".repeat(padding));
-    }
-    publish(v5, flags, &one.topic, identifier, &payload)
 }

@@ -2,58 +2,63 @@
 //! promises has to hold in all of them. Everything follows from a seed.
 //!
 //! ```text
-//! life     what clients do            client   one's side of the protocol, and its memory
-//! gateway  what happens to it         history  what the log has
-//! checks   the promises, with names   wills    what is to become of wills
-//! faults   what the checkers must find
-//! users    the same of rights, in lives of their own
+//! life     what clients do               client   one's side of the protocol, and its memory
+//! gateway  what happens to the gateways  history  what was published, and when
+//! ending   the final checks              store    what the Kafka topics have
+//! checks   the promises, with names      order    the order of arrivals
+//! faults   what the checkers must find   wills    what is to become of wills
+//! users    the same for permissions, in lives of their own
 //! ```
 //!
-//! `SIM_SEED=` repeats one seed, `SIM_RUNS=` runs more of them, `SIM_FROM=` begins elsewhere.
-//! `SIM_TRACE=1` prints what happens.
+//! [`super::seeds`] says how to choose seeds. `SIM_TRACE=1` prints what happens.
 
 mod checks;
 mod client;
+mod ending;
 mod faults;
 mod gateway;
 mod history;
 mod life;
+mod order;
+mod store;
 mod users;
 mod wills;
 
+use super::seeds::seeds;
 use checks::{Checker, Violation};
 use faults::Fault;
 use life::{Tally, live};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A broken assertion is a violation, too.
-fn outcome(seed: u64, fault: Fault) -> Result<Tally, Violation> {
-    catch_unwind(AssertUnwindSafe(|| live(seed, fault))).unwrap_or_else(|panic| {
+fn outcome(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
+    catch_unwind(AssertUnwindSafe(|| live(seed, gateways, fault))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());
         let what = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
         Err(Violation { checker: Checker::Serves, what })
     })
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
+fn live_all(count: u64, gateways: usize) {
+    let (mut total, mut failures) = (Tally::default(), Vec::new());
+    for seed in seeds(count) {
+        match outcome(seed, gateways, Fault::Nothing) {
+            Ok(tally) => total.add(&tally),
+            Err(Violation { checker, what }) => {
+                failures.push(format!("SIM_SEED={seed}: {checker:?}: {what}"));
+            }
+        }
+    }
+    println!("{total:?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn what_mqtt_promises_holds_in_every_life() {
-    let (from, count) = match number("SIM_SEED") {
-        Some(seed) => (seed, 1),
-        None => (number("SIM_FROM").unwrap_or(1), number("SIM_RUNS").unwrap_or(100)),
-    };
-    let mut total = Tally::default();
-    for seed in from..from + count {
-        match outcome(seed, Fault::Nothing) {
-            Ok(tally) => total.add(&tally),
-            Err(Violation { checker, what }) => panic!(
-                "seed {seed}: {checker:?}: {what}\nrepeat it: SIM_SEED={seed} cargo test \
-                 --workspace --lib what_mqtt_promises"
-            ),
-        }
-    }
-    println!("{count} seeds: {total:?}");
+fn what_mqtt_promises_holds_in_every_life_of_a_gateway() {
+    live_all(40, 1);
+}
+
+#[test]
+fn what_mqtt_promises_holds_in_every_life_of_a_site() {
+    live_all(8, 3);
 }

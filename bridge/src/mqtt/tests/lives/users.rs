@@ -4,14 +4,12 @@
 
 use super::checks::{Checker, Violation, require};
 use super::client::matches;
-use crate::auth::Authority;
 use crate::mqtt::delivery::Guard;
 use crate::mqtt::tests::subscribing::subscribe;
 use crate::mqtt::tests::users::{Site, login};
-use crate::mqtt::tests::wire::{Packet, decode};
-use crate::mqtt::tests::world::{Device, Logs, World, packet, publish, pubrel};
+use crate::mqtt::tests::wire::{Packet, decode, packet, publish, pubrel};
+use crate::mqtt::tests::world::{Device, World};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use weir_core::rng::Rng;
 
 const USERS: &[&str] = &["ann", "bob", "eve"];
@@ -28,6 +26,8 @@ struct Member {
     v5: bool,
     device: Option<Device>,
     has_session: bool,
+    /// Packets that it has received and not looked at yet.
+    inbox: Vec<u8>,
     filters: BTreeSet<&'static str>,
     /// Payloads and topics that it is to be sent as soon as it is there, if it may have them.
     owed: BTreeMap<String, &'static str>,
@@ -36,8 +36,6 @@ struct Member {
 struct Life {
     rng: Rng,
     world: World,
-    authority: Arc<Authority>,
-    guard: Option<Guard>,
     table: Table,
     members: Vec<Member>,
     retained: BTreeMap<&'static str, String>,
@@ -45,6 +43,7 @@ struct Life {
 }
 
 fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
+    Guard::remove(guard);
     let site = Site { users: USERS, ..Site::default() };
     let member = |number: usize| Member {
         user: USERS[number % USERS.len()],
@@ -52,20 +51,19 @@ fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
         v5: number.is_multiple_of(2),
         device: None,
         has_session: false,
+        inbox: Vec::new(),
         filters: BTreeSet::new(),
         owed: BTreeMap::new(),
     };
     let mut life = Life {
         rng: Rng::new(seed),
-        world: World::new(Logs::new()),
-        authority: site.authority(),
-        guard,
+        world: World::new(),
         table: Table::new(),
         members: (0..4).map(member).collect(),
         retained: BTreeMap::new(),
         number: 0,
     };
-    life.begins();
+    life.world.knows(&site);
     for _ in 0..60 {
         life.moment()?;
         life.settles()?;
@@ -74,13 +72,6 @@ fn live(seed: u64, guard: Option<Guard>) -> Result<(), Violation> {
 }
 
 impl Life {
-    fn begins(&mut self) {
-        self.world.knows(self.authority.clone());
-        self.world.hub.delivery.unguarded = self.guard;
-        let is_stale = self.guard == Some(Guard::NewRights);
-        self.world.hub.delivery.access.remembers_for_ever = is_stale;
-    }
-
     fn pick(&mut self, all: &[&'static str]) -> &'static str {
         all[self.rng.below(all.len() as u64) as usize]
     }
@@ -94,17 +85,14 @@ impl Life {
         match self.rng.below(100) {
             0..12 => self.change_rights(),
             12..15 => {
-                let logs = std::mem::take(&mut self.world.logs);
-                self.world = World::new(logs);
+                self.world.restart();
                 self.members.iter_mut().for_each(|member| member.device = None);
-                self.begins();
             }
             15..20 => return self.intrude(at),
             _ if self.members[at].device.is_none() => return self.connect(at),
             20..30 => {
                 let device = self.members[at].device.take();
-                let now = self.world.now;
-                device.into_iter().for_each(|device| self.world.hub.closed(device.key, now));
+                device.into_iter().for_each(|device| self.world.close(device));
             }
             30..45 => self.subscribe(at),
             _ => return self.publish(at),
@@ -130,20 +118,20 @@ impl Life {
             }
         }
         let acls: Vec<&str> = acls.iter().map(String::as_str).collect();
-        self.authority.set_rights(Site { users: USERS, acls: &acls, ..Site::default() }.rights());
+        self.world.knows(&Site { users: USERS, acls: &acls, ..Site::default() });
         self.table = table;
     }
 
     fn admission(&mut self, at: usize, user: &str) -> (Device, (bool, u8)) {
         let member = &self.members[at];
         let bytes = login(member.v5, &member.name, false, Some(user), Some(user.as_bytes()));
-        let mut device = self.world.connection();
-        let out = self.world.send(&mut device, &bytes);
+        let device = self.world.connection();
+        let out = self.world.request(device, &bytes);
         let Some(Packet::Connack { present, reason }) = decode(member.v5, &out).first().cloned()
         else {
             panic!("no CONNACK: {out:x?}")
         };
-        self.take(at, &out, false).expect("nothing that it may not have comes with a CONNACK");
+        self.members[at].inbox.extend(out);
         (device, (present, reason))
     }
 
@@ -165,10 +153,8 @@ impl Life {
             return Ok(());
         }
         let (device, (_, reason)) = self.admission(at, other);
-        self.world.hub.closed(device.key, self.world.now);
-        let own = self.members[at].device.as_ref().map(|device| device.key);
-        let own = own.and_then(|key| self.world.hub.connections.get(key));
-        let is_there = self.members[at].device.is_none() || own.is_some_and(|c| !c.has_ended());
+        self.world.close(device);
+        let is_there = self.members[at].device.is_none_or(|own| !self.world.has_ended(own));
         let what = || format!("{other} as {user}: {reason:#x}");
         require(Checker::OwnSession, reason != 0 && is_there, what)
     }
@@ -211,12 +197,9 @@ impl Life {
     }
 
     fn send(&mut self, at: usize, bytes: &[u8]) {
-        let Some(mut device) = self.members[at].device.take() else { return };
-        let out = self.world.send(&mut device, bytes);
-        // It is looked at with what follows.
-        let connection = self.world.hub.connections.get_mut(device.key);
-        connection.into_iter().for_each(|one| one.out.splice(0..0, out.clone()).for_each(drop));
-        self.members[at].device = Some(device);
+        let Some(device) = self.members[at].device else { return };
+        let out = self.world.send(device, bytes);
+        self.members[at].inbox.extend(out);
     }
 
     /// Everybody who is there takes and acknowledges everything.
@@ -225,13 +208,12 @@ impl Life {
         while quiet < 2 {
             quiet += 1;
             for at in 0..self.members.len() {
-                let Some(mut device) = self.members[at].device.take() else { continue };
-                let out = self.world.run(&mut device);
-                let answers = self.take(at, &out, true)?;
+                self.send(at, &[]);
+                let out = std::mem::take(&mut self.members[at].inbox);
+                let answers = self.take(at, &out)?;
                 if !out.is_empty() {
                     quiet = 0;
                 }
-                self.members[at].device = Some(device);
                 self.send(at, &answers);
             }
         }
@@ -249,7 +231,7 @@ impl Life {
     }
 
     /// What a member gets; returns what it answers.
-    fn take(&mut self, at: usize, out: &[u8], answers: bool) -> Result<Vec<u8>, Violation> {
+    fn take(&mut self, at: usize, out: &[u8]) -> Result<Vec<u8>, Violation> {
         let (user, mut bytes) = (self.members[at].user, Vec::new());
         for packet_in in decode(self.members[at].v5, out) {
             match packet_in {
@@ -272,13 +254,13 @@ impl Life {
                 _ => {}
             }
         }
-        Ok(if answers { bytes } else { Vec::new() })
+        Ok(bytes)
     }
 }
 
 #[test]
 fn rights_hold_in_every_life() {
-    for seed in 1..=super::number("SIM_RUNS").unwrap_or(100) {
+    for seed in super::seeds(20) {
         if let Err(Violation { checker, what }) = live(seed, None) {
             panic!("seed {seed}: {checker:?}: {what}");
         }

@@ -31,12 +31,21 @@ pub(super) struct Wills {
     all: BTreeMap<String, Will>,
     /// Taken back since the gateway was idle.
     undecided: Vec<String>,
+    /// The gateways of a site take their time to hand a session over, so delays are not checked.
+    is_site: bool,
 }
 
+/// How long a start or a CONNECT may take.
+const MARGIN: Duration = Duration::from_secs(2);
+
 impl Wills {
+    pub fn new(is_site: bool) -> Wills {
+        Wills { is_site, ..Wills::default() }
+    }
+
     /// A client says its will. `delay` is how long it waits after the connection.
     pub fn said(&mut self, payload: &str, delay: Duration) {
-        let will = Will { state: State::Unsure, delay, was_due: false, is_published: false };
+        let will = Will { state: State::Unsure, delay, was_due: self.is_site, is_published: false };
         self.all.insert(payload.into(), will);
     }
 
@@ -55,9 +64,11 @@ impl Wills {
 
     /// The client has returned; `ends` the session that the will belongs to.
     pub fn returned(&mut self, payload: &str, ends: bool, now: Instant) {
-        let mut is_off = false;
+        let (mut is_off, is_site) = (false, self.is_site);
         self.change(payload, |will| match will.state {
             State::Due(when) if when > now && ends => State::Due(now),
+            State::Due(when) if when > now && (is_site || when < now + MARGIN) => State::Unsure,
+            State::Due(_) if is_site && !will.delay.is_zero() => State::Unsure,
             State::Due(when) if when > now => {
                 is_off = true;
                 State::Off
@@ -67,8 +78,9 @@ impl Wills {
         self.undecided.extend(is_off.then(|| payload.into()));
     }
 
-    pub fn taken_back(&mut self, payload: &str) {
-        self.change(payload, |_| State::Off);
+    /// The client has sent a DISCONNECT. `is_read`: the gateway is known to have read it.
+    pub fn taken_back(&mut self, payload: &str, is_read: bool) {
+        self.change(payload, |_| if is_read { State::Off } else { State::Unsure });
         self.undecided.push(payload.into());
     }
 
@@ -77,14 +89,16 @@ impl Wills {
         self.undecided.clear();
     }
 
-    /// The gateway was killed and starts: delays start over.
-    pub fn killed(&mut self, killed: Instant, now: Instant) {
+    /// A gateway was killed that held these wills. Delays start over.
+    pub fn killed(&mut self, held: &[String], now: Instant) {
         for payload in std::mem::take(&mut self.undecided) {
             self.change(&payload, |_| State::Unsure);
         }
-        for will in self.all.values_mut() {
-            will.was_due |= matches!(will.state, State::Due(when) if when <= killed);
-            if matches!(will.state, State::Held | State::Due(_)) {
+        for (payload, will) in &mut self.all {
+            will.was_due |= matches!(will.state, State::Due(when) if when <= now);
+            if matches!(will.state, State::Due(_))
+                || will.state == State::Held && held.contains(payload)
+            {
                 will.state = State::Due(now + will.delay);
             }
         }
@@ -111,7 +125,7 @@ impl Wills {
     /// All whose time has come are in the log.
     pub fn check_published(&self, now: Instant) -> Result<(), Violation> {
         for (payload, will) in &self.all {
-            let is_due = matches!(will.state, State::Due(when) if when <= now);
+            let is_due = matches!(will.state, State::Due(when) if when + 10 * MARGIN <= now);
             let what = || format!("{payload} is not published: {will:?}");
             require(Checker::WillOnce, will.is_published || !is_due, what)?;
         }

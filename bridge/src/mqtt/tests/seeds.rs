@@ -1,0 +1,25 @@
+//! Which seeds a random test runs.
+//!
+//! `SIM_SEED=` repeats one seed, `SIM_RUNS=` sets how many run, and `SIM_FROM=` the first one.
+
+use std::ops::Range;
+
+pub(super) fn seeds(count: u64) -> Range<u64> {
+    if let Some(seed) = number("SIM_SEED") {
+        return seed..seed + 1;
+    }
+    let from = number("SIM_FROM").unwrap_or(1);
+    from..from + number("SIM_RUNS").unwrap_or(count)
+}
+
+/// Runs `test` for each seed, and names the seed if it fails.
+pub(super) fn for_each_seed(count: u64, test: impl Fn(u64) -> Result<(), String>) {
+    for seed in seeds(count) {
+        println!("SIM_SEED={seed}");
+        test(seed).unwrap_or_else(|what| panic!("SIM_SEED={seed}: {what}"));
+    }
+}
+
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
