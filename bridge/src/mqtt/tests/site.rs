@@ -175,6 +175,22 @@ fn the_messages_of_a_connection_arrive_in_order_at_every_gateway() {
     }
 }
 
+#[test]
+fn two_gateways_do_not_fight_over_a_session() {
+    let (mut world, mut listener) = (site(), Listener::new("listener"));
+    listener.connect(&mut world, 2, false);
+    world.cut_power(2);
+    // The client gives up on one gateway, whose connection stays open, and tries the next.
+    for gateway in [0, 1] {
+        let device = world.connection_at(gateway);
+        world.send_only(device, &connect(false, "listener", false));
+    }
+    world.passes(FAILOVER_SECONDS);
+    let records = world.records("__mqtt_sessions-1").len();
+    assert!(records < 20, "{records} records");
+    assert!(listener.connect(&mut world, 1, false));
+}
+
 /// Clients go from gateway to gateway, which are killed now and then.
 fn wander(seed: u64) -> Result<(), String> {
     let (mut rng, mut world) = (Rng::new(seed), site());

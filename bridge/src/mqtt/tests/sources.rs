@@ -47,7 +47,8 @@ fn filter(said: &(u8, Vec<u8>), v5: bool) -> (u8, String) {
 fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
     for (version, v5) in [("3.1.1", false), ("5", true)] {
         let mut world = World::with(settings(version, &["a/#", "b", "secret"]));
-        let (broker, said) = let_in(&mut world, v5, false);
+        let (broker, mut said) = let_in(&mut world, v5, false);
+        said.sort_by_key(|packet| filter(packet, v5));
         let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
         let wanted = ["a/#", "b", "secret"].map(|filter| (SUBSCRIBE, filter.to_string()));
         assert_eq!(asked, wanted);
@@ -61,7 +62,8 @@ fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
         // The next start: only the refused one is asked for again, and "b" is taken back.
         world.settings = settings(version, &["a/#", "secret"]);
         world.restart();
-        let (broker, said) = let_in(&mut world, v5, true);
+        let (broker, mut said) = let_in(&mut world, v5, true);
+        said.sort();
         let asked: Vec<_> = said.iter().map(|packet| filter(packet, v5)).collect();
         assert_eq!(asked, [(SUBSCRIBE, "secret".into()), (UNSUBSCRIBE, "b".into())]);
         for (said, first) in said.iter().zip([0x90, 0xb0]) {

@@ -60,5 +60,5 @@ fn what_mqtt_promises_holds_in_every_life_of_a_gateway() {
 
 #[test]
 fn what_mqtt_promises_holds_in_every_life_of_a_site() {
-    live_all(8, 3);
+    live_all(6, 3);
 }

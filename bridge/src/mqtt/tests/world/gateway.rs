@@ -2,12 +2,12 @@
 
 use crate::auth::Authority;
 use crate::listen::Admitted;
-use crate::mqtt::connection::source::Source;
 use crate::mqtt::hub::Hub;
 use crate::mqtt::net::clients::Look;
 use crate::mqtt::net::context::Context;
 use crate::mqtt::net::reactor::Reactor;
 use crate::mqtt::net::{Net, source};
+use crate::mqtt::session::sources::Source;
 use crate::mqtt::status::{Counters, Status};
 use crate::mqtt::{Setup, begin, wind_down};
 use crate::rules::Rules;
@@ -128,8 +128,11 @@ async fn start(
     let (context, upgraded) = begin(&setup, executor).await.unwrap();
     let net = Net::new(context.clone(), setup.reactor, None, setup.guard);
     net.start(setup.local, setup.looked);
+    let (starting, sources_started) = async_channel::bounded(1);
     for number in 0..setup.sources.len() {
-        context.spawn(source::run(net.clone(), number, upgraded));
+        context.spawn(source::run(net.clone(), number, upgraded, starting.clone()));
     }
+    drop(starting);
+    source::wait_for_sessions(sources_started).await;
     let _ = started.set((context, net));
 }

@@ -131,8 +131,14 @@ impl World {
         self.produce(&client, topic, record(key, value.as_bytes(), headers, None));
     }
 
-    /// Writes a record as the MQTT broker of an earlier release did.
-    pub fn store(&mut self, topic: &str, key: &str, value: &[u8], headers: &[(&str, &str)]) {
+    /// Writes a record as the MQTT broker of an earlier run did.
+    pub fn store(
+        &mut self,
+        topic: &str,
+        key: impl AsRef<[u8]>,
+        value: &[u8],
+        headers: &[(&str, &str)],
+    ) {
         let client = self.client_named(MQTT_CLIENT_ID);
         self.produce(&client, topic, record(key, value, headers, None));
     }
@@ -201,14 +207,14 @@ impl World {
 
 /// A batch of one record.
 pub(in crate::mqtt::tests) fn record(
-    key: &str,
+    key: impl AsRef<[u8]>,
     value: &[u8],
     headers: &[(&str, &str)],
     stamp: Option<ProducerStamp>,
 ) -> Bytes {
     let headers = headers.iter().map(|(name, value)| (*name, Some(value.as_bytes())));
     let (mut builder, headers) = (Builder::new(), headers.collect::<Vec<_>>());
-    builder.push(runtime::wall_ms(), Some(key.as_bytes()), Some(value), &headers);
+    builder.push(runtime::wall_ms(), Some(key.as_ref()), Some(value), &headers);
     builder.build(stamp).into()
 }
 
