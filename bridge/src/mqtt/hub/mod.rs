@@ -25,6 +25,7 @@ mod connect;
 mod downlinks;
 mod input;
 pub(super) mod login;
+mod moves;
 mod outcomes;
 mod publish;
 mod republish;
@@ -86,6 +87,7 @@ pub(crate) struct Hub {
     delivery: Delivery,
     notices: Notices,
     rounds: Rounds,
+    moves: moves::Moves,
     stats: Stats,
     /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
     tick_before: Option<Instant>,
@@ -125,6 +127,7 @@ impl Hub {
             ingest,
             delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
+            moves: moves::Moves::new(clock.now),
             stats: Stats::new(counters, clock.now),
             tick_before: None,
         }

@@ -74,6 +74,9 @@ impl Hub {
                         ControlFlow::Continue(())
                     });
                 self.elsewhere.set_read_to(node, next);
+                if next >= fetched.high_watermark {
+                    self.moves.renew_lease(node, asked, clock.now);
+                }
             }
         }
     }

@@ -236,7 +236,7 @@ impl Hub {
 
     /// Whether the session of a client that connects is here, or nowhere. If not, it is on its way.
     pub(crate) fn is_session_here(&mut self, client_id: &Rc<str>) -> bool {
-        if self.elsewhere.claims.contains_key(client_id) {
+        if self.elsewhere.claims.contains_key(client_id) || self.is_moving(client_id) {
             return false;
         }
         let Some(entry) = self.elsewhere.known.get(client_id).cloned() else { return true };
@@ -329,7 +329,7 @@ impl Hub {
             return self.look_for_publishes(&client_id, SessionRecord::decode(value));
         }
         if seen.given_to.is_some() {
-            return;
+            return self.expect_move(&client_id, epoch, clock.now);
         }
         let rights = self.auth.access().rights();
         let own = self.sessions.of_client(&client_id);
@@ -339,6 +339,7 @@ impl Hub {
             return;
         }
         self.elsewhere.put(&client_id, Entry { node, epoch, place, offset, owner });
+        self.move_seen(&client_id, epoch, seen.claims);
         if !seen.claims && self.elsewhere.given.remove(&client_id) {
             let own = self.sessions.find(&client_id);
             if own.is_none() {
@@ -350,6 +351,9 @@ impl Hub {
             && (epoch, other) > (claim.epoch, own)
         {
             self.elsewhere.claims.remove(&client_id);
+            if seen.claims {
+                self.end_waiting(&client_id, clock.now);
+            }
             self.unblock();
         }
         let session_key = self.sessions.find(&client_id);

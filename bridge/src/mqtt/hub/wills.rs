@@ -85,6 +85,13 @@ impl Hub {
 
     /// Whether the will is done with.
     fn publish_will(&mut self, will: &DueWill, clock: Clock) -> bool {
+        if self.sessions.get(will.session).is_some_and(|session| session.is_taken) {
+            self.will_durable(will.session);
+            return true;
+        }
+        if self.notices.is_site() && !self.are_sessions_current(clock.now) {
+            return false;
+        }
         let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else {
             return true;
         };

@@ -117,6 +117,8 @@ pub(crate) struct Session {
     pub epoch: u32,
     /// The gateway that has claimed it.
     pub moves_to: Option<NodeId>,
+    /// Another gateway has taken it without waiting for this one, and so has its will.
+    pub is_taken: bool,
     /// Where the gateway that had it, and is away, has left a record of it.
     pub left_in: Option<PartitionHandle>,
 }
@@ -221,6 +223,7 @@ impl Session {
             counted: false,
             epoch: 0,
             moves_to: None,
+            is_taken: false,
             left_in: None,
         }
     }
