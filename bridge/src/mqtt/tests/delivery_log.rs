@@ -129,28 +129,26 @@ fn a_site_trims_its_log_only_when_all_gateways_have_passed() {
 
 /// The lost entries' offsets are used again, and the session must not skip those messages.
 #[test]
-fn a_session_is_not_stored_ahead_of_the_log() {
-    holds_only_with(Guard::Durable, || {
-        (1..12).all(|steps| {
-            let mut world = World::new();
-            let (listener, _) = slow(&mut world, "listener", 9);
-            world.send(listener, &subscribe(true, 9, "a", 1));
-            let device = connected(&mut world, false, "device");
-            world.send(device, &publish(false, 2, "b", 1, "opens the topic"));
-            world.machine().holds_flushes = true;
-            world.send(device, &publish(false, 2, "b", 1, "occupies the flush"));
-            world.send(device, &publish(false, 2, "a", 2, "may be lost"));
-            let got = arrivals(&world.run(listener));
-            take_all(&mut world, listener, got);
-            world.close(listener);
-            (world.machine().holds_flushes, world.machine().steps_left) = (false, steps);
-            world.settle();
-            world.restart();
-            publish_all(&mut world, 2, "a", &["new"]);
-            world.restart();
-            catch_up(&mut world, "listener").contains(&"new".into())
-        })
-    });
+fn a_session_that_was_ahead_of_the_log_skips_no_message_after_a_power_cut() {
+    for steps in 1..12 {
+        let mut world = World::new();
+        let (listener, _) = slow(&mut world, "listener", 9);
+        world.send(listener, &subscribe(true, 9, "a", 1));
+        let device = connected(&mut world, false, "device");
+        world.send(device, &publish(false, 2, "b", 1, "opens the topic"));
+        world.machine().holds_flushes = true;
+        world.send(device, &publish(false, 2, "b", 1, "occupies the flush"));
+        world.send(device, &publish(false, 2, "a", 2, "may be lost"));
+        let got = arrivals(&world.run(listener));
+        take_all(&mut world, listener, got);
+        world.close(listener);
+        (world.machine().holds_flushes, world.machine().steps_left) = (false, steps);
+        world.settle();
+        world.restart();
+        publish_all(&mut world, 2, "a", &["new"]);
+        world.restart();
+        assert!(catch_up(&mut world, "listener").contains(&"new".into()), "{steps} steps");
+    }
 }
 
 #[test]

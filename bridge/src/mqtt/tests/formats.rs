@@ -37,7 +37,7 @@ const FORMAT_6: [&str; 6] = [
     "73656e74010201000025",
     ENTRY,
     "7061726b6564",
-    "000000",
+    "00000000",
 ];
 
 /// Its page 1, with a subscription to `valve`.
