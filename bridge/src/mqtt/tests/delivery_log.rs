@@ -3,22 +3,13 @@
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow, take_all};
 use super::cluster::Delays;
 use super::connected;
+use super::guards::holds_only_with;
 use super::listener::Listener;
 use super::site::{connected_at, numbers, publish_at, site};
 use super::subscribing::{SUBACK, subscribe};
 use super::wire::{connect, packets, publish};
 use super::world::World;
 use crate::mqtt::delivery::{Guard, LOG};
-
-/// Runs a scenario, which returns whether its promise held, with and without a guard.
-#[track_caller]
-pub(super) fn holds_only_with(guard: Guard, scenario: impl Fn() -> bool) {
-    assert!(scenario(), "it fails with all guards");
-    Guard::remove(Some(guard));
-    let holds = scenario();
-    Guard::remove(None);
-    assert!(!holds, "{guard:?} is not missed");
-}
 
 /// Lets the gateways park small backlogs and trim their log.
 fn run_upkeep(world: &mut World) {

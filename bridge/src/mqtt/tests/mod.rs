@@ -14,6 +14,7 @@ mod delivery_log;
 mod downlinks;
 mod exactly_once;
 mod formats;
+mod guards;
 mod headers;
 mod kafka_topics;
 mod large;

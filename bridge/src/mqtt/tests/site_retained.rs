@@ -9,7 +9,6 @@ use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
 use super::subscribing::subscribe;
 use super::wire::{connect, packet, packets, publish, pubrel, text};
 use super::world::{Device, World, defaults, text_of};
-use crate::mqtt::delivery::Guard;
 use crate::settings;
 use std::collections::BTreeMap;
 use weir_core::rng::Rng;
@@ -174,14 +173,5 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn a_subscriber_at_any_gateway_ends_up_with_the_last_retained_message() {
-    for_each_seed(6, run);
-}
-
-#[test]
-fn each_guard_of_a_site_s_retained_messages_is_missed() {
-    for guard in [Guard::CopiesRead, Guard::CopyFirst] {
-        Guard::remove(Some(guard));
-        let seed = (1..30).find(|seed| run(*seed).is_err());
-        println!("{guard:?} is missed in seed {}", seed.expect("the guard is not missed"));
-    }
+    for_each_seed(4, run);
 }

@@ -81,6 +81,8 @@ pub(super) struct Client {
     pub gateway: usize,
     /// When its last connection began.
     pub connection: Tick,
+    /// Its last CONNECT has had no response.
+    pub is_unanswered: bool,
     /// CONNACK has come.
     pub is_in: bool,
     /// This connection's session ends with it.
@@ -130,6 +132,7 @@ impl Client {
             device: None,
             gateway: 0,
             connection: 0,
+            is_unanswered: false,
             is_in: false,
             is_clean: true,
             session: Session::None,
@@ -253,7 +256,7 @@ impl Client {
         };
         let what = || format!("{}: {:?}, but present is {present}", self.name, self.session);
         require(Checker::SessionPresent, is_right, what)?;
-        (self.is_in, self.wants_new) = (true, false);
+        (self.is_in, self.wants_new, self.is_unanswered) = (true, false, false);
         if !present {
             self.forget();
         }

@@ -40,18 +40,13 @@ fn must_find(fault: Fault, checker: Checker) {
     panic!("{fault:?}: {checker:?} noticed nothing in {SEEDS_MAX} seeds: it is blind");
 }
 
+/// The guards that few lives need have scenarios in [`crate::mqtt::tests::guards`].
 #[test]
-fn each_guard_of_the_gateway_is_missed() {
+fn guards_of_the_gateway_are_missed() {
     for (guard, checker) in [
         (Guard::Window, Checker::Finished),
         (Guard::Cursor, Checker::Complete),
         (Guard::Behind, Checker::ConnectionOrder),
-        (Guard::Since, Checker::OnlyWanted),
-        (Guard::Room, Checker::RetainedComplete),
-        (Guard::Owed, Checker::RetainedComplete),
-        (Guard::Newest, Checker::RetainedNewest),
-        (Guard::Newest, Checker::RetainedDeleted),
-        (Guard::Release, Checker::ExactlyOnce),
     ] {
         must_find(Fault::Without(guard), checker);
     }

@@ -219,7 +219,12 @@ impl Life {
     }
 
     pub fn connect(&mut self, at: usize, is_clean: Option<bool>) -> Result<(), Violation> {
-        let (now, gateway) = (runtime::now(), self.pick_gateway());
+        let (now, mut gateway) = (runtime::now(), self.pick_gateway());
+        // Two gateways cannot know which of their CONNECTs is the newer one.
+        let Client { gateway: last, is_unanswered, .. } = self.clients[at];
+        if is_unanswered && self.world.running().contains(&last) {
+            gateway = last;
+        }
         // The first clients have sessions that last, but for a mood.
         let often = if at == 0 || at % 2 == 1 { 4 } else { 85 };
         let is_clean = is_clean.unwrap_or(self.rng.percent(often)) || self.clients[at].wants_new;
@@ -244,7 +249,7 @@ impl Life {
             self.wills.said(&will.payload, Duration::from_secs(delay.into()));
             client.will = Some(will.payload.clone());
         }
-        client.is_clean = is_clean;
+        (client.is_clean, client.is_unanswered) = (is_clean, true);
         if is_clean {
             client.begins_anew();
         }
