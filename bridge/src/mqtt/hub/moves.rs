@@ -4,7 +4,10 @@
 //! order, and not at all while this gateway is frozen or cut off.
 
 use super::Hub;
+use crate::ingest::Ticket;
 use crate::mqtt::connection::Phase;
+use crate::mqtt::headers;
+use crate::mqtt::session::SessionRecord;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -57,6 +60,16 @@ impl Hub {
             self.moves.expected.insert(client_id.clone(), (epoch, now + MOVED_WITHIN));
             self.tick_by(Some(now + MOVED_WITHIN));
         }
+    }
+
+    /// Gives away a session that was found at the start, and deletes its record. A gateway whose
+    /// claim still waits would take the deletion alone for the end of the session.
+    pub(super) fn give_stored(&mut self, client_id: &str, record: &SessionRecord, epoch: u32) {
+        if let Some(node) = self.elsewhere.node_of(client_id).map(|node| node.0.to_string()) {
+            let given = [(headers::SESSION_GIVEN, Some(node.as_bytes()))];
+            self.push_record(client_id, Some(record), epoch, &given, Ticket::Nobody, self.clock);
+        }
+        self.push_record(client_id, None, 0, &[], Ticket::Nobody, self.clock);
     }
 
     pub(super) fn is_moving(&mut self, client_id: &str) -> bool {

@@ -3,7 +3,7 @@
 
 use super::Hub;
 use crate::client::OwnedRecord;
-use crate::ingest::{PartitionHandle, Ticket, Wanted};
+use crate::ingest::{PartitionHandle, Wanted};
 use crate::mqtt::delivery::{Ends, LOG, plain_filter};
 use crate::mqtt::headers;
 use crate::mqtt::packet::is_sys;
@@ -188,8 +188,8 @@ impl Hub {
             let found = open.get(client_id).map_or(&[][..], Vec::as_slice);
             let (client_id, epoch): (Rc<str>, u32) = (client_id.as_str().into(), *epoch);
             if self.elsewhere.has_newer(&client_id, epoch) {
-                // It has moved while this gateway was away.
-                self.push_record(&client_id, None, 0, &[], Ticket::Nobody, self.clock);
+                // It has moved while this gateway was away, or is about to.
+                self.give_stored(&client_id, record, epoch);
                 continue;
             }
             self.elsewhere.is_here(&client_id);

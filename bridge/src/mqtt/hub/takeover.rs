@@ -178,6 +178,11 @@ impl Elsewhere {
         self.known.contains_key(client_id)
     }
 
+    /// The gateway that has a client's session, or has claimed it.
+    pub fn node_of(&self, client_id: &str) -> Option<NodeId> {
+        self.known.get(client_id).map(|entry| entry.node)
+    }
+
     /// Whether another gateway has a session in a higher epoch.
     pub fn has_newer(&self, client_id: &str, epoch: u32) -> bool {
         self.known.get(client_id).is_some_and(|entry| entry.epoch > epoch)
@@ -326,7 +331,10 @@ impl Hub {
         };
         let owner = SessionRecord::split_owner(value).and_then(|(owner, _)| owner);
         if seen.given_to == Some(self.ingest.node()) {
-            return self.look_for_publishes(&client_id, SessionRecord::decode(value));
+            if self.elsewhere.claims.get(&client_id).is_some_and(|it| it.entry.node == node) {
+                self.look_for_publishes(&client_id, SessionRecord::decode(value));
+            }
+            return;
         }
         if seen.given_to.is_some() {
             return self.expect_move(&client_id, epoch, clock.now);

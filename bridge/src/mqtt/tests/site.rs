@@ -176,6 +176,27 @@ fn the_messages_of_a_connection_arrive_in_order_at_every_gateway() {
 }
 
 #[test]
+fn a_gateway_that_restarts_while_its_session_is_claimed_gives_it_away() {
+    for (gateway, pause_ms) in (0..GATEWAYS).flat_map(|at| [(at, 200), (at, 1_200), (at, 2_000)]) {
+        let (mut world, mut listener) = (site(), Listener::new("listener"));
+        listener.connect(&mut world, gateway, false);
+        listener.subscribe(&mut world, "a");
+        world.cut_power(gateway);
+        let other = (gateway + 1) % GATEWAYS;
+        let device = world.connection_at(other);
+        world.send_only(device, &connect(false, "listener", false));
+        world.passes_ms(pause_ms);
+        world.start(gateway);
+        let out = packets(&world.request(device, &[]));
+        assert_eq!(out, [(CONNACK, vec![1, 0])], "gateway {gateway}, {pause_ms} ms");
+        listener.at = Some((other, device));
+        publish_at(&mut world, other, "a", &numbers(0..1));
+        world.passes(1);
+        assert_eq!(listener.drain(&mut world), ["0"], "gateway {gateway}, {pause_ms} ms");
+    }
+}
+
+#[test]
 fn two_gateways_do_not_fight_over_a_session() {
     let (mut world, mut listener) = (site(), Listener::new("listener"));
     listener.connect(&mut world, 2, false);
