@@ -86,7 +86,8 @@ impl Delivery {
         for one in subscriber.subscriptions.iter() {
             let Some(page) = pages.get_mut(&one.page) else { continue };
             let Options { qos, no_local, as_published, identifier, from, .. } = one.options;
-            let (path, from) = (one.path.to_string(), from.min(durable));
+            // A start lowers `from` if the log has lost the entries before it.
+            let path = one.path.to_string();
             page.0.push(SubscriptionRecord { path, qos, no_local, as_published, identifier, from });
         }
         let mut record = SubscriberRecord {

@@ -95,6 +95,9 @@ pub(super) struct Client {
     /// After a kill of the gateway they may be due once more.
     pub older_wills: Vec<String>,
     pub subscriptions: BTreeMap<String, Subscription>,
+    /// Subscriptions that have ended, and when they began. Messages that were queued for one may
+    /// still arrive if another subscription matches them (MQTT-3.10.4-2).
+    ended: Vec<(String, Tick)>,
     pub asked: BTreeMap<u16, Asked>,
     /// Answers that it owes, oldest first.
     pub owed: VecDeque<(u8, u16)>,
@@ -140,6 +143,7 @@ impl Client {
             will: None,
             older_wills: Vec::new(),
             subscriptions: BTreeMap::new(),
+            ended: Vec::new(),
             asked: BTreeMap::new(),
             owed: VecDeque::new(),
             publishes: BTreeMap::new(),
@@ -193,6 +197,7 @@ impl Client {
     /// There is a new session, or none.
     fn forget(&mut self) {
         self.subscriptions.clear();
+        self.ended.clear();
         self.publishes.clear();
         self.expected.clear();
         self.taken.clear();
@@ -235,7 +240,8 @@ impl Client {
                 if let Some(Asked::Unsubscribe { filter }) = self.asked.remove(&identifier)
                     && self.subscriptions.get(&filter).is_some_and(|one| one.is_ending)
                 {
-                    self.subscriptions.remove(&filter);
+                    let ended = self.subscriptions.remove(&filter);
+                    self.ended.extend(ended.map(|ended| (filter, ended.from)));
                 }
             }
             Packet::Disconnect(reason) => {
@@ -346,7 +352,9 @@ impl Client {
         }
         let name = Name::parse(payload);
         let done = name.and_then(|name| history.messages[&name.number].acknowledged(name.attempt));
-        let is_for_it = matching.any(|subscription| done.is_none_or(|at| subscription.from < at));
+        let is_newer = |from: Tick| done.is_none_or(|at| from < at);
+        let was_queued = self.ended.iter().any(|(it, from)| matches(it, topic) && is_newer(*from));
+        let is_for_it = matching.any(|subscription| was_queued || is_newer(subscription.from));
         let what = || {
             let all = &self.subscriptions;
             format!("{}: {payload} of {topic}, acknowledged at {done:?}, for: {all:?}", self.name)

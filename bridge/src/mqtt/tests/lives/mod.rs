@@ -62,3 +62,8 @@ fn what_mqtt_promises_holds_in_every_life_of_a_gateway() {
 fn what_mqtt_promises_holds_in_every_life_of_a_site() {
     live_all(6, 3);
 }
+
+#[test]
+fn a_subscription_does_not_begin_earlier_after_a_restart() {
+    outcome(142, 1, Fault::Nothing).unwrap();
+}
