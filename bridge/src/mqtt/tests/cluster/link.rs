@@ -95,9 +95,11 @@ impl Link {
     }
 
     pub fn has_response(&self, delays: Delays) -> bool {
-        !self.responses.is_empty()
-            && !(self.in_flight[0] == ApiKey::Produce as i16 && delays.produce_responses)
-            && !(self.in_flight[0] == ApiKey::Fetch as i16 && delays.fetch_responses)
+        let is_delayed = |api: i16| {
+            api == ApiKey::Produce as i16 && delays.produce_responses
+                || api == ApiKey::Fetch as i16 && delays.fetch_responses
+        };
+        !self.responses.is_empty() && !is_delayed(self.in_flight[0])
     }
 
     pub fn deliver_response(&mut self) {

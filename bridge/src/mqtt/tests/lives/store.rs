@@ -12,7 +12,7 @@ pub(super) struct Store {
     pub ends: BTreeMap<(String, i32), i64>,
     payloads: BTreeSet<String>,
     numbers: BTreeSet<u32>,
-    /// By the publisher's connection, the MQTT topic and the partition: when the last record was sent.
+    /// When the last record was sent, by its connection, its MQTT topic and its partition.
     last: BTreeMap<(u64, &'static str, (String, i32)), u64>,
 }
 
