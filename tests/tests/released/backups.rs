@@ -2,7 +2,8 @@
 //!
 //! `ef738f7.tar.xz` has a store of that release and a backup of it (version 1), with an open
 //! transaction, a retained message, and an offline session that has messages waiting.
-//! `backup-2.tar.xz` has a backup of version 2.
+//! `backup-2.tar.xz` has a backup of version 2, and `session-format-6.tar.xz` a store with a session
+//! and a shared subscription that have messages waiting in the delivery log.
 
 use super::{filled, found, pack, unpacked};
 use serde_json::Value;
@@ -62,6 +63,30 @@ fn the_store_and_the_backup_of_ef738f7_open_whole() {
     check(&gateway, "after the restore");
     let next = backup(&gateway, &folder);
     assert!(next["copied_bytes"].as_u64() < next["bytes"].as_u64(), "old files are kept: {next}");
+}
+
+#[test]
+fn sessions_of_format_6_keep_their_messages() {
+    // More filters than one record of a session holds.
+    let filters: String = (0..200).map(|number| format!(" -t valves/{number}")).collect();
+    let (session, shared) = ("sub -c -i valve", "sub -t $share/crew/valves/#");
+    if is_wanted("session-format-6") {
+        let mut gateway = filled();
+        gateway.start();
+        mosquitto(&gateway, &format!("{session}{filters} -E"));
+        mosquitto(&gateway, &format!("{shared} -E"));
+        for (payload, number) in WAITING.into_iter().zip([7, 199, 0]) {
+            mosquitto(&gateway, &format!("pub -t valves/{number} -m {payload}"));
+        }
+        pack(gateway, "session-format-6", &["data"]);
+    }
+    let (mut gateway, left) = unpacked("session-format-6");
+    gateway.start();
+    assert_eq!(found(&gateway), left);
+    for subscriber in [format!("{session} -t other"), shared.into()] {
+        let waiting = mosquitto(&gateway, &format!("{subscriber} -C 3 -W 30"));
+        assert_eq!(waiting.lines().collect::<Vec<_>>(), WAITING, "{subscriber}");
+    }
 }
 
 /// Two histories from one backup fill the same slots, to the same length, with other records.
