@@ -46,13 +46,12 @@ pub struct Status {
     pub too_large: u64,
     /// Messages that a subscription matches and its client has no right to, since the start.
     pub withheld: u64,
-    /// Records that retention took before a subscriber had read them, since the start.
+    /// Messages that were dropped while they waited for a session, since the start.
     pub overtaken: u64,
     /// The ten subscribers that are furthest behind, the furthest first; as of the last
     /// [`super::Mqtt::look`].
     pub behind: Vec<Behind>,
-    /// The ten sessions that retention took most records from before they were read, the first one
-    /// first; as of the last look, too.
+    /// The ten sessions that have lost most messages, in descending order; as of the last look.
     pub missed: Vec<Missed>,
     /// Records of `[[mqtt.downlink]]` that have no valid MQTT topic, since the start.
     pub downlink_nameless: u64,
@@ -85,7 +84,7 @@ pub struct Behind {
     pub lag: u64,
 }
 
-/// What retention took from a session since the gateway started.
+/// The messages that a session has lost since the gateway started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Missed {
     pub client_id: String,

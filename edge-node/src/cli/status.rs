@@ -171,7 +171,7 @@ fn subscribers(mqtt: &Value) -> String {
         let _ = writeln!(
             out,
             "not delivered: {} messages with QoS 0 to slow subscribers, {} too large for theirs, \
-             {} records that retention deleted first",
+             {} lost while they waited for a session",
             count("dropped"),
             count("too_large"),
             count("overtaken"),
@@ -181,7 +181,7 @@ fn subscribers(mqtt: &Value) -> String {
         let (client, records) = (word(&missed["client_id"]), number(&missed["records"]));
         let _ = writeln!(
             out,
-            "deleted by retention before {client} had read them: {} records",
+            "lost while they waited for {client}: {} messages",
             format_count(records)
         );
     }

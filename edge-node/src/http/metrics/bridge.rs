@@ -87,9 +87,9 @@ fn subscribers(page: &mut Page, mqtt: &mqtt::Status) {
         .is(mqtt.dropped);
     page.counter("weir_mqtt_too_large_total", "Messages larger than a subscriber takes.")
         .is(mqtt.too_large);
-    let help = "Records deleted by retention before a subscriber had read them.";
+    let help = "Messages that were dropped while they waited for a session.";
     page.counter("weir_mqtt_overtaken_total", help).is(mqtt.overtaken);
-    let help = "The same of the ten sessions that lost most records.";
+    let help = "The same of the ten sessions that lost most messages.";
     let mut missed = page.counter("weir_mqtt_session_overtaken_total", help);
     for session in &mqtt.missed {
         missed.with(&[("client_id", &session.client_id)], session.records);

@@ -96,8 +96,8 @@ fn problems(status: &Status) -> Vec<Problem> {
         let records = format_count(mqtt.overtaken);
         add(
             false,
-            format!("Retention has deleted {records} records that MQTT subscribers had not read."),
-            "Give their topics a longer retention.ms.",
+            format!("MQTT sessions have lost {records} messages that were waiting for them."),
+            "Raise mqtt.session_queue_bytes or mqtt.session_queue_seconds, or enlarge the log.",
         );
     }
     found
