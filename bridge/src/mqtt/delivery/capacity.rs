@@ -3,7 +3,7 @@
 
 use super::filters::memory_bytes;
 use super::queue::ITEM_BYTES;
-use super::subscriber::Subscriber;
+use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
 use crate::mqtt::connection::Connection;
 use weir_core::limit_reached;
 use weir_core::limits::Memory;
@@ -26,9 +26,6 @@ const QUEUES_BYTES_MAX: usize = 16 << 20;
 
 /// A read fills a queue up to here, which lasts until the next read has arrived.
 const REFILL_BYTES: usize = 512 << 10;
-
-/// The messages that an offline session keeps in memory, and at most in its record.
-pub(super) const OFFLINE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Capacity {

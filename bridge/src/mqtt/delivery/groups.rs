@@ -205,9 +205,9 @@ impl Groups {
 
     /// Removes a member whose connection has ended. Others get what it did not acknowledge.
     pub(super) fn disconnected(&mut self, member: Key) {
-        for (_, (name, offset)) in
-            self.out.extract_if((member, 0)..=(member, u16::MAX), |_, _| true)
-        {
+        let sent = self.out.range((member, 0)..=(member, u16::MAX)).map(|(sent, _)| *sent);
+        for sent in sent.collect::<Vec<_>>() {
+            let Some((name, offset)) = self.out.remove(&sent) else { continue };
             let progress = self.by_name.get_mut(&name).and_then(|group| group.progress.as_mut());
             progress.into_iter().for_each(|progress| _ = progress.again.insert(offset));
         }

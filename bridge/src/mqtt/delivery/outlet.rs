@@ -219,7 +219,8 @@ impl Outlet {
     pub fn release(&mut self, subscriber: &mut Subscriber, durable: u32, outputs: &mut Outputs) {
         let Some(online) = &mut subscriber.online else { return };
         let is_durable = |version: u32| (durable.wrapping_sub(version) as i32) >= 0;
-        while let Some((_, packets)) = online.staged.pop_front_if(|it| it.0.is_some_and(is_durable))
+        while online.staged.front().is_some_and(|it| it.0.is_some_and(is_durable))
+            && let Some((_, packets)) = online.staged.pop_front()
             && let Some(connection) = outputs.connections.writer(online.link.connection)
         {
             connection.out.extend(packets);

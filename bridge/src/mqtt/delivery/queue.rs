@@ -226,7 +226,9 @@ impl Queue {
         backlog.offsets.start = backlog.offsets.start.max(next);
         backlog.uncounted.start = backlog.uncounted.start.max(next);
         let is_over = backlog.offsets.is_empty();
-        while let Some((_, job)) = backlog.jobs.pop_front_if(|(at, _)| is_over || *at <= next) {
+        while backlog.jobs.front().is_some_and(|(at, _)| is_over || *at <= next)
+            && let Some((_, job)) = backlog.jobs.pop_front()
+        {
             self.slots.push_back(Slot::Job(job));
         }
         if is_over {

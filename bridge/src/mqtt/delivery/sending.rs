@@ -97,7 +97,9 @@ impl Delivery {
             Task::Retained(task) if !self.syncs.is_done(task.sync) => return Room::Gateway,
             Task::Retained(task) => self.retained.list_next(task, self.reads.wanting_count()),
             Task::History(history) => {
-                while history.ranges.pop_front_if(|(_, range)| range.is_empty()).is_some() {}
+                while history.ranges.front().is_some_and(|(_, range)| range.is_empty()) {
+                    history.ranges.pop_front();
+                }
                 !history.ranges.is_empty()
             }
             Task::Replay { plan, is_requested } => {

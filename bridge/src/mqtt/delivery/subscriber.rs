@@ -1,15 +1,18 @@
 //! The state of one subscriber, connected or offline.
 
+use super::Guard;
 use super::entry::{Origin, Source};
 use super::jobs::{Job, Task};
 use super::queue::{Queue, Slot, Terms};
 use super::subscriptions::Subscriptions;
 use super::window::Window;
-use super::{Guard, capacity::OFFLINE_BYTES_MAX};
 use crate::mqtt::packet::Version;
 use crate::slab::Key;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
+
+/// The messages that an offline session keeps in memory, and at most in its record.
+pub(super) const OFFLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The most messages in flight, whatever a client allows.
 const WINDOW_MAX: u16 = 100;

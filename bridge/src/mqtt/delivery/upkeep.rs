@@ -8,8 +8,8 @@ use super::entry::{Origin, Source};
 use super::jobs::{Scope, Task};
 use super::outlet::Outlet;
 use super::queue::{ITEM_BYTES, Slot, Tally};
-use super::subscriber::Subscriber;
-use super::{Delivery, Guard, Outputs, capacity::OFFLINE_BYTES_MAX};
+use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
+use super::{Delivery, Guard, Outputs};
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -102,7 +102,7 @@ impl Delivery {
     /// The lowest offset that this gateway's subscribers need. It holds once the session records
     /// that are pending now are durable.
     pub fn pin(&mut self, now: Instant) -> i64 {
-        while self.upkeep.handed_over.pop_front_if(|(until, _)| *until <= now).is_some() {}
+        self.upkeep.handed_over.retain(|(until, _)| *until > now);
         let own = self.subscribers.iter().filter_map(|(_, subscriber)| subscriber.pin());
         let moved = self.upkeep.handed_over.iter().map(|(_, offset)| *offset);
         let all = own.chain(moved).chain(self.commands.pin()).filter(|_| Guard::Pin.holds());

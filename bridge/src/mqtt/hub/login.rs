@@ -69,7 +69,10 @@ impl Auth {
     }
 
     fn next(&mut self) -> Option<Ask> {
-        let next = self.asked.pop_front_if(|_| self.checks_count < CHECKS_MAX)?;
+        if self.checks_count >= CHECKS_MAX {
+            return None;
+        }
+        let next = self.asked.pop_front()?;
         self.checks_count += 1;
         Some(next)
     }

@@ -120,6 +120,7 @@ impl Net {
     /// Does one thing for a connection.
     fn attend(self: &Rc<Net>, key: Key) {
         let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
+        let is_write = matches!(event, Some(Event::Writable));
         let lives = match event {
             None => return,
             Some(Event::Over) => false,
@@ -140,7 +141,8 @@ impl Net {
         }
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return };
-        connection.stalled = connection.blocked.is_some();
+        // A write can unblock a connection, which then still has packets to process.
+        connection.stalled = connection.blocked.is_some() || is_write && connection.stalled;
         let silence = silence_ends(connection);
         if connection.event().is_some() {
             hub.connections().wake(key);

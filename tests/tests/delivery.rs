@@ -1,0 +1,80 @@
+//! What waits for an MQTT session does not depend on the users' topics, and only on its own limits.
+
+#![allow(clippy::unwrap_used)]
+
+use weir_tests::Gateway;
+use weir_tests::mqtt::{Mqtt, packet};
+use weir_tests::tools::{command, run, run_with_input};
+
+const HUB: &str = "sub -V 5 -c -x 3600 -i hub -t plant/# -q 1";
+
+fn mosquitto(gateway: &Gateway, line: &str) -> Vec<String> {
+    let output = run(&mut command(&format!("mosquitto_{line} -p {}", gateway.mqtt_port))).success();
+    output.lines().map(String::from).collect()
+}
+
+fn publish(gateway: &Gateway, topic: &str, payload: &str) {
+    mosquitto(gateway, &format!("pub -q 1 -t {topic} -m {payload}"));
+}
+
+#[test]
+fn a_session_keeps_its_messages_in_order_whatever_happens_to_their_topics() {
+    let mut gateway = Gateway::new("delivery-topics").config("");
+    gateway.start();
+    publish(&gateway, "plant/a", "before");
+    mosquitto(&gateway, &format!("{HUB} -E"));
+    publish(&gateway, "plant/a", "0");
+    gateway.weir(&["topic", "alter", "sensors", "--partitions", "9"]).success();
+    publish(&gateway, "plant/b", "1");
+    gateway.weir(&["topic", "delete", "sensors"]).success();
+    publish(&gateway, "plant/c", "2");
+    gateway.kill();
+    gateway.reconfigure(|text| format!("{text}\n[[mqtt.rule]]\nfilter = \"#\"\ntopic = \"all\"\n"));
+    gateway.start();
+    publish(&gateway, "plant/a", "3");
+    assert_eq!(mosquitto(&gateway, &format!("{HUB} -C 4 -W 30")), ["0", "1", "2", "3"]);
+}
+
+#[test]
+fn clients_can_neither_write_nor_delete_the_delivery_log() {
+    let gateway = Gateway::started("delivery-closed");
+    mosquitto(&gateway, &format!("{HUB} -E"));
+    publish(&gateway, "plant/a", "0");
+    let kcat =
+        format!("kcat -b {} -P -t __mqtt_delivery -X client.id=weir-mqtt", gateway.bootstrap());
+    let written = run_with_input(&mut command(&kcat), b"forged\n");
+    assert!(written.stderr.contains("Invalid topic"), "{}", written.stderr);
+    let deleted = gateway.weir(&["topic", "delete", "__mqtt_delivery"]);
+    assert!(deleted.stderr.contains("internal"), "{}", deleted.stderr);
+    publish(&gateway, "plant/a", "1");
+    assert_eq!(mosquitto(&gateway, &format!("{HUB} -C 2 -W 30")), ["0", "1"]);
+}
+
+#[test]
+fn a_full_queue_drops_its_oldest_messages_and_the_client_is_told_after_a_restart() {
+    let mut gateway = Gateway::new("delivery-full").set("mqtt.session_queue_bytes=4KiB");
+    gateway.start();
+    mosquitto(&gateway, &format!("{HUB} -E"));
+    for number in 0..10 {
+        publish(&gateway, "plant/a", &format!("{number}{}", "x".repeat(1_000)));
+    }
+    assert_eq!(gateway.status()["mqtt"]["overtaken"], 6);
+    gateway.restart();
+    let heard = mosquitto(&gateway, &format!("{HUB} -C 4 -W 30 -F %P/%.1p"));
+    let heard: Vec<_> = heard.iter().map(|line| line.trim_end_matches('x')).collect();
+    assert_eq!(heard, ["weir.missed:6/6", "/7", "/8", "/9"]);
+}
+
+/// Its own message fills the client's output, so the packets behind it have to wait for a write.
+#[test]
+fn a_client_that_hears_its_own_large_messages_is_answered() {
+    let gateway = Gateway::started("delivery-echo");
+    let (mut client, _) = Mqtt::connect(gateway.mqtt_port, false, "echo", true).unwrap();
+    client.send(&packet(0x82, b"\0\x01\0\x01a\0")).unwrap();
+    assert_eq!(client.receive().unwrap().0, 0x90);
+    let large = packet(0x30, &[&b"\0\x01a"[..], &[7; 100_000]].concat());
+    for _ in 0..20 {
+        client.send(&[large.clone(), packet(0xc0, &[])].concat()).unwrap();
+        assert_eq!([client.receive().unwrap().0, client.receive().unwrap().0], [0x30, 0xd0]);
+    }
+}
