@@ -301,6 +301,10 @@ pub(super) fn silence_ends(connection: &Connection) -> Option<Instant> {
         // It is told when its time has come.
         Phase::New if connection.peer.is_waiting() => None,
         Phase::New if connection.peer.awaits_login() => Some(connection.since + PATIENCE),
+        // Its session is being fetched, which may have to outlast the election of a leader.
+        Phase::New if connection.blocked == Some(Blocked::Elsewhere) => {
+            Some(connection.heard + STALL_MAX)
+        }
         Phase::New | Phase::Ended => Some(connection.heard + PATIENCE),
         Phase::Connecting(_) => None,
         // Who is not read cannot be heard.

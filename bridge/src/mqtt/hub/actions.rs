@@ -2,12 +2,12 @@
 
 use super::Hub;
 use super::login::Ask;
-use super::takeover::ToRead;
 use crate::client::{Error, Fetched};
 use crate::ingest::{Found, TopicNumber, Wanted};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::delivery::entry::Source;
 use crate::mqtt::delivery::{Read, ReplayPlan};
+use crate::mqtt::session::ToRead;
 use crate::slab::Key;
 use std::ops::Range;
 use std::rc::Rc;
@@ -38,6 +38,8 @@ pub(crate) enum Action {
     JoinGroup(Rc<str>),
     /// Read what a session needs to move here.
     MoveSession(Rc<str>, ToRead),
+    /// Read the other gateways' sessions to their ends.
+    CheckSessions,
 }
 
 /// The outcome of an [`Action::Read`].
@@ -63,7 +65,8 @@ impl Hub {
             .or_else(|| self.poll_rounds())
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
-            .or_else(|| self.elsewhere.next_to_read().map(|(id, it)| Action::MoveSession(id, it)))
+            .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it)))
+            .or_else(|| self.remote.checks().begin(self.clock.now).then_some(Action::CheckSessions))
     }
 
     /// Takes the result of an [`Action::Open`]. Returns `false` if it has to be tried again.

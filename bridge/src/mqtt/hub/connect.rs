@@ -1,7 +1,6 @@
 //! How connections begin and end, and what that means for their sessions.
 
 use super::{Hub, Step};
-use crate::ingest::Ticket;
 use crate::mqtt::connection::access::Owner;
 use crate::mqtt::connection::{Blocked, Phase};
 use crate::mqtt::packet::{Connack, Connect, Refusal, Version, Will, connack, disconnect, reason};
@@ -40,6 +39,9 @@ impl Hub {
             return Ok(self.comes_again(key, Blocked::Login, None));
         }
         let (client_id, assigned) = self.client_id(&connect)?;
+        if !assigned && !self.knows_sessions(key) {
+            return Ok(self.comes_again(key, Blocked::Elsewhere, Some(client_id)));
+        }
         if self.is_of_another(key, &client_id) {
             let why = "its client identifier belongs to another user";
             return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
@@ -202,7 +204,8 @@ impl Hub {
 
     fn new_session(&mut self, client_id: &Rc<str>) -> Key {
         let id = self.sessions.next_id();
-        self.sessions.insert(Session::new(client_id.clone(), id))
+        let epoch = self.remote.new_epoch();
+        self.sessions.insert(Session { epoch, ..Session::new(client_id.clone(), id) })
     }
 
     /// Gives a session its connection; whether the session needs no record that is not durable yet.
@@ -256,7 +259,7 @@ impl Hub {
         let connections = self.stats.counters().connections.load(Relaxed);
         self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
         connack(version.unwrap_or(Version::V4), Ok(answer), self.output(key));
-        self.tell_later(key);
+        self.announce_later(key);
         self.resume(key);
     }
 
@@ -388,15 +391,8 @@ impl Hub {
         let waits = session.stored && session.will.is_some();
         let client_id = session.client_id.clone();
         self.sessions.end(session_key);
-        if !waits {
-            self.clear_left_in(session_key, self.clock);
-        }
         if !waits && self.drop_session(session_key) {
-            let next = self.sessions.of_client(&client_id);
-            // A later session of the client has a record in its place.
-            if next.is_none_or(|next| !next.stored) {
-                self.push_record(&client_id, None, 0, &[], Ticket::Nobody, self.clock);
-            }
+            self.delete_record(&client_id);
         }
     }
 

@@ -142,7 +142,7 @@ impl Hub {
     pub(crate) fn is_of_another(&mut self, key: Key, client_id: &str) -> bool {
         let rights = self.auth.access().rights();
         let session = self.sessions.of_client(client_id);
-        let owner = session.map_or_else(|| self.elsewhere.owner(client_id), |s| s.owner.as_ref());
+        let owner = session.map_or_else(|| self.remote.owner(client_id), |s| s.owner.as_ref());
         let Some(connection) = self.connections.get(key) else { return false };
         owner.is_some_and(|owner| {
             let user = Principal::User((*owner.user).into());

@@ -16,6 +16,7 @@
 //! actions    the I/O that it asks for     tails      partitions that it follows
 //! rounds     syncs and trimming           downlinks  messages from users' topics
 //! source     subscriptions at brokers     republish  messages to those brokers
+//! presence   clients without a stored session, on a site
 //! capacity   limits of sessions, retained messages and wills
 //! ```
 
@@ -25,8 +26,8 @@ mod connect;
 mod downlinks;
 mod input;
 pub(super) mod login;
-mod moves;
 mod outcomes;
+mod presence;
 mod publish;
 mod republish;
 pub(super) mod restore;
@@ -39,7 +40,7 @@ mod store;
 mod subscribe;
 pub(super) mod sys;
 mod tails;
-pub(super) mod takeover;
+mod takeover;
 mod timers;
 mod wills;
 
@@ -56,7 +57,7 @@ use super::packet::{
     self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
 };
 use super::session::sources::Sources;
-use super::session::{Release, Session, SessionRecord, SessionStore, Wills};
+use super::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
 use super::status::Counters;
 use super::topics::{Internal, TopicMap};
 use crate::auth::Authority;
@@ -70,7 +71,6 @@ use stats::Stats;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
-use takeover::Elsewhere;
 
 pub(crate) struct Hub {
     /// The time of the most recent event.
@@ -79,7 +79,7 @@ pub(crate) struct Hub {
     connections: Connections,
     auth: Auth,
     sessions: SessionStore,
-    elsewhere: Elsewhere,
+    remote: RemoteSessions,
     wills: Wills,
     sources: Sources,
     topics: TopicMap,
@@ -87,7 +87,6 @@ pub(crate) struct Hub {
     delivery: Delivery,
     notices: Notices,
     rounds: Rounds,
-    moves: moves::Moves,
     stats: Stats,
     /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
     tick_before: Option<Instant>,
@@ -119,7 +118,7 @@ impl Hub {
             connections: Connections::default(),
             auth: Auth::new(Access::new(authority).with_rules(rules.clone())),
             sessions: SessionStore::default(),
-            elsewhere: Elsewhere::default(),
+            remote: RemoteSessions::new(ingest.node(), is_site),
             wills: Wills::default(),
             sources: Sources::new(counters.clone()),
             topics: TopicMap::new(rules, settings, &mut ingest),
@@ -127,7 +126,6 @@ impl Hub {
             ingest,
             delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
-            moves: moves::Moves::new(clock.now),
             stats: Stats::new(counters, clock.now),
             tick_before: None,
         }
@@ -160,6 +158,8 @@ impl Hub {
             );
         }
         self.advance_sync();
+        let claims_due = self.advance_claims();
+        self.tick_by(claims_due);
         let (delivery, mut outputs) = self.outputs();
         delivery.settle(&mut outputs);
         self.collect_unwritten();

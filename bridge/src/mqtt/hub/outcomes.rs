@@ -139,10 +139,7 @@ impl Hub {
             released.extend(session.releases.pop_front());
         }
         session.releases.free_if(|releases| releases.is_empty());
-        let (admitted, has_left) = (session.is_durable(session.admits), session.left_in.is_some());
-        if has_left {
-            self.clear_left_in(session_key, self.clock);
-        }
+        let admitted = session.is_durable(session.admits);
         let Some(key) = connection else { return };
         if admitted {
             self.connected(key);

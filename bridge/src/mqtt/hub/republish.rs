@@ -67,7 +67,8 @@ impl Hub {
         let (source, name) = (self.sources.get(number).clone(), self.source_session_name(number));
         let key = self.sessions.find(&name).unwrap_or_else(|| {
             let session = Session::new(name.clone(), self.sessions.next_id());
-            self.sessions.insert(Session { stored: true, expiry: u32::MAX, ..session })
+            let epoch = self.remote.new_epoch();
+            self.sessions.insert(Session { stored: true, expiry: u32::MAX, epoch, ..session })
         });
         let Some(session) = self.sessions.get_mut(key) else { return };
         let mut has_changed = std::mem::replace(&mut session.expiry, u32::MAX) != u32::MAX;
@@ -97,7 +98,7 @@ impl Hub {
     /// Whether any gateway of the site has a source's session.
     pub fn has_source_session(&self, number: usize) -> bool {
         let name = self.source_session_name(number);
-        self.sessions.find(&name).is_some() || self.elsewhere.contains(&name)
+        self.sessions.find(&name).is_some() || self.remote.has_copy(&name)
     }
 
     /// Attaches a source's session to the connection that its broker has accepted.

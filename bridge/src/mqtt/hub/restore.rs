@@ -3,15 +3,18 @@
 
 use super::Hub;
 use crate::client::OwnedRecord;
-use crate::ingest::{PartitionHandle, Wanted};
+use crate::ingest::Wanted;
 use crate::mqtt::delivery::{Ends, LOG, plain_filter};
 use crate::mqtt::headers;
 use crate::mqtt::packet::is_sys;
-use crate::mqtt::session::{Found, Missing, PageRecord, Session, SessionRecord, parse_exchange};
+use crate::mqtt::session::{
+    Found, Missing, PageRecord, Role, Seen, Session, SessionRecord, parse_exchange,
+};
 use crate::slab::Key;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
+use weir_core::types::NodeId;
 
 /// How long a gateway keeps a session that has moved here for a source that it does not have. The
 /// site may be in the middle of adding that source, or of removing it.
@@ -20,8 +23,10 @@ const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
 /// Sessions that were read, and publishes of theirs that still wait for a PUBREL.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
-    /// With their epochs.
-    sessions: BTreeMap<String, (SessionRecord, u32)>,
+    /// With their epochs, and this gateway's role.
+    sessions: BTreeMap<String, (SessionRecord, (u32, Role))>,
+    /// The last epoch of each session that this gateway has held, by its id.
+    held: BTreeMap<u64, u32>,
     /// The newest pages of subscriptions, by client and number.
     pages: BTreeMap<(String, u16), PageRecord>,
     open: BTreeMap<String, Vec<Found>>,
@@ -30,17 +35,13 @@ pub(crate) struct Restored {
     pub is_from_backup: bool,
 }
 
-/// Where a session comes from: see [`Session`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub epoch: u32,
-    pub left_in: Option<PartitionHandle>,
-}
-
 impl Restored {
     /// Begins with a single session.
     pub fn one(client_id: &str, record: SessionRecord) -> Restored {
-        Restored { sessions: [(client_id.into(), (record, 0))].into(), ..Restored::default() }
+        Restored {
+            sessions: [(client_id.into(), (record, (0, Role::Holder)))].into(),
+            ..Restored::default()
+        }
     }
 
     /// Ends [`Restored::one`]: returns the session, and its publishes that wait for a PUBREL.
@@ -51,14 +52,21 @@ impl Restored {
     }
 
     /// Takes the next record of the sessions' topic.
-    pub fn session(&mut self, record: &OwnedRecord) {
+    pub fn session(&mut self, record: &OwnedRecord, node: NodeId, now: Instant) {
         self.records_count += 1;
-        let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
-        let Some(client_id) = key else { return self.page(record, |_| true) };
+        let Some(Seen { client_id, entry, .. }) = Seen::of(record, node, now) else {
+            return self.page(record, |_| true);
+        };
+        let (epoch, role) = entry.map_or((0, Role::Holder), |entry| (entry.epoch, entry.role));
         match record.value.as_deref().map(SessionRecord::decode) {
             None => _ = self.sessions.remove(client_id),
             Some(None) => log::error!("mqtt: the session of \"{client_id}\" cannot be read"),
-            Some(Some(it)) => _ = self.sessions.insert(client_id.into(), (it, epoch_of(record))),
+            Some(Some(session)) => {
+                if role == Role::Holder && epoch > 0 {
+                    self.held.insert(session.id, epoch);
+                }
+                self.sessions.insert(client_id.into(), (session, (epoch, role)));
+            }
         }
     }
 
@@ -139,13 +147,6 @@ impl Restored {
     }
 }
 
-/// How often a session has moved, as its record says.
-pub(crate) fn epoch_of(record: &OwnedRecord) -> u32 {
-    let epoch = record.headers.iter().find(|(name, _)| name == headers::SESSION_EPOCH);
-    let text = epoch.and_then(|(_, value)| std::str::from_utf8(value.as_deref()?).ok());
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
 impl Hub {
     /// The topics that must be open before anything else happens.
     pub fn internal_topics(&mut self) -> Vec<Wanted> {
@@ -181,20 +182,34 @@ impl Hub {
     pub fn restored(&mut self, mut restored: Restored, now: Instant) {
         self.clock.go_on(now);
         restored.join_pages();
-        let Restored { sessions, open, records_count, is_from_backup, .. } = restored;
+        let Restored { sessions, held, open, records_count, is_from_backup, .. } = restored;
         self.sessions.set_from_backup(is_from_backup);
         self.sessions.count_written(records_count);
-        for (client_id, (record, epoch)) in &sessions {
+        let node = self.ingest.node();
+        held.into_iter().for_each(|(id, epoch)| self.remote.note_held(id, (epoch, node)));
+        let history = self.remote.finish_start();
+        for (client_id, (record, (epoch, role))) in &sessions {
             let found = open.get(client_id).map_or(&[][..], Vec::as_slice);
-            let (client_id, epoch): (Rc<str>, u32) = (client_id.as_str().into(), *epoch);
-            if self.elsewhere.has_newer(&client_id, epoch) {
-                // It has moved while this gateway was away, or is about to.
-                self.give_stored(&client_id, record, epoch);
-                continue;
+            let (client_id, rank): (Rc<str>, _) = (client_id.as_str().into(), (*epoch, node));
+            let is_outbid = self.remote.leader(&client_id).is_some_and(|it| it.rank() > rank);
+            match role {
+                _ if history.get(&record.id) > Some(&rank) => self.delete_record(&client_id),
+                Role::Claimant if is_outbid => self.delete_record(&client_id),
+                Role::Claimant if self.remote.has_copy(&client_id) => self.remote.claim(&client_id),
+                Role::Giver => self.remote.give(&client_id, record.clone(), *epoch, now),
+                Role::Holder => {
+                    self.restore_session(client_id.clone(), record, found, now, *epoch);
+                    self.remote.mark_changed(&client_id);
+                }
+                // The claim is the only copy. The previous gateway has dealt with the will.
+                Role::Claimant => {
+                    let record = SessionRecord { will: None, ..record.clone() };
+                    let key = self.restore_session(client_id, &record, found, now, *epoch);
+                    key.into_iter().for_each(|key| self.rewrite_session(key));
+                }
             }
-            self.elsewhere.is_here(&client_id);
-            self.restore_session(client_id, record, found, now, Origin { epoch, left_in: None });
         }
+        self.reconcile_sessions();
         self.forget_obsolete_sources();
         if !sessions.is_empty() {
             let (count, open) = (sessions.len(), open.values().map(Vec::len).sum::<usize>());
@@ -211,13 +226,14 @@ impl Hub {
         record: &SessionRecord,
         found: &[Found],
         now: Instant,
-        Origin { epoch, left_in }: Origin,
+        epoch: u32,
     ) -> Option<Key> {
         let mut session = Session::restored(client_id.clone(), record, found, now);
         if self.sources.is_obsolete(&client_id) {
             session.expiry = session.expiry.min(OBSOLETE_SOURCE_SECONDS);
         }
-        let key = self.sessions.insert(Session { epoch, left_in, ..session });
+        let key = self.sessions.insert(Session { epoch, ..session });
+        self.remote.hold(&client_id, record.id, epoch);
         if record.expiry == 0 {
             // It ended with its connection; only its client's will is left of it.
             self.forget(key);

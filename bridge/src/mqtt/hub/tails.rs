@@ -1,10 +1,10 @@
 //! Takes the new records of the partitions whose ends the gateway follows.
 
 use super::Hub;
-use super::takeover::Seen;
 use crate::client::Fetched;
 use crate::mqtt::clock::Clock;
 use crate::mqtt::delivery::{LOG, RETAINED, each_record};
+use crate::mqtt::session::Seen;
 use crate::mqtt::{notices, session};
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -39,7 +39,7 @@ impl Hub {
             Tail::Log => self.delivery.log_end(),
             Tail::Retained => self.delivery.retained().end(),
             Tail::Notices => self.notices.end(),
-            Tail::Sessions(node) => self.elsewhere.read_to(node),
+            Tail::Sessions(node) => self.remote.read_to(node),
         }
     }
 
@@ -66,16 +66,16 @@ impl Hub {
                     .set_trimmed(self.notices.trimmed_to().min(self.delivery.log_durable()));
             }
             Tail::Sessions(node) => {
-                let next =
-                    each_record(fetched, self.elsewhere.read_to(node), |_, record, offset| {
-                        if let Some(seen) = Seen::new(record, node, offset) {
-                            self.session_seen(seen, clock);
-                        }
-                        ControlFlow::Continue(())
-                    });
-                self.elsewhere.set_read_to(node, next);
+                let next = each_record(fetched, self.remote.read_to(node), |_, record, offset| {
+                    let header = |name: &str| record.headers.iter().find(|it| it.0 == name)?.1;
+                    let contents = (record.key, record.value);
+                    let seen = Seen::new((node, offset), contents, header, clock.now);
+                    seen.into_iter().for_each(|seen| self.session_seen(seen));
+                    ControlFlow::Continue(())
+                });
+                self.remote.set_read_to(node, next);
                 if next >= fetched.high_watermark {
-                    self.moves.renew_lease(node, asked, clock.now);
+                    self.reconcile_sessions();
                 }
             }
         }
@@ -102,7 +102,7 @@ impl Hub {
             }
             Tail::Retained => self.delivery.retained_mut().skip_to(offsets.start),
             Tail::Notices => self.notices.skip_to(offsets.start),
-            Tail::Sessions(node) => self.elsewhere.set_read_to(node, offsets.start),
+            Tail::Sessions(node) => self.remote.set_read_to(node, offsets.start),
         }
     }
 

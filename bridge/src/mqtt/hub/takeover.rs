@@ -1,504 +1,311 @@
-//! Sessions of the site's other gateways, and how one moves here when its client does.
+//! Moves a session to the gateway of the site that its client connects to.
 //!
-//! Each gateway writes its sessions into a topic of its own, and reads those of all others; so
-//! nobody overwrites what another one has written, and no two gateways have to agree first. A
-//! session that moves gets a higher epoch: the highest one counts, and of two the higher node id.
+//! Each gateway writes its sessions to a topic of its own and reads those of all others, so no two
+//! gateways have to agree before they write. A session that moves gets a higher epoch. The highest
+//! epoch wins, and among equals the higher node id.
 //!
 //! ```text
-//! here                                        there
-//! a CONNECT waits; the session is read
-//! a record claims it, in a higher epoch   ->  the older connection ends; what is in flight settles
-//! it is taken up as it is                 <-  a last record gives it away
-//! a record says that it is here           ->  its records there are deleted
+//! new gateway                                   old gateway
+//! a CONNECT waits for a check
+//! a record claims the session               ->  the old connection ends; its writes complete
+//! the session is loaded                     <-  a final record hands it over, with its will
+//! a record says that it is held here        ->  the old record is deleted
 //! ```
 //!
-//! From a gateway that is away nothing comes back: then the session is taken as it was stored last,
-//! and what its client has published is looked for in the log (see [`super::restore`]). Sessions of
-//! a gateway that stays away move to the first of those that are left, so that their wills are
-//! published.
+//! A check reads the other gateways' topics to their ends. A gateway runs one before it answers a
+//! CONNECT, after it has written a claim, and before it publishes a will. So of two gateways that
+//! race, at least one sees the other, and a gateway that was frozen learns what it has lost before
+//! it acts. A record is deleted only when its session has ended or another gateway holds it, never
+//! for a mere claim.
+//!
+//! If the old gateway is offline or does not answer, the session is loaded from its last record,
+//! and its client's publishes are searched for in the log (see [`super::restore`]). The first
+//! online gateway claims the sessions of one that stays offline, so that their wills are published.
 //!
 //! Why not one topic for the site, whose partitions' leaders would own the sessions: a client would
-//! wait for two gateways with each subscription, and lose its session's owner with a gateway that
-//! it does not use. As it is, everything of a session is where its client is, and the site can lose
-//! any gateway for ever: the topic is replicated, and whoever takes a session up finds its
-//! subscriptions, its place in the log, its will and the packet identifiers in both directions.
-//!
-//! A clean session without a will has no record. When its client has been there for two seconds, an
-//! empty one with a header says so, and an older connection of the client at another gateway ends.
-//! What does not stay so long, as a sensor that sleeps again, costs no write.
+//! wait for two gateways with each subscription, and depend on a gateway that it does not use.
 
 use super::Hub;
-use super::restore::Origin;
-use crate::ingest::{PartitionHandle, Record, Ticket};
-use crate::mqtt::clock::{Clock, earlier};
-use crate::mqtt::connection::Phase;
-use crate::mqtt::connection::access::Owner;
+use crate::ingest::{Record, Ticket};
+use crate::mqtt::clock::Clock;
 use crate::mqtt::headers;
-use crate::mqtt::session::{Found, Session, SessionRecord};
+use crate::mqtt::session::{
+    Entry, Found, RemoteSessions, Role, Seen, Session, SessionRecord, WillState,
+};
 use crate::mqtt::topics::Internal;
 use crate::slab::Key;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use weir_core::auth::Rights;
 use weir_core::types::NodeId;
 
-/// After which time the other gateways are told of a client without a stored session.
-const TOLD_AFTER: Duration = Duration::from_secs(2);
-
-/// How long a gateway that is there has to give a session away.
-const GIVEN_WITHIN: Duration = Duration::from_secs(5);
-
-/// Sessions of a lost gateway that are taken up at the same time.
-const CLAIMS_MAX: usize = 100;
-
-/// Sessions that are read at the same time.
-const READS_MAX: usize = 8;
-
-#[derive(Debug, Default)]
-pub(crate) struct Elsewhere {
-    known: HashMap<Rc<str>, Entry>,
-    claims: BTreeMap<Rc<str>, Claim>,
-    /// The partition with each gateway's sessions, and how far it has been read.
-    nodes: BTreeMap<NodeId, (PartitionHandle, i64)>,
-    /// Gateways that are not there.
-    away: BTreeSet<NodeId>,
-    /// Sessions that were given away, until their new gateway has them.
-    given: BTreeSet<Rc<str>>,
-    /// Records of sessions that were here already when this gateway started.
-    left: Vec<(Rc<str>, Entry)>,
-    /// Claims that wait for something to be read.
-    to_read: Vec<Rc<str>>,
-    reads_count: usize,
-}
-
-/// The newest record of a session in the topic of another gateway.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub node: NodeId,
-    pub epoch: u32,
-    pub place: PartitionHandle,
-    pub offset: i64,
-    pub owner: Option<Owner>,
-}
-
-/// A session on its way here.
-#[derive(Debug)]
-struct Claim {
-    entry: Entry,
-    epoch: u32,
-    state: State,
-}
-
-#[derive(Debug)]
-enum State {
-    /// Its last record is being read.
-    Reading,
-    /// It is claimed; until then it may be given away.
-    Claimed { until: Instant, record: SessionRecord },
-    /// What its client has published is being looked for.
-    Looking { record: SessionRecord },
-}
-
-/// What somebody has to read for a claim.
-#[derive(Debug)]
-pub(crate) enum ToRead {
-    /// The record of a session; then [`Hub::session_read`].
-    Session(Entry),
-    /// The publishes behind its positions; then [`Hub::take_up`].
-    Publishes(Entry, SessionRecord),
-}
-
-/// A record of a session, as another gateway has written it.
-#[derive(Clone, Debug)]
-pub(crate) struct Seen<'a> {
-    node: NodeId,
-    offset: i64,
-    client_id: &'a str,
-    epoch: u32,
-    claims: bool,
-    given_to: Option<NodeId>,
-    /// The client is there without a stored session, as this user; empty if it is anonymous.
-    is_here: Option<&'a str>,
-    value: Option<&'a [u8]>,
-}
-
-impl<'a> Seen<'a> {
-    pub fn new(
-        record: &weir_core::batch::Record<'a>,
-        node: NodeId,
-        offset: i64,
-    ) -> Option<Seen<'a>> {
-        let header = |wanted: &str| {
-            let found = record.headers.iter().find(|(name, _)| *name == wanted);
-            found.and_then(|(_, value)| std::str::from_utf8(value?).ok())
-        };
-        Some(Seen {
-            node,
-            offset,
-            client_id: std::str::from_utf8(record.key?).ok()?,
-            epoch: header(headers::SESSION_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
-            claims: header(headers::SESSION_CLAIMED).is_some(),
-            is_here: header(headers::CLIENT_HERE),
-            given_to: header(headers::SESSION_GIVEN).and_then(|node| node.parse().ok()).map(NodeId),
-            value: record.value,
-        })
-    }
-}
-
-impl Elsewhere {
-    /// What was found at the start; `is_there` is false where a gateway has deleted its record.
-    pub fn learn(&mut self, client_id: &str, entry: Entry, is_there: bool) {
-        if is_there {
-            self.put(client_id, entry);
-        } else if self.known.get(client_id).is_some_and(|known| known.node == entry.node) {
-            self.known.remove(client_id);
-        }
-    }
-
-    /// A session is here. Its last gateway deletes its record, unless it is away.
-    pub fn is_here(&mut self, client_id: &str) {
-        self.left.extend(self.known.remove_entry(client_id));
-    }
-
-    fn put(&mut self, client_id: &str, entry: Entry) {
-        let newer = |known: &Entry| (known.epoch, known.node) <= (entry.epoch, entry.node);
-        match self.known.get_mut(client_id) {
-            Some(known) if newer(known) || known.node == entry.node => *known = entry,
-            Some(_) => {}
-            None => _ = self.known.insert(client_id.into(), entry),
-        }
-    }
-
-    /// Gateways that are not there.
-    pub fn away(&self) -> &BTreeSet<NodeId> {
-        &self.away
-    }
-
-    pub fn contains(&self, client_id: &str) -> bool {
-        self.known.contains_key(client_id)
-    }
-
-    /// The gateway that has a client's session, or has claimed it.
-    pub fn node_of(&self, client_id: &str) -> Option<NodeId> {
-        self.known.get(client_id).map(|entry| entry.node)
-    }
-
-    /// Whether another gateway has a session in a higher epoch.
-    pub fn has_newer(&self, client_id: &str, epoch: u32) -> bool {
-        self.known.get(client_id).is_some_and(|entry| entry.epoch > epoch)
-    }
-
-    /// Who has the session of a client at another gateway.
-    pub fn owner(&self, client_id: &str) -> Option<&Owner> {
-        self.known.get(client_id)?.owner.as_ref()
-    }
-
-    /// The gateways whose sessions are read.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.keys().copied()
-    }
-
-    pub fn watch(&mut self, node: NodeId, place: PartitionHandle, from: i64) {
-        self.nodes.insert(node, (place, from));
-    }
-
-    pub fn read_to(&self, node: NodeId) -> i64 {
-        self.nodes.get(&node).map_or(0, |(_, offset)| *offset)
-    }
-
-    pub fn set_read_to(&mut self, node: NodeId, next: i64) {
-        self.nodes.get_mut(&node).into_iter().for_each(|(_, offset)| *offset = next);
-    }
-
-    /// Ends a read that [`Elsewhere::next_to_read`] has asked for.
-    pub fn read_done(&mut self) {
-        self.reads_count -= 1;
-    }
-
-    /// What is to be read next, and for whose session.
-    pub fn next_to_read(&mut self) -> Option<(Rc<str>, ToRead)> {
-        while self.reads_count < READS_MAX {
-            let client_id = self.to_read.pop()?;
-            let to_read = match self.claims.get(&client_id).map(|it| (it.entry.clone(), &it.state))
-            {
-                Some((entry, State::Reading)) => ToRead::Session(entry),
-                Some((entry, State::Looking { record })) => {
-                    ToRead::Publishes(entry, record.clone())
-                }
-                _ => continue,
-            };
-            self.reads_count += 1;
-            return Some((client_id, to_read));
-        }
-        None
-    }
-}
-
+/// Sessions that move to this gateway.
 impl Hub {
-    pub fn elsewhere(&mut self) -> &mut Elsewhere {
-        &mut self.elsewhere
+    pub fn remote(&mut self) -> &mut RemoteSessions {
+        &mut self.remote
     }
 
-    /// Whether the session of a client that connects is here, or nowhere. If not, it is on its way.
-    pub(crate) fn is_session_here(&mut self, client_id: &Rc<str>) -> bool {
-        if self.elsewhere.claims.contains_key(client_id) || self.is_moving(client_id) {
-            return false;
-        }
-        let Some(entry) = self.elsewhere.known.get(client_id).cloned() else { return true };
-        self.claim(client_id.clone(), entry);
-        false
+    /// Whether this gateway knows where all sessions were when a connection was opened.
+    pub(super) fn knows_sessions(&mut self, key: Key) -> bool {
+        let connection = self.connections.get(key).filter(|_| self.notices.is_site());
+        connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since))
     }
 
-    fn claim(&mut self, client_id: Rc<str>, entry: Entry) {
-        let claim = Claim { epoch: entry.epoch + 1, entry, state: State::Reading };
-        self.elsewhere.claims.insert(client_id.clone(), claim);
-        self.elsewhere.to_read.push(client_id);
-    }
-
-    /// The last record of a session that moves here was read; `None`: it is not there any more.
-    pub fn session_read(
-        &mut self,
-        client_id: &Rc<str>,
-        record: Option<SessionRecord>,
-        clock: Clock,
-    ) {
+    /// Takes the result of an [`super::Action::CheckSessions`].
+    pub fn sessions_checked(&mut self, has_passed: bool, clock: Clock) {
         self.clock = clock;
-        let Some(claim) = self.elsewhere.claims.get_mut(client_id) else { return };
-        let Some(record) = record else {
-            // A newer one, or that there is none, comes with what is read of the topic.
-            self.elsewhere.claims.remove(client_id);
-            return self.unblock();
-        };
-        let (node, epoch) = (claim.entry.node, claim.epoch);
-        let until = clock.now + GIVEN_WITHIN;
-        claim.state = State::Claimed { until, record: record.clone() };
-        self.push_record(
-            client_id,
-            Some(&record),
-            epoch,
-            &[(headers::SESSION_CLAIMED, Some(b"1"))],
-            Ticket::Nobody,
-            clock,
-        );
-        if self.elsewhere.away.contains(&node) {
-            return self.look_for_publishes(client_id, None);
+        self.reconcile_sessions();
+        match has_passed {
+            true => self.remote.checks().pass(),
+            false => self.remote.checks().fail(self.notices.is_current(clock.now), clock.now),
         }
-        self.tick_by(Some(until));
-    }
-
-    fn look_for_publishes(&mut self, client_id: &Rc<str>, given: Option<SessionRecord>) {
-        let Some(claim) = self.elsewhere.claims.get_mut(client_id) else { return };
-        let state = std::mem::replace(&mut claim.state, State::Reading);
-        let State::Claimed { record, .. } = state else { return claim.state = state };
-        claim.state = State::Looking { record: given.unwrap_or(record) };
-        self.elsewhere.to_read.push(client_id.clone());
-    }
-
-    /// A session is here; `found` are its client's QoS 2 publishes that were not released.
-    pub fn take_up(
-        &mut self,
-        client_id: &Rc<str>,
-        record: &SessionRecord,
-        found: &[Found],
-        now: Instant,
-    ) {
-        self.clock.go_on(now);
-        let Some(claim) = self.elsewhere.claims.remove(client_id) else { return };
-        let State::Looking { .. } = claim.state else { return };
-        self.elsewhere.known.remove(client_id);
-        log::info!(
-            "mqtt: the session of \"{client_id}\" has moved here from gateway {}",
-            claim.entry.node.0
-        );
-        let away = self.elsewhere.away.contains(&claim.entry.node);
-        let left_in = away.then_some(claim.entry.place);
-        let origin = Origin { epoch: claim.epoch, left_in };
-        let key = self.restore_session(client_id.clone(), record, found, now, origin);
-        key.into_iter().for_each(|key| self.rewrite_session(key));
+        if self.remote.replace_unannounced(false) {
+            let next = self.announce_clients(clock);
+            self.tick_by(next);
+        }
+        self.wills.retry_now();
         self.unblock();
     }
 
-    /// Something new stands in the topic of another gateway's sessions.
-    pub fn session_seen(&mut self, seen: Seen, clock: Clock) {
-        let Seen { node, offset, epoch, .. } = seen;
-        let Some((place, _)) = self.elsewhere.nodes.get(&node).copied() else { return };
-        let client_id: Rc<str> = seen.client_id.into();
-        let Some(value) = seen.value else {
-            if let Some(user) = seen.is_here {
-                self.client_is_at(&client_id, (node, user), clock.now);
-            }
-            return self.session_gone(&client_id, node);
-        };
-        let owner = SessionRecord::split_owner(value).and_then(|(owner, _)| owner);
-        if seen.given_to == Some(self.ingest.node()) {
-            if self.elsewhere.claims.get(&client_id).is_some_and(|it| it.entry.node == node) {
-                self.look_for_publishes(&client_id, SessionRecord::decode(value));
-            }
-            return;
+    /// Whether a client's session is here or does not exist. Otherwise it is fetched.
+    pub(crate) fn is_session_here(&mut self, client_id: &Rc<str>) -> bool {
+        if let Some(session) = self.sessions.of_client(client_id) {
+            return session.moves_to.is_none();
         }
-        if seen.given_to.is_some() {
-            return self.expect_move(&client_id, epoch, clock.now);
+        if self.remote.leader(client_id).is_none() && self.remote.given(client_id).is_none() {
+            return !self.remote.is_claimed(client_id);
         }
-        let rights = self.auth.access().rights();
-        let own = self.sessions.of_client(&client_id);
-        let own = own.and_then(|session| session.owner.as_ref());
-        if own.is_some_and(|own| owner.as_ref() != Some(own) && own.exists(&rights)) {
-            // Somebody else has taken the name there before he could know of this one.
-            return;
+        match self.remote.contested_until(client_id, self.clock.now) {
+            Some(until) => self.tick_by(Some(until)),
+            None => self.remote.claim(client_id),
         }
-        self.elsewhere.put(&client_id, Entry { node, epoch, place, offset, owner });
-        self.move_seen(&client_id, epoch, seen.claims);
-        if !seen.claims && self.elsewhere.given.remove(&client_id) {
-            let own = self.sessions.find(&client_id);
-            if own.is_none() {
-                self.push_record(&client_id, None, 0, &[], Ticket::Nobody, clock);
-            }
+        false
+    }
+
+    /// Writes the claim for a session whose record has been read.
+    pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord, clock: Clock) {
+        self.clock = clock;
+        let Some(epoch) = self.remote.unwritten_epoch(client_id) else { return };
+        let (place, claimed) = (self.place(Internal::Sessions), Some(&b"1"[..]));
+        let headers = [(headers::SESSION_CLAIMED, claimed)];
+        self.ingest.hurry(place);
+        self.push_record(client_id, Some(record), epoch, &headers, Ticket::Nobody, clock);
+        self.remote.claim_written(client_id, self.ingest.pushed(place));
+    }
+
+    pub(super) fn advance_claims(&mut self) -> Option<Instant> {
+        let done = self.ingest.done(self.place(Internal::Sessions));
+        self.remote.advance(done, self.clock.now)
+    }
+
+    /// Serves a session that was loaded from `source`. `found` are its unreleased QoS 2 publishes.
+    pub fn take_up(
+        &mut self,
+        (client_id, source): (&Rc<str>, &Entry),
+        record: &SessionRecord,
+        found: &[Found],
+        clock: Clock,
+    ) {
+        self.clock = clock;
+        self.reconcile(client_id);
+        let Some(epoch) = self.remote.finish_claim(client_id, source) else { return };
+        let from = source.node.0;
+        log::info!("mqtt: the session of \"{client_id}\" has moved here from gateway {from}");
+        // The other gateways must see that it was held here, even if it ends right away.
+        if record.expiry == 0 {
+            self.push_record(client_id, Some(record), epoch, &[], Ticket::Nobody, clock);
         }
-        let (own, other) = (self.ingest.node(), node);
-        if let Some(claim) = self.elsewhere.claims.get(&client_id)
-            && (epoch, other) > (claim.epoch, own)
+        if let Some(key) = self.restore_session(client_id.clone(), record, found, clock.now, epoch)
         {
-            self.elsewhere.claims.remove(&client_id);
-            if seen.claims {
-                self.end_waiting(&client_id, clock.now);
+            self.sessions.get_mut(key).into_iter().for_each(|it| it.admits = it.next_version());
+            self.rewrite_session(key);
+            self.flush_records(clock);
+        }
+        if self.wills.is_due(client_id) {
+            // Records have no address, so ACLs judge the will by the one its client has now.
+            let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id == *client_id);
+            self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer.address));
+        }
+        self.remote.keep_stale_until(self.ingest.pushed(self.place(Internal::Sessions)));
+        self.unblock();
+    }
+
+    /// Takes the list of the gateways that are online. The first of them looks after the sessions
+    /// of those that stay offline.
+    pub fn gateways_are(&mut self, online: &BTreeSet<NodeId>, clock: Clock) {
+        self.clock = clock;
+        self.notices.set_present(online, clock.now);
+        let lost = self.remote.set_online(online);
+        for client_id in self.remote.unclaimed() {
+            if self.remote.given(&client_id).is_some_and(|(record, _)| record.expiry > 0) {
+                self.remote.claim(&client_id);
+            } else if self.remote.forget_given(&client_id) {
+                self.delete_record(&client_id);
             }
+        }
+        let is_first = online.first() == Some(&self.ingest.node());
+        if lost.is_empty() || !is_first || !self.notices.is_current(clock.now) {
+            return;
+        }
+        let done = self.ingest.done(self.place(Internal::Sessions));
+        let leftovers = self.remote.take_leftovers(&lost, done);
+        for (place, client_id) in leftovers.stale {
+            let key = client_id.as_bytes();
+            let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
+            self.ingest.push(place, &record, Ticket::Nobody, clock.now);
+        }
+        for client_id in leftovers.orphans {
+            if self.sessions.find(&client_id).is_none() {
+                self.remote.claim(&client_id);
+            }
+        }
+    }
+}
+
+/// Sessions that leave this gateway.
+impl Hub {
+    /// Takes a record from another gateway's topic. [`Hub::reconcile_sessions`] acts on it once the
+    /// topic has been read to its end, because a later record may revoke it.
+    pub(super) fn session_seen(&mut self, seen: Seen) {
+        if let Some(user) = seen.connected_as {
+            self.client_is_at(seen.client_id, (seen.node, user));
+        }
+        // That a session was held elsewhere is final, even if it has ended there since.
+        if let Some(entry) = seen.entry.as_ref().filter(|entry| entry.role == Role::Holder)
+            && let Some((key, session)) = self.local_session(seen.client_id)
+            && session.id == entry.session_id
+            && entry.rank() > (session.epoch, self.ingest.node())
+        {
+            self.abandon(key, entry.node);
+        }
+        self.remote.on_record(seen);
+    }
+
+    /// Brings this gateway's sessions and claims in line with the other gateways' new records.
+    pub fn reconcile_sessions(&mut self) {
+        let changed = self.remote.take_changed();
+        changed.iter().for_each(|client_id| self.reconcile(client_id));
+        if !changed.is_empty() {
             self.unblock();
         }
-        let session_key = self.sessions.find(&client_id);
-        if let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key))
-            && ((epoch, other) > (session.epoch, own) || !session.stored)
-        {
-            session.moves_to = Some(node);
-            let connection = session.connection;
-            log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
-            connection.into_iter().for_each(|key| self.end_taken_over(key, clock.now));
-            session_key.into_iter().for_each(|key| self.give_away(key, clock));
-        }
     }
 
-    /// A client is let in: the other gateways may have to be told.
-    pub(crate) fn tell_later(&mut self, key: Key) {
-        if let Some(connection) = self.connections.get(key).filter(|_| self.notices.is_site()) {
-            let when = Some(connection.since + TOLD_AFTER);
-            self.tick_by(when);
-        }
-    }
-
-    /// Tells the other gateways of clients that have no stored session. When to look again.
-    pub(crate) fn tell_of_clients(&mut self, clock: Clock) -> Option<Instant> {
-        if !self.notices.is_site() {
-            return None;
-        }
-        let (mut next, mut told) = (None, Vec::new());
-        for (_, connection) in self.connections.iter_mut() {
-            let session = connection.session.and_then(|key| self.sessions.get(key));
-            let is_new = !connection.is_told && matches!(connection.phase, Phase::Open);
-            if !is_new || connection.extras.source.is_some() || session.is_none_or(|one| one.stored)
-            {
-                continue;
+    fn reconcile(&mut self, client_id: &Rc<str>) {
+        let is_outdated =
+            self.remote.given(client_id).is_none() && self.remote.forget_given(client_id);
+        if self.remote.drop_lost_claim(client_id) {
+            // The claim has replaced this gateway's previous record.
+            match self.remote.given(client_id).zip(self.remote.leader(client_id)) {
+                Some(((record, epoch), leader)) => {
+                    self.push_given(client_id, &record.clone(), (epoch, leader.node));
+                }
+                None => self.delete_record(client_id),
             }
-            let when = connection.since + TOLD_AFTER;
-            if when <= clock.now {
-                connection.is_told = true;
-                let user = Owner::of(&connection.peer).map_or(Box::default(), |owner| owner.user);
-                told.push((connection.client_id.clone(), user));
-            } else {
-                next = earlier(next, Some(when));
-            }
+        } else if is_outdated && !self.remote.is_claimed(client_id) {
+            self.delete_record(client_id);
         }
-        for (client_id, user) in told {
-            let here = [(headers::CLIENT_HERE, Some(user.as_bytes()))];
-            self.push_record(&client_id, None, 0, &here, Ticket::Nobody, clock);
-        }
-        next
-    }
-
-    /// A client has been connected to another gateway for a while: an older connection ends. One
-    /// that nobody was told of is younger, and one of another user has nothing to do with it.
-    fn client_is_at(&mut self, client_id: &Rc<str>, (node, user): (NodeId, &str), now: Instant) {
         let rights = self.auth.access().rights();
-        let session = self.sessions.of_client(client_id);
-        let owner = session.and_then(|session| session.owner.as_ref());
-        if owner.is_some_and(|owner| *owner.user != *user && owner.exists(&rights)) {
-            return;
-        }
-        let Some(key) = session.and_then(|session| session.connection) else { return };
-        let age = self.connections.get(key).map(|one| now.saturating_duration_since(one.since));
-        if age.is_some_and(|age| age > TOLD_AFTER) {
-            log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
-            self.end_taken_over(key, now);
-        }
-    }
-
-    fn session_gone(&mut self, client_id: &Rc<str>, node: NodeId) {
-        if self.elsewhere.known.get(client_id).is_some_and(|entry| entry.node == node) {
-            self.elsewhere.known.remove(client_id);
-        }
-        let waits = |claim: &Claim| {
-            claim.entry.node == node && !matches!(claim.state, State::Looking { .. })
+        let Some((key, session)) = self.local_session(client_id) else { return };
+        let winner =
+            self.remote.leader(client_id).filter(|entry| self.outranks(entry, session, &rights));
+        let winner = winner.map(|entry| (entry.node, entry.role));
+        let (id, epoch, is_stored) = (session.id, session.epoch, session.stored);
+        let connection = session.connection;
+        let Some((node, role)) = winner else {
+            self.sessions.get_mut(key).into_iter().for_each(|session| session.moves_to = None);
+            return self.remote.hold(client_id, id, epoch);
         };
-        if self.elsewhere.claims.get(client_id).is_some_and(waits) {
-            self.elsewhere.claims.remove(client_id);
-            self.unblock();
+        if role == Role::Holder && is_stored && !self.notices.is_current(self.clock.now) {
+            return self.abandon(key, node);
+        }
+        let is_handed_over = role == Role::Claimant && is_stored;
+        if let Some(session) = self.sessions.get_mut(key) {
+            session.moves_to = is_handed_over.then_some(node);
+        }
+        if let Some(connection) = connection {
+            log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
+            self.end_taken_over(connection, self.clock.now);
+        }
+        match is_handed_over {
+            true => self.give_away(key, self.clock),
+            // The client has begun another session there.
+            false => self.forget(key),
         }
     }
 
-    /// Gives a session to the gateway that has claimed it, once nothing of it is in flight.
+    /// The current session of a client, or an ended one whose will has not been published.
+    fn local_session(&self, client_id: &str) -> Option<(Key, &Session)> {
+        let key = self.sessions.find(client_id).or_else(|| self.wills.session_of(client_id))?;
+        Some((key, self.sessions.get(key)?))
+    }
+
+    fn outranks(&self, entry: &Entry, session: &Session, rights: &Rights) -> bool {
+        let is_other_user = |own| entry.owner.as_ref() != Some(own);
+        // Another user may have taken the identifier there before that gateway knew of this one.
+        if let Some(own) = session.owner.as_ref().filter(|own| is_other_user(*own))
+            && entry.session_id != session.id
+            && own.exists(rights)
+        {
+            return false;
+        }
+        match session.stored {
+            true => entry.rank() > (session.epoch, self.ingest.node()),
+            // The other gateway could not know of it. Earlier releases begin with epoch 0.
+            false => entry.epoch >= session.epoch || entry.epoch == 0,
+        }
+    }
+
+    /// Hands a claimed session over, once none of its records is in flight.
     pub(crate) fn give_away(&mut self, key: Key, clock: Clock) {
         let Some(session) = self.sessions.get(key) else { return };
-        let Some(node) = session.moves_to.filter(|_| session.is_at_rest()) else { return };
-        let (client_id, epoch) = (session.client_id.clone(), session.epoch);
-        let (record, subscriber) = (self.session_record(session), session.subscriber);
-        let node = node.0.to_string();
-        let given = [(headers::SESSION_GIVEN, Some(node.as_bytes()))];
-        self.push_record(&client_id, Some(&record), epoch, &given, Ticket::Nobody, clock);
-        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, clock.now));
-        self.elsewhere.given.insert(client_id);
-        self.drop_session(key);
-    }
-
-    /// Which gateways are there. Sessions of those that stay away are taken up by the first of
-    /// those that are left.
-    pub fn gateways_are(&mut self, there: &BTreeSet<NodeId>, clock: Clock) {
-        let nodes: BTreeSet<NodeId> = self.elsewhere.nodes().collect();
-        self.notices.set_present(there, clock.now);
-        let away: BTreeSet<NodeId> = nodes.difference(there).copied().collect();
-        let before = std::mem::replace(&mut self.elsewhere.away, away);
-        let gone: BTreeSet<NodeId> = before.intersection(&self.elsewhere.away).copied().collect();
-        let left = self.elsewhere.left.extract_if(.., |(_, entry)| gone.contains(&entry.node));
-        for (client_id, entry) in left.collect::<Vec<_>>() {
-            self.delete_left(entry.place, &client_id, clock);
-        }
-        if there.first() != Some(&self.ingest.node()) {
+        let Some(node) = session.moves_to else { return };
+        let is_due = session.will.as_ref().is_some_and(|it| matches!(it.state, WillState::Sent(_)));
+        if session.connection.is_some()
+            || !session.all_durable()
+            || is_due && !self.wills.cancel(key)
+        {
             return;
         }
-        let free = CLAIMS_MAX.saturating_sub(self.elsewhere.claims.len());
-        let lost = self.elsewhere.known.iter().filter(|(client_id, entry)| {
-            gone.contains(&entry.node) && !self.elsewhere.claims.contains_key(*client_id)
-        });
-        let lost: Vec<_> = lost.map(|(id, entry)| (id.clone(), entry.clone())).take(free).collect();
-        for (client_id, entry) in lost {
-            self.claim(client_id, entry);
+        let (client_id, epoch) = (session.client_id.clone(), session.epoch);
+        let (mut record, subscriber) = (self.session_record(session), session.subscriber);
+        // The claimant publishes the will, since it does so too if this record comes late.
+        record.will.iter_mut().filter(|_| is_due).for_each(|will| will.delay = 0);
+        self.push_given(&client_id, &record, (epoch, node));
+        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, clock.now));
+        self.remote.give(&client_id, record, epoch, clock.now);
+        self.drop_session(key);
+        self.unblock();
+    }
+
+    /// Drops a session that another gateway has taken without an answer from this one. That gateway
+    /// has dealt with the will.
+    fn abandon(&mut self, key: Key, node: NodeId) {
+        let Some(session) = self.sessions.get_mut(key) else { return };
+        let (client_id, connection) = (session.client_id.clone(), session.connection);
+        (session.will, session.moves_to) = (None, None);
+        log::info!("mqtt: gateway {} has taken over the session of \"{client_id}\"", node.0);
+        self.wills.cancel(key);
+        self.wills.finished(&client_id);
+        connection.into_iter().for_each(|key| self.end_taken_over(key, self.clock.now));
+        self.forget(key);
+    }
+
+    fn push_given(&mut self, client_id: &str, record: &SessionRecord, (epoch, to): (u32, NodeId)) {
+        let to = to.0.to_string();
+        let given = [(headers::SESSION_GIVEN, Some(to.as_bytes()))];
+        self.ingest.hurry(self.place(Internal::Sessions));
+        self.push_record(client_id, Some(record), epoch, &given, Ticket::Nobody, self.clock);
+    }
+
+    /// Deletes this gateway's record for a client, unless it belongs to a session that is here.
+    pub(super) fn delete_record(&mut self, client_id: &str) {
+        if self.sessions.of_client(client_id).is_none_or(|session| !session.stored) {
+            self.push_record(client_id, None, 0, &[], Ticket::Nobody, self.clock);
         }
     }
 
-    /// Claims that were not answered in time go on without an answer. When to look again.
-    pub(crate) fn look_at_claims(&mut self, now: Instant) -> Option<Instant> {
-        let (mut next, mut late) = (None, Vec::new());
-        for (client_id, claim) in &self.elsewhere.claims {
-            match claim.state {
-                State::Claimed { until, .. } if until <= now => late.push(client_id.clone()),
-                State::Claimed { until, .. } => next = earlier(next, Some(until)),
-                _ => {}
-            }
-        }
-        for client_id in late {
-            self.look_for_publishes(&client_id, None);
-        }
-        next
-    }
-
-    /// Writes a record into the topic of this gateway's sessions.
+    /// Writes a record to the topic of this gateway's sessions.
     pub(crate) fn push_record(
         &mut self,
         client_id: &str,
@@ -523,32 +330,5 @@ impl Hub {
         let record = Record { timestamp: clock.wall_ms, key, value: value.as_deref(), headers };
         self.ingest.push(place, &record, ticket, clock.now);
         self.sessions.count_written(1 + pages.len());
-    }
-
-    /// A session that came from a gateway that is away is durable here: its record there goes.
-    pub(crate) fn clear_left_in(&mut self, key: Key, clock: Clock) {
-        let Some(session) = self.sessions.get_mut(key) else { return };
-        let Some(place) = session.left_in.take() else { return };
-        let client_id = session.client_id.clone();
-        self.delete_left(place, &client_id, clock);
-    }
-
-    /// Deletes the record of a session among those of a gateway that is away.
-    fn delete_left(&mut self, place: PartitionHandle, client_id: &str, clock: Clock) {
-        let key = client_id.as_bytes();
-        let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
-        self.ingest.push(place, &record, Ticket::Nobody, clock.now);
-    }
-}
-
-impl Session {
-    /// Whether nothing of it is in flight, so that another gateway can take it up as it is.
-    fn is_at_rest(&self) -> bool {
-        let will_is_sent = |will: &crate::mqtt::session::SessionWill| {
-            matches!(will.state, crate::mqtt::session::WillState::Sent(_))
-        };
-        self.connection.is_none()
-            && self.all_durable()
-            && !self.will.as_deref().is_some_and(will_is_sent)
     }
 }

@@ -61,8 +61,8 @@ impl Hub {
             self.send_will_now(key);
             next = Some(now);
         }
-        next = earlier(next, self.look_at_claims(now));
-        next = earlier(next, self.tell_of_clients(clock));
+        next = earlier(next, self.advance_claims());
+        next = earlier(next, self.announce_clients(clock));
         for key in late {
             self.sessions.mark_dirty(Some(key));
         }

@@ -15,8 +15,8 @@ impl Hub {
     pub fn publish_wills(&mut self, clock: Clock) {
         self.clock = clock;
         let mut has_published = false;
-        for will in self.wills.take_due(clock.now) {
-            match self.publish_will(&will, clock) {
+        for mut will in self.wills.take_due(clock.now) {
+            match self.publish_will(&mut will, clock) {
                 true => has_published = true,
                 false => self.wills.postpone(will, clock.now),
             }
@@ -61,6 +61,7 @@ impl Hub {
                 address: session.address,
                 version,
                 packet,
+                ready_at: None,
             });
         }
     }
@@ -84,14 +85,8 @@ impl Hub {
     }
 
     /// Whether the will is done with.
-    fn publish_will(&mut self, will: &DueWill, clock: Clock) -> bool {
-        if self.sessions.get(will.session).is_some_and(|session| session.is_taken) {
-            self.will_durable(will.session);
-            return true;
-        }
-        if self.notices.is_site() && !self.are_sessions_current(clock.now) {
-            return false;
-        }
+    fn publish_will(&mut self, will: &mut DueWill, clock: Clock) -> bool {
+        let ready_at = will.ready_at.take().unwrap_or(clock.now);
         let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else {
             return true;
         };
@@ -120,16 +115,20 @@ impl Hub {
         {
             return self.deny_will(will);
         }
-        let mut identity = None;
         let session = self.sessions.get(will.session);
+        let is_stored = session.is_some_and(|session| session.stored);
         let missing = session.and_then(|session| session.will.as_ref()?.missing);
         // A start publishes what a durable record has.
-        if session.is_some_and(|session| session.stored && session.is_durable(session.admits)) {
-            if !self.has_positions(will.session, target.place) {
-                return false;
-            }
-            identity = self.sessions.get_mut(will.session).map(|it| it.publishes_will(missing));
+        let is_durable = is_stored && session.is_some_and(|it| it.is_durable(it.admits));
+        if is_durable && !self.has_positions(will.session, target.place) {
+            return false;
         }
+        if is_stored && !self.has_kept_sessions(ready_at, clock.now) {
+            will.ready_at = Some(ready_at);
+            return false;
+        }
+        let session = self.sessions.get_mut(will.session).filter(|_| is_durable);
+        let identity = session.map(|session| session.publishes_will(missing));
         let (identity, ticket) = (identity.as_deref(), Ticket::Will { session: will.session });
         let storing = Storing { target, publisher: client_id, identity, missing, ticket };
         let records = self.push(&message, storing, clock);
@@ -141,6 +140,15 @@ impl Hub {
             self.will_durable(will.session);
         }
         true
+    }
+
+    /// Whether this gateway would know if another one had claimed a session by `time`, and with it
+    /// the will. That happens when this gateway is frozen or cut off.
+    fn has_kept_sessions(&mut self, time: Instant, now: Instant) -> bool {
+        let checks = self.remote.checks();
+        !self.notices.is_site()
+            || checks.covers(time)
+            || checks.is_hopeless(now) && self.notices.is_current(now)
     }
 
     fn deny_will(&mut self, will: &DueWill) -> bool {

@@ -222,7 +222,7 @@ impl Feeds {
         if hub.notices().is_legacy_present() || self.by_key.values().any(is_behind) {
             self.legacy_seen_at = runtime::now();
         }
-        let nodes: Vec<_> = hub.elsewhere().nodes().collect();
+        let nodes: Vec<_> = hub.remote().nodes().collect();
         let is_any_legacy = nodes.into_iter().any(|node| hub.notices().is_legacy(node));
         let patience = if is_any_legacy { IMPORT_AFTER_ABSENCE } else { IMPORT_AFTER_UPGRADE };
         drop(hub);

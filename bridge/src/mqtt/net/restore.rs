@@ -31,7 +31,7 @@ async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Resul
     let (topic, mut restored, mut first) = (session::topic(node), Restored::default(), None);
     let each = |record: OwnedRecord| {
         first.get_or_insert(record.offset);
-        restored.session(&record);
+        restored.session(&record, node, runtime::now());
     };
     client.read_to_end(&topic, 0, None, each).await?;
     if let Some(first) = first

@@ -2,15 +2,19 @@
 
 use super::clock;
 use super::context::{Context, fetch_one, log_start};
-use crate::client::{Client, Error, FetchFrom};
+use crate::client::{Broker, Client, Error, FetchFrom};
 use crate::mqtt::hub::Tail;
 use crate::runtime;
+use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a fetch waits for records. On a site, each answer renews the lease of the notices.
 const SITE_WAIT: Duration = Duration::from_secs(2);
 const STANDALONE_WAIT: Duration = Duration::from_secs(30);
+
+/// How often the leader is looked up while a fetch is overdue.
+const OVERDUE_CHECK: Duration = Duration::from_millis(250);
 
 const FETCH_BYTES: i32 = 256 << 10;
 
@@ -24,7 +28,8 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
     let wait = if context.peek().notices().is_site() { SITE_WAIT } else { STANDALONE_WAIT };
     let mut pause = PAUSE;
     loop {
-        match read(&context, &client, tail, wait).await {
+        let fetch = read(&context, &client, tail, wait);
+        match future::or(fetch, leader_replaced(&client, tail, wait)).await {
             Ok(()) => pause = PAUSE,
             Err(error) => {
                 log::debug!("mqtt: {error}");
@@ -37,18 +42,43 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
 
 /// Reads a tail up to where its partition ends now, however long that takes.
 pub(super) async fn catch_up(context: &Context, tail: Tail) {
-    let client = context.client();
-    let mut end = None;
+    while let Err(error) = read_to_end(context, tail).await {
+        log::warn!("mqtt: {error}; trying again");
+        runtime::sleep(PAUSE_MAX).await;
+    }
+}
+
+/// Reads a tail up to where its partition ends now. Its fetches do not wait for records, because
+/// they share their connection with other requests.
+pub(super) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Error> {
+    let (client, topic) = (context.client(), tail.topic());
+    let mut end = client.log_end(&topic, 0).await?;
+    let mut pause = Duration::from_millis(1);
+    while context.peek().tail_offset(tail) < end {
+        let before = context.peek().tail_offset(tail);
+        read(context, client, tail, Duration::ZERO).await?;
+        if context.peek().tail_offset(tail) == before {
+            // The last records are not replicated yet, and a new leader may not have them.
+            runtime::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE);
+            end = end.min(client.log_end(&topic, 0).await?);
+        }
+    }
+    Ok(())
+}
+
+/// Returns when a fetch is overdue and its partition has another leader. A gateway that has lost
+/// power does not close its connections.
+async fn leader_replaced(client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
+    let topic = tail.topic();
+    let asked = client.leader(&topic, 0).await?;
+    runtime::sleep(wait).await;
     loop {
-        let result = match end {
-            None => client.log_end(&tail.topic(), 0).await.map(|found| end = Some(found)),
-            Some(end) if context.peek().tail_offset(tail) >= end => return,
-            Some(_) => read(context, client, tail, PAUSE_MAX).await,
-        };
-        if let Err(error) = result {
-            log::warn!("mqtt: {error}; trying again");
-            runtime::sleep(PAUSE_MAX).await;
-            end = None;
+        runtime::sleep(OVERDUE_CHECK).await;
+        client.forget(Broker::Leader(&topic, 0));
+        if client.leader(&topic, 0).await.is_ok_and(|leader| leader != asked) {
+            client.disconnect();
+            return Ok(());
         }
     }
 }

@@ -136,7 +136,7 @@ pub(super) async fn run(context: Rc<Context>) {
 /// Returns whether a gateway was lost whose clients may come here. `away` has the gateways that are
 /// known to be, each with the time since when, for as long as its group exists.
 async fn find_lost(context: &Context, away: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
-    let (now, mut is_new) = (context.peek().elsewhere().away().clone(), false);
+    let (now, mut is_new) = (context.peek().remote().offline().clone(), false);
     away.retain(|node, _| now.contains(node));
     for node in now {
         let group = group(node);

@@ -41,12 +41,17 @@
 //! there: see [`super::hub::takeover`]. The topic is replicated like any other: a gateway that was
 //! wiped finds it again.
 
+mod checks;
+mod copies;
 mod record;
+mod remote;
 pub(crate) mod sources;
 mod store;
 mod wills;
 
+pub(crate) use copies::{Entry, Role, Seen};
 pub(crate) use record::{PageRecord, SessionRecord, WillRecord};
+pub(crate) use remote::{RemoteSessions, ToRead};
 pub(crate) use store::SessionStore;
 pub(crate) use wills::{DueWill, Wills};
 
@@ -113,14 +118,10 @@ pub(crate) struct Session {
     pub admits: u32,
     /// Among the sessions that outlive their connection.
     pub counted: bool,
-    /// How often it has moved from gateway to gateway.
+    /// Rises whenever it moves to another gateway.
     pub epoch: u32,
     /// The gateway that has claimed it.
     pub moves_to: Option<NodeId>,
-    /// Another gateway has taken it without waiting for this one, and so has its will.
-    pub is_taken: bool,
-    /// Where the gateway that had it, and is away, has left a record of it.
-    pub left_in: Option<PartitionHandle>,
 }
 
 /// Something for a client that its session has to know of first.
@@ -223,8 +224,6 @@ impl Session {
             counted: false,
             epoch: 0,
             moves_to: None,
-            is_taken: false,
-            left_in: None,
         }
     }
 

@@ -136,6 +136,12 @@ impl SessionRecord {
         Some((Some(owner), rest))
     }
 
+    /// Returns the user and the id of a stored session, without decoding the rest.
+    pub fn identify(bytes: &[u8]) -> Option<(Option<Owner>, u64)> {
+        let (owner, bytes) = SessionRecord::split_owner(bytes)?;
+        Some((owner, postcard::take_from_bytes(bytes.get(1..)?).ok()?.0))
+    }
+
     /// Whether a publish that is found after a position still waits for its PUBREL.
     pub fn is_open(&self, packet_identifier: u16, sequence: u64) -> bool {
         sequence >= self.next || self.open.contains(&(packet_identifier, sequence, false))

@@ -29,6 +29,8 @@ pub(crate) struct DueWill {
     pub address: Option<IpAddr>,
     pub version: Version,
     pub packet: Box<[u8]>,
+    /// Since when it has only waited for a check of the other gateways' sessions.
+    pub ready_at: Option<Instant>,
 }
 
 impl Wills {
@@ -43,7 +45,26 @@ impl Wills {
 
     /// Whether a client's will has not been handed to the log yet.
     pub fn is_due(&self, client_id: &str) -> bool {
-        self.due.iter().any(|will| *will.client_id == *client_id)
+        self.session_of(client_id).is_some()
+    }
+
+    /// The session of a client's will that has not been handed to the log yet.
+    pub fn session_of(&self, client_id: &str) -> Option<Key> {
+        let mut due = self.due.iter();
+        due.find(|will| *will.client_id == *client_id).map(|will| will.session)
+    }
+
+    /// Sets the address by which ACLs judge a client's will that is due.
+    pub fn set_address(&mut self, client_id: &str, address: Option<IpAddr>) {
+        let due = self.due.iter_mut().filter(|will| *will.client_id == *client_id);
+        due.for_each(|will| will.address = address);
+    }
+
+    /// Withdraws a session's will. Returns `false` if it has been handed to the log already.
+    pub fn cancel(&mut self, session: Key) -> bool {
+        let at = self.due.iter().position(|will| will.session == session);
+        let will = at.and_then(|at| self.due.remove(at));
+        will.inspect(|will| self.finished(&will.client_id)).is_some()
     }
 
     /// Whether a client's will is due or not durable yet.
