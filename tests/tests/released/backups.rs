@@ -2,8 +2,8 @@
 //!
 //! `ef738f7.tar.xz` has a store of that release and a backup of it (version 1), with an open
 //! transaction, a retained message, and an offline session that has messages waiting.
-//! `backup-2.tar.xz` has a backup of version 2, and `session-format-6.tar.xz` a store with a session
-//! and a shared subscription that have messages waiting in the delivery log.
+//! `backup-2.tar.xz` has a backup of version 2, and `session-format-6.tar.xz` a store with a
+//! session and a shared subscription that have messages waiting in the delivery log.
 
 use super::{filled, found, pack, unpacked};
 use serde_json::Value;

@@ -52,18 +52,10 @@ impl Hub {
         }
         let expiry_max = self.settings.session_expiry_max;
         let expiry = connect.session_expiry.unwrap_or(expiry_max).min(expiry_max);
-        let known = self.sessions.find(&*client_id);
+        let known = self.sessions.find(&client_id);
         let session_key = match known {
             Some(session) => session,
-            None if expiry > 0 && !self.has_place_for_session() => {
-                return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
-            }
-            // Its record would wait for room, and the device for an answer.
-            None if expiry > 0 && self.ingest.is_full(now) => {
-                let why = "there is no room on the disk for a session that is kept";
-                return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
-            }
-            None => self.new_session(&client_id),
+            None => self.check_room(expiry, now).map(|()| self.new_session(&client_id))?,
         };
         let answer = Connack {
             auth: None,
@@ -89,6 +81,19 @@ impl Hub {
             self.connections.block(key, Blocked::Session);
         }
         Ok(Step::Taken)
+    }
+
+    /// Rejects a new persistent session for which there is no room.
+    fn check_room(&mut self, expiry: u32, now: Instant) -> Result<(), Refusal> {
+        if expiry > 0 && !self.has_place_for_session() {
+            return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
+        }
+        // Its record would wait for room, and the device for an answer.
+        if expiry > 0 && self.ingest.is_full(now) {
+            let why = "there is no room on the disk for a session that is kept";
+            return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
+        }
+        Ok(())
     }
 
     /// A CONNECT has to wait, and is the first packet again then, or the AUTH that ends its login.

@@ -1,6 +1,6 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
-use super::context::{Context, fetch_one, log_start, offset_at};
+use super::context::{Context, all_topics, fetch_one, log_start, offset_at};
 use super::{clock, shared, takeover};
 use crate::client::{Client, Error, FetchFrom, LATEST};
 use crate::ingest::{Wanted, topics};
@@ -139,16 +139,6 @@ async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range
         }
     }
     ranges
-}
-
-/// Lists the cluster's topics, however long that takes.
-pub(super) async fn all_topics(client: &Client) -> Vec<crate::client::Topic> {
-    loop {
-        if let Some(cluster) = logged(client.cluster(None).await) {
-            return cluster.topics;
-        }
-        runtime::sleep(PAUSE).await;
-    }
 }
 
 async fn trim_log(context: &Context) -> Result<(), Error> {

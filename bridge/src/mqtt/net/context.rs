@@ -1,18 +1,23 @@
 //! What the tasks around the hub share: the hub, a Kafka client, and the executor.
 
 use super::signal::Signal;
-use crate::client::{Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Fetched};
+use crate::client::{
+    Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Topic,
+};
 use crate::mqtt::hub::Hub;
 use crate::runtime;
 use smol::LocalExecutor;
 use std::cell::{RefCell, RefMut};
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
 
 /// How often [`Context::until`] checks its condition at first, and at the least.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
+
+/// Before a failed request is sent again.
+const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Context {
     hub: Rc<RefCell<Hub>>,
@@ -111,4 +116,34 @@ pub(super) async fn offset_at(
 
 pub(super) async fn log_start(client: &Client, partition: (&str, i32)) -> Result<i64, Error> {
     Ok(offset_at(client, partition, EARLIEST).await?.max(0))
+}
+
+/// Lists the cluster's topics, however long that takes.
+pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
+    loop {
+        match client.cluster(None).await {
+            Ok(cluster) => return cluster.topics,
+            Err(error) => log::debug!("mqtt: {error}"),
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+/// Where the committed records of a partition end, if its leader answers in time.
+pub(super) async fn end_of(
+    context: &Context,
+    partition: (&str, i32),
+    patience: Instant,
+) -> Option<i64> {
+    loop {
+        let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
+        match found {
+            Ok(end) => return Some(end.max(0)),
+            Err(error) if runtime::now() > patience || !error.is_retriable() => {
+                log::warn!("mqtt: {error}: subscribers may miss messages or get them twice");
+                return None;
+            }
+            Err(_) => runtime::sleep(PAUSE).await,
+        }
+    }
 }

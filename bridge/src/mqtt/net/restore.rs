@@ -1,8 +1,6 @@
 //! Reads the sessions of an earlier run back from the log.
 
-use super::actions::all_topics;
-use super::context::Context;
-use super::start::end_of;
+use super::context::{Context, all_topics, end_of};
 use crate::client::{Client, Error, OwnedRecord};
 use crate::mqtt::delivery::Ends;
 use crate::mqtt::hub::restore::Restored;

@@ -18,10 +18,9 @@
 //! A group may also have offsets in users' topics, from an earlier release or from
 //! `kafka-consumer-groups`. The messages from there on are copied into the log for that group.
 
-use super::context::{Context, fetch_one, log_start};
+use super::context::{Context, end_of, fetch_one, log_start};
 use super::copier::{Copier, Purpose};
 use super::membership::Member;
-use super::start::end_of;
 use super::unfinished::in_log;
 use crate::client::{Broker, Client, CommittedOffset, Error, FetchFrom};
 use crate::mqtt::delivery::LOG;

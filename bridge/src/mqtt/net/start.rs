@@ -1,10 +1,9 @@
 //! Brings the hub to where the last run stopped, and starts the tasks that feed it.
 
-use super::actions::all_topics;
-use super::context::{Context, offset_at};
+use super::context::{Context, all_topics, end_of};
 use super::copier::Purpose;
 use super::{feeds, restore, tails, takeover, unfinished};
-use crate::client::{Error, LATEST, Topic, join_all};
+use crate::client::{Topic, join_all};
 use crate::ingest::topics;
 use crate::mqtt::delivery::{Ends, LOG};
 use crate::mqtt::hub::Tail;
@@ -13,7 +12,7 @@ use crate::rules::matches_pattern;
 use crate::runtime;
 use futures_lite::future;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The group in which earlier releases kept how far the records of downlinks were retained.
 const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
@@ -121,23 +120,4 @@ async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends 
     }
     context.hub().notices().start(downlinks.patterns(), imports, log_end);
     ends
-}
-
-/// Where the committed records of a partition end, if its leader answers in time.
-pub(super) async fn end_of(
-    context: &Context,
-    partition: (&str, i32),
-    patience: Instant,
-) -> Option<i64> {
-    loop {
-        let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
-        match found {
-            Ok(end) => return Some(end.max(0)),
-            Err(error) if runtime::now() > patience || !error.is_retriable() => {
-                log::warn!("mqtt: {error}: subscribers may miss messages or get them twice");
-                return None;
-            }
-            Err(_) => runtime::sleep(PAUSE).await,
-        }
-    }
 }
