@@ -48,6 +48,9 @@ pub fn said(error: &Error) -> String {
     if context.contains(": ") {
         return context.trim_end_matches('.').into();
     }
+    if code == ErrorCode::INVALID_TOPIC_EXCEPTION && context.starts_with("deleting topic __") {
+        return format!("{context}: it is internal, and the gateway needs it");
+    }
     match sentence(code) {
         Some(sentence) => format!("{context}: {sentence}"),
         None => error.to_string(),

@@ -196,7 +196,7 @@ pub fn flood(gateway: &Gateway) -> Vec<TcpStream> {
     };
     let held: Vec<_> = (0..800).map(subscriber).collect();
     let mut device = connect(gateway, "flood");
-    let burst = packet(0x30, &[&string(b"flood")[..], &[0], &[7; 4_000]].concat()).repeat(250);
+    let burst = packet(0x30, &[&string(b"flood")[..], &[0], &[7; 40_000]].concat()).repeat(300);
     device.send(&burst).unwrap();
     device.publish("done", b"1", 1, 1, false).unwrap();
     device.expect(PUBACK, 1).unwrap();
