@@ -247,7 +247,10 @@ impl Feed {
         topic: &Topic,
     ) -> Result<Feed, Error> {
         let key = key(purpose, &topic.name);
-        let copier = Copier::start(context, Some(&key)).await?;
+        // Fencing needs transactions, and asking for them raises the cluster's level at once. An
+        // import must leave the way back to the earlier release open.
+        let name = (purpose == Purpose::Downlink).then_some(key.as_str());
+        let copier = Copier::start(context, name).await?;
         let stored = context.peek().notices().positions().get(&key).cloned();
         let position = match stored.filter(|stored| stored.topic_id == topic.id.0) {
             Some(stored) => recover(context.client(), purpose, topic, stored).await?,
