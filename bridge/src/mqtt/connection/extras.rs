@@ -37,21 +37,21 @@ impl Extras {
     pub(super) fn is_empty(&self) -> bool {
         // A pattern without `..`, so that a new field cannot be forgotten.
         matches!(
-                   self,
-                   Extras {
-                       source: None,
-                       aliases,
-                       given_aliases,
-                       large_bytes: 0,
-                       slowed_until: None,
-                       login_paused_until: None,
-        sync: 0,
-                       partial_bytes: 0,
-                       oversize: None,
-                       kept,
-                       lingering: None,
-                   } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
-               )
+            self,
+            Extras {
+                source: None,
+                aliases,
+                given_aliases,
+                large_bytes: 0,
+                slowed_until: None,
+                login_paused_until: None,
+                sync: 0,
+                partial_bytes: 0,
+                oversize: None,
+                kept,
+                lingering: None,
+            } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
+        )
     }
 }
 
