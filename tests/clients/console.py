@@ -125,12 +125,12 @@ def stay(page):
     page.get_by_role("button", name="Resume").click()
     expect(page.get_by_role("cell", name="23.5", exact=True)).to_be_visible()
     (FOLDER / "restart").touch()
-    expect(page.locator("body")).to_have_class("away", timeout=20000)
+    expect(page.get_by_text("this page may be out of date")).to_be_visible(timeout=20000)
     while (FOLDER / "restart").exists():
         time.sleep(0.1)
     say("24.5")
     expect(page.get_by_role("cell", name="24.5", exact=True)).to_be_visible(timeout=20000)
-    expect(page.locator("body")).to_have_class("")
+    expect(page.get_by_text("this page may be out of date")).to_be_hidden()
     expect(page.get_by_label("Key", exact=True)).to_have_value("not sent yet")
 
 

@@ -226,6 +226,7 @@ async fn whole(
                 header {
                     (name())
                     span #state { (condition(&look)) }
+                    span #away .state.warn { "reconnecting; this page may be out of date" }
                     button #pause type="button" hidden { "Pause" }
                     @if let Some(user) = access.user() {
                         span.soft { (user) " " a href="logout" { "Log out" } }
