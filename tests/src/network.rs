@@ -193,6 +193,20 @@ impl Drop for Network {
     }
 }
 
+/// Gives the calling thread, and all that it starts, a loopback interface of their own.
+///
+/// Chromium aborts its connection attempts with `ERR_NETWORK_CHANGED` whenever any interface gains
+/// or loses an address, which a [`Network`] in another test does. On a machine that allows no
+/// namespaces this does nothing, and there is no such interference either.
+pub fn use_private_loopback() {
+    use rustix::thread::{UnshareFlags, unshare_unsafe};
+    // Sound: only unsharing the table of file descriptors is unsafe.
+    #[allow(unsafe_code)]
+    if ip("netns list").is_ok() && unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.is_ok() {
+        ip("link set lo up").expect("the loopback interface of a new namespace comes up");
+    }
+}
+
 /// Ends what runs in a namespace, and takes it away. Its links go with it.
 fn remove_space(space: &str) {
     let pids = ip(&format!("netns pids {space}")).unwrap_or_default();

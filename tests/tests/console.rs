@@ -16,6 +16,7 @@ fn a_person_finds_readings_and_changes_topics_and_mirrors() {
     if !axe.exists() || !Path::new("/usr/bin/chromium").exists() {
         return skipped("the console in a browser: there is no Chromium, or no npm");
     }
+    weir_tests::network::use_private_loopback();
     // Nobody listens on port 1.
     let mirror = "mirror=[{name=\"central\",bootstrap=[\"127.0.0.1:1\"],topics=[\"sensors\"],\
                   prefix=\"gw1.\"}]";

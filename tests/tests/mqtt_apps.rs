@@ -150,6 +150,7 @@ fn a_page_in_a_browser_speaks_mqtt_js_over_websocket() {
     let (Some(browser), true) = (browser, library.exists()) else {
         return skipped("a browser with MQTT.js: neither Chromium nor npm is here");
     };
+    weir_tests::network::use_private_loopback();
     let websocket = free_port();
     let mut gateway = Gateway::new("browser").set(&format!("mqtt.websocket=127.0.0.1:{websocket}"));
     gateway.start();
