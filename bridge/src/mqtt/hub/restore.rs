@@ -195,7 +195,7 @@ impl Hub {
             match role {
                 _ if history.get(&record.id) > Some(&rank) => self.delete_record(&client_id),
                 Role::Claimant if is_outbid => self.delete_record(&client_id),
-                Role::Claimant if self.remote.has_copy(&client_id) => self.remote.claim(&client_id),
+                Role::Claimant if self.remote.has_copy(&client_id) => self.remote.adopt(&client_id),
                 Role::Giver => self.remote.give(&client_id, record.clone(), *epoch, now),
                 Role::Holder => {
                     self.restore_session(client_id.clone(), record, found, now, *epoch);

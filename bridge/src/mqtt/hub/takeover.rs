@@ -20,7 +20,8 @@
 //!
 //! If the old gateway is offline or does not answer, the session is loaded from its last record,
 //! and its client's publishes are searched for in the log (see [`super::restore`]). The first
-//! online gateway claims the sessions of one that stays offline, so that their wills are published.
+//! online gateway adopts the sessions of one that stays offline, so that their wills are published.
+//! A claim for a client that is waiting outranks an adoption.
 //!
 //! Why not one topic for the site, whose partitions' leaders would own the sessions: a client would
 //! wait for two gateways with each subscription, and depend on a gateway that it does not use.
@@ -139,7 +140,7 @@ impl Hub {
         let lost = self.remote.set_online(online);
         for client_id in self.remote.unclaimed() {
             if self.remote.given(&client_id).is_some_and(|(record, _)| record.expiry > 0) {
-                self.remote.claim(&client_id);
+                self.remote.adopt(&client_id);
             } else if self.remote.forget_given(&client_id) {
                 self.delete_record(&client_id);
             }
@@ -157,7 +158,7 @@ impl Hub {
         }
         for client_id in leftovers.orphans {
             if self.sessions.find(&client_id).is_none() {
-                self.remote.claim(&client_id);
+                self.remote.adopt(&client_id);
             }
         }
     }

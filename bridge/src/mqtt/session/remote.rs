@@ -296,15 +296,24 @@ impl RemoteSessions {
         (leader.role == Role::Claimant && now < until).then_some(until)
     }
 
-    /// Begins to claim a session, unless that is under way.
+    /// Begins to claim a session for a client that is waiting, unless that is under way. The claim
+    /// skips an epoch, so it outranks a simultaneous [adoption](RemoteSessions::adopt).
     pub fn claim(&mut self, client_id: &Rc<str>) {
-        let Some(highest) = self.copies.current(client_id).map(|entry| entry.epoch).max() else {
-            return;
-        };
-        if !self.is_claimed(client_id) {
-            self.epoch_max = self.epoch_max.max(highest.saturating_add(1));
-            let claim = Claim { epoch: self.epoch_max, state: State::Reading };
-            self.claims.insert(client_id.clone(), claim);
+        let epoch_max = self.epoch_max;
+        self.begin_claim(client_id, |highest| epoch_max.max(highest.saturating_add(2)));
+    }
+
+    /// Begins to claim a session whose client is not here. It may be connecting to another gateway
+    /// right now, and must not lose that connection to this claim.
+    pub fn adopt(&mut self, client_id: &Rc<str>) {
+        self.begin_claim(client_id, |highest| highest.saturating_add(1));
+    }
+
+    fn begin_claim(&mut self, client_id: &Rc<str>, epoch_above: impl FnOnce(u32) -> u32) {
+        let highest = self.copies.current(client_id).map(|entry| entry.epoch).max();
+        if let Some(epoch) = highest.filter(|_| !self.is_claimed(client_id)).map(epoch_above) {
+            self.epoch_max = self.epoch_max.max(epoch);
+            self.claims.insert(client_id.clone(), Claim { epoch, state: State::Reading });
             self.to_read.push(client_id.clone());
         }
     }
@@ -399,5 +408,31 @@ impl RemoteSessions {
     pub fn discard(&mut self, client_id: &str, source: &Entry) {
         self.copies.remove(client_id, source.node);
         self.mark_changed(client_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sees(remote: &mut RemoteSessions, client_id: &str, epoch: u32) {
+        let (node, role, seen_at) = (NodeId(3), Role::Holder, crate::runtime::now());
+        let (offset, session_id, owner) = (0, epoch.into(), None);
+        let entry =
+            Entry { node, offset, session_id, epoch, role, owner, seen_at, is_stale: false };
+        remote.on_record(Seen { node, client_id, entry: Some(entry), connected_as: None });
+    }
+
+    #[test]
+    fn a_claim_for_a_waiting_client_outranks_a_simultaneous_adoption() {
+        let client_id: Rc<str> = "device".into();
+        let [mut claimant, mut adopter] = [1, 2].map(|it| RemoteSessions::new(NodeId(it), true));
+        sees(&mut claimant, &client_id, 4);
+        sees(&mut adopter, &client_id, 4);
+        sees(&mut adopter, "another device", 90);
+        claimant.claim(&client_id);
+        adopter.adopt(&client_id);
+        assert_eq!(adopter.unwritten_epoch(&client_id), Some(5));
+        assert_eq!(claimant.unwritten_epoch(&client_id), Some(6));
     }
 }
