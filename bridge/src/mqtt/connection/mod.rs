@@ -129,6 +129,9 @@ pub(crate) enum Blocked {
     Memory,
     /// The will of its client's last connection comes first.
     Will,
+    /// The client has sent DISCONNECT. Its socket is closed when this many session records are
+    /// durable, counted modulo 2³².
+    Closing(u32),
     /// The client does not take what it is sent.
     Output,
     /// The gateway stops.

@@ -297,8 +297,35 @@ impl Hub {
         self.end(key, now);
     }
 
+    /// Handles a DISCONNECT. MQTT has no response to it, so closing the socket serves as one: a
+    /// client that waits for that knows that its will is withdrawn and its acknowledgements are
+    /// stored, even if the power fails next.
+    pub(super) fn disconnected(
+        &mut self,
+        key: Key,
+        with_will: bool,
+        expiry: Option<u32>,
+        now: Instant,
+    ) -> Result<(), Refusal> {
+        expiry.map_or(Ok(()), |expiry| self.change_expiry(key, expiry))?;
+        let session = self.connections.get(key).and_then(|it| self.sessions.get(it.session?));
+        let is_stored = session.is_some_and(|session| session.stored);
+        if !with_will {
+            self.take_back_will(key);
+        }
+        self.end(key, now);
+        if is_stored && !self.ingest.is_full(now) {
+            self.flush_records(self.clock);
+            let place = self.place(Internal::Sessions);
+            if self.ingest.done(place) < self.ingest.pushed(place) {
+                self.connections.block(key, Blocked::Closing(self.ingest.pushed(place) as u32));
+            }
+        }
+        Ok(())
+    }
+
     /// MQTT 5 lets a client change its mind when it goes, but not from "no session" to one.
-    pub(crate) fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
+    fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
         let expiry = expiry.min(self.settings.session_expiry_max);
         let session_key = self.connections.get(key).and_then(|connection| connection.session);
         let session = session_key.and_then(|key| self.sessions.get_mut(key));

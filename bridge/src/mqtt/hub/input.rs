@@ -9,6 +9,7 @@ use crate::mqtt::clock::Clock;
 use crate::mqtt::connection::oversize::Oversize;
 use crate::mqtt::connection::{Blocked, OUTPUT_BYTES_MAX, Phase};
 use crate::mqtt::packet::{Framed, Publish, Refusal, Version, frame, reason};
+use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 
 impl Hub {
@@ -160,7 +161,9 @@ impl Hub {
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
         let has_memory = self.connections.input_bytes() < self.settings.memory.mqtt_input_bytes();
+        let stored = self.ingest.done(self.place(Internal::Sessions)) as u32;
         self.connections.resume(|connection| match connection.blocked {
+            Some(Blocked::Closing(records)) => stored.wrapping_sub(records) as i32 >= 0,
             Some(Blocked::Room(place)) => self.ingest.has_room_again(place),
             Some(Blocked::Window) => connection.pending_count() <= window,
             Some(Blocked::Session) => matches!(connection.phase, Phase::Open),

@@ -228,13 +228,7 @@ impl Hub {
                 self.unsubscribe(key, version, packet_identifier, &filters);
             }
             Packet::Disconnect { with_will, session_expiry } => {
-                if let Some(expiry) = session_expiry {
-                    self.change_expiry(key, expiry)?;
-                }
-                if !with_will {
-                    self.take_back_will(key);
-                }
-                self.end(key, now);
+                self.disconnected(key, with_will, session_expiry, now)?;
             }
         }
         Ok(Step::Taken)

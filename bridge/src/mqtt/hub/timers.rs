@@ -84,8 +84,9 @@ impl Hub {
     fn silent(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
-            // It does not even take what it is sent.
+            // It does not take what it is sent, or its session cannot be stored.
             connection.out.clear();
+            connection.blocked = None;
             self.connections.wake(key);
             return;
         }

@@ -5,7 +5,7 @@
 
 use super::{Net, READ_BYTES, clock};
 use crate::mqtt::connection::login::Login;
-use crate::mqtt::connection::{Connection, Server, silence_ends};
+use crate::mqtt::connection::{Blocked, Connection, Server, silence_ends};
 use crate::runtime;
 use crate::slab::Key;
 use crate::tls;
@@ -43,7 +43,7 @@ impl Connection {
 
     fn event(&self) -> Option<Event> {
         let has_output = self.has_output();
-        if self.has_ended() && !has_output {
+        if self.has_ended() && !has_output && !matches!(self.blocked, Some(Blocked::Closing(_))) {
             return Some(Event::Over);
         }
         if self.stalled && self.blocked.is_none() {

@@ -44,6 +44,22 @@ fn a_will_outlives_a_gateway_that_is_killed_and_is_published_once() {
 }
 
 #[test]
+fn a_will_stays_withdrawn_once_the_gateway_has_closed_the_connection() {
+    for clean in [true, false] {
+        let mut world = World::new();
+        let device = connected(&mut world, "tas", clean);
+        world.machine().holds_flushes = true;
+        world.send(device, &[0xe0, 0]);
+        assert!(!world.has_ended(device), "clean {clean}");
+        world.machine().holds_flushes = false;
+        world.wait("the connection is closed", |world| world.has_ended(device));
+        world.restart();
+        world.passes(3);
+        assert_eq!(world.payloads(), [""; 0], "clean {clean}");
+    }
+}
+
+#[test]
 fn a_will_is_published_once_whatever_step_the_power_is_cut_at() {
     for (clean, comes_back) in [(true, true), (true, false), (false, true), (false, false)] {
         for steps in 1..20 {
