@@ -167,6 +167,12 @@ impl Client {
         Ok(found)
     }
 
+    /// The offset of a partition's oldest record.
+    pub async fn log_start(&self, topic: &str, partition: i32) -> Result<i64> {
+        let found = self.list_offsets(&[(topic.into(), partition, EARLIEST)]).await?;
+        Ok(found.first().map_or(0, |found| found.offset.max(0)))
+    }
+
     /// Where the leader's log of a partition ends, whether its followers have all of it or not.
     pub async fn log_end(&self, topic: &str, partition: i32) -> Result<i64> {
         let to = Broker::Leader(topic, partition);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weir_core::error::ErrorCode;
 
 use super::records::{Batch, Batches, OwnedRecord, decode_records};
-use super::{Client, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, Result};
+use super::{Client, Error, FetchFrom, FetchLimits, Fetched, Result};
 use crate::runtime;
 
 /// How long to wait for followers to have what was sent before this gateway started.
@@ -34,11 +34,7 @@ impl Client {
             Ok(topic) if topic.partitions.len() <= index as usize => return Ok(asked),
             Ok(_) => {}
         }
-        let log_start = async || {
-            let start = self.list_offsets(&[(topic.into(), index, EARLIEST)]).await?;
-            Ok::<i64, Error>(start.first().map_or(0, |start| start.offset.max(0)))
-        };
-        let mut offset = asked.max(log_start().await?);
+        let mut offset = asked.max(self.log_start(topic, index).await?);
         let mut end = self.log_end(topic, index).await?;
         let patience = runtime::now() + REPLICATED_WITHIN;
         while offset < end {
@@ -48,7 +44,7 @@ impl Client {
             let fetched = self.fetch(&[from], limits).await?;
             let Some(part) = fetched.into_iter().next() else { return Ok(offset) };
             if part.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                let start = log_start().await?;
+                let start = self.log_start(topic, index).await?;
                 if start <= offset {
                     return Ok(offset);
                 }

@@ -1,6 +1,6 @@
 //! Performs the hub's [`Action`]s, and gives it their results.
 
-use super::context::{Context, all_topics, fetch_one, log_start, offset_at};
+use super::context::{Context, all_topics, fetch_one, offset_at};
 use super::{clock, shared, takeover};
 use crate::client::{Client, Error, FetchFrom, LATEST};
 use crate::ingest::{Wanted, topics};
@@ -55,7 +55,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             context.hub().ends_found(ends, runtime::now());
         }
         Action::AskLogStart => {
-            if let Some(start) = logged(log_start(client, (LOG, 0)).await) {
+            if let Some(start) = logged(client.log_start(LOG, 0).await) {
                 context.hub().log_starts_at(start, clock());
             }
         }
@@ -102,7 +102,7 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
         fetched => fetched?,
     };
     if fetched.records.is_empty() {
-        let start = log_start(client, (topic, partition)).await?;
+        let start = client.log_start(topic, partition).await?;
         if offset < start {
             return Ok(ReadResult::GoneUntil(start));
         }
@@ -155,7 +155,7 @@ async fn trim_log(context: &Context) -> Result<(), Error> {
             None => context.hub().notices().write_group(&name, false),
         }
     }
-    if below <= log_start(client, (LOG, 0)).await? {
+    if below <= client.log_start(LOG, 0).await? {
         return Ok(());
     }
     context.hub().notices().set_trimmed_to(below);

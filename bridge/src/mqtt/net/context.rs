@@ -1,9 +1,7 @@
 //! What the tasks around the hub share: the hub, a Kafka client, and the executor.
 
 use super::signal::Signal;
-use crate::client::{
-    Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Topic,
-};
+use crate::client::{Client, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Topic};
 use crate::mqtt::hub::Hub;
 use crate::runtime;
 use smol::LocalExecutor;
@@ -112,10 +110,6 @@ pub(super) async fn offset_at(
 ) -> Result<i64, Error> {
     let found = client.list_offsets(&[(topic.into(), partition, time)]).await?;
     Ok(found.first().map_or(-1, |found| found.offset))
-}
-
-pub(super) async fn log_start(client: &Client, partition: (&str, i32)) -> Result<i64, Error> {
-    Ok(offset_at(client, partition, EARLIEST).await?.max(0))
 }
 
 /// Lists the cluster's topics, however long that takes.

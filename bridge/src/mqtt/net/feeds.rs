@@ -5,7 +5,7 @@
 //! every few seconds. Each entry names the record that it was copied from, so a successor finds in
 //! the log what was copied after that position, and no message is copied twice.
 
-use super::context::{Context, log_start, offset_at};
+use super::context::{Context, offset_at};
 use super::copier::{Copier, Purpose};
 use crate::client::{Client, Error, FetchFrom, FetchLimits, Fetched, LATEST, OwnedRecord, Topic};
 use crate::mqtt::delivery::{LOG, copied_from};
@@ -61,6 +61,8 @@ struct Feeds {
     by_key: BTreeMap<String, Feed>,
     /// By leader, and by whether it is for the import.
     pending: BTreeMap<(i32, bool), Pending>,
+    /// The client whose fetch has just been answered, for the next one to the same leader.
+    idle: Option<((i32, bool), Client)>,
     list_at: Instant,
     store_at: Instant,
     legacy_seen_at: Instant,
@@ -70,8 +72,9 @@ struct Feeds {
 pub(crate) async fn run(context: Rc<Context>) {
     loop {
         let now = runtime::now();
-        let (by_key, pending) = Default::default();
-        let mut feeds = Feeds { by_key, pending, list_at: now, store_at: now, legacy_seen_at: now };
+        let (by_key, pending, idle) = Default::default();
+        let mut feeds =
+            Feeds { by_key, pending, idle, list_at: now, store_at: now, legacy_seen_at: now };
         let error = loop {
             let has_downlinks = !context.peek().delivery().downlinks().is_empty();
             if !has_downlinks && !context.peek().notices().offers_import() {
@@ -97,7 +100,7 @@ impl Feeds {
         if runtime::now() >= self.store_at {
             self.store(context).await;
         }
-        self.ask(context, BTreeMap::new());
+        self.ask(context);
         let answered = future::poll_fn(|cx| {
             let mut all = self.pending.iter_mut();
             let ready = all.find_map(|(at, it)| match it.response.poll(cx) {
@@ -129,12 +132,13 @@ impl Feeds {
         }
         let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
         context.peek().set_feeds_pin(pin);
-        self.ask(context, [(at, client)].into());
+        self.idle = Some((at, client));
         Ok(())
     }
 
     /// Sends a fetch to each leader that has none.
-    fn ask(&mut self, context: &Context, mut clients: BTreeMap<(i32, bool), Client>) {
+    fn ask(&mut self, context: &Context) {
+        let mut clients = BTreeMap::from_iter(self.idle.take());
         let mut wanted: BTreeMap<(i32, bool), (Vec<FetchFrom>, Vec<_>)> = BTreeMap::new();
         let mut ids = BTreeMap::new();
         for (key, feed) in &self.by_key {
@@ -284,7 +288,8 @@ impl Feed {
             let (client, partition) =
                 (context.client(), (fetched.topic.as_str(), fetched.partition));
             let end = client.log_end(partition.0, partition.1).await?;
-            cursor.next = cursor.next.min(end).max(log_start(client, partition).await?);
+            cursor.next =
+                cursor.next.min(end).max(client.log_start(partition.0, partition.1).await?);
             cursor.live_from = cursor.live_from.min(end);
         } else if !fetched.error_code.is_error() {
             self.copier.copy(context, self.purpose, fetched, (cursor, i64::MAX)).await?;

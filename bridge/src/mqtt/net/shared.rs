@@ -18,7 +18,7 @@
 //! A group may also have offsets in users' topics, from an earlier release or from
 //! `kafka-consumer-groups`. The messages from there on are copied into the log for that group.
 
-use super::context::{Context, end_of, fetch_one, log_start};
+use super::context::{Context, end_of, fetch_one};
 use super::copier::{Copier, Purpose};
 use super::membership::Member;
 use super::unfinished::in_log;
@@ -198,7 +198,7 @@ impl Group<'_> {
                 let at = FetchFrom { topic: topic.clone(), partition, offset: cursor.next };
                 let fetched = fetch_one(client, at, Duration::ZERO, 256 << 10).await?;
                 if fetched.records.is_empty() {
-                    let start = log_start(client, (topic, partition)).await?;
+                    let start = client.log_start(topic, partition).await?;
                     cursor.next = if start > cursor.next { start } else { end };
                 }
                 copier

@@ -1,7 +1,7 @@
 //! Reads the partitions whose ends the hub follows.
 
 use super::clock;
-use super::context::{Context, fetch_one, log_start};
+use super::context::{Context, fetch_one};
 use crate::client::{Broker, Client, Error, FetchFrom};
 use crate::mqtt::hub::Tail;
 use crate::runtime;
@@ -89,7 +89,7 @@ async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) ->
     let from = FetchFrom { topic: topic.clone(), partition: 0, offset };
     let fetched = fetch_one(client, from, wait, FETCH_BYTES).await?;
     if fetched.error_code.is_error() {
-        let offsets = log_start(client, (&topic, 0)).await?..client.log_end(&topic, 0).await?;
+        let offsets = client.log_start(&topic, 0).await?..client.log_end(&topic, 0).await?;
         context.hub().tail_moved(tail, offsets, clock());
         runtime::sleep(PAUSE).await;
     } else {
