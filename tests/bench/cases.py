@@ -9,6 +9,7 @@ import gateway
 import instructions
 import producers
 import sessions
+import subscribing
 import three
 from brokers import TARGET, Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
 from tools import cost, franz, mqtt_load, spent, topic
@@ -66,7 +67,7 @@ def deliver(broker, *options):
 
 
 def deliveries(*options):
-    kinds = [(Weir, 0), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0)]
+    kinds = [(Weir, 0), (WeirOnCard, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0)]
     return {label: run for kind, delay in kinds
             for label, run in subjects(lambda b: deliver(b, *options), [(kind, delay)]).items()}
 
@@ -129,6 +130,11 @@ ALL = {
                     deliveries("--qos", "1", "--publishers", "50", "--connections", "1", "--rate", "20000")),
     "slow": ("MQTT from 1 to 50, QoS 1, 500/s, beside 10 subscribers that do not read", ["p99 ms", "MiB more"],
              subjects(gateway.beside_slow, gateway.MQTTS)),
+    "subscribe": ("A subscription that matches one of 100,000 retained messages", ["p50 ms"],
+                  subjects(subscribing.among_retained, [(Weir, 0), (Mosquitto, 0)])),
+    "subscriptions": ("Subscriptions of one persistent session", [], {
+        f"{count:,}": with_broker(Weir)(functools.partial(subscribing.of_one_session, count=count))
+        for count in (1_000, 9_990)}),
     "payloads": ("MQTT from 1 to 1, QoS 1, payloads of 1 MiB", ["MB/s", "CPU s/GB"],
               subjects(gateway.large, gateway.MQTTS)),
     "tls": ("MQTT over TLS from 1 to 1, QoS 1, mosquitto_pub and mosquitto_sub", ["CPU s/GB"], gateway.tls_rows(subjects)),
