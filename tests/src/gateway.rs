@@ -77,6 +77,12 @@ impl Gateway {
         self
     }
 
+    /// Runs another build of Weir from the next start on.
+    pub fn use_binary(&mut self, binary: &Path) {
+        self.program.pop();
+        self.program.push(binary.into());
+    }
+
     /// Keeps the data elsewhere, such as on a file system of the test's own.
     pub fn in_folder(mut self, data: &Path) -> Gateway {
         self.data = data.to_path_buf();

@@ -12,6 +12,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod backups;
+mod rolling;
 mod surface;
 
 use serde_json::{Value, json};

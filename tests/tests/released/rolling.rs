@@ -1,0 +1,54 @@
+//! Upgrades a running site from the previous release, one gateway at a time.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use weir_tests::tools::{command, run};
+use weir_tests::{Site, cache, release_binary, skipped};
+
+const GATEWAYS: [usize; 3] = [1, 2, 3];
+
+/// Runs `mosquitto_pub` or `mosquitto_sub` with QoS 1 at a gateway.
+fn client(site: &mut Site, gateway: usize, line: &str) -> Command {
+    let address = site.gateway(gateway).mqtt_address();
+    let (host, port) = address.rsplit_once(':').unwrap();
+    command(&format!("{line} -q 1 -h {host} -p {port}"))
+}
+
+/// Publishes one message at each gateway, and returns their payloads.
+fn publish_everywhere(site: &mut Site, stage: usize) -> [String; 3] {
+    GATEWAYS.map(|gateway| {
+        let payload = format!("{stage}-{gateway}");
+        let line = format!("mosquitto_pub -t cmd/{gateway} -m {payload}");
+        run(&mut client(site, gateway, &line)).success();
+        payload
+    })
+}
+
+#[test]
+fn sessions_keep_their_waiting_messages_across_a_rolling_upgrade() {
+    let previous = cache().join("weir-previous");
+    if !previous.exists() {
+        return skipped("a rolling upgrade: `tests/run --long` builds the previous release");
+    }
+    let mut site = Site::new("rolling", GATEWAYS.len());
+    GATEWAYS.iter().for_each(|gateway| site.gateway(*gateway).use_binary(&previous));
+    let mut site = site.started();
+    let subscribe = |gateway| format!("mosquitto_sub -c -i hub-{gateway} -t cmd/#");
+    for gateway in GATEWAYS {
+        run(client(&mut site, gateway, &subscribe(gateway)).arg("-E")).success();
+    }
+    let mut published = BTreeSet::from(publish_everywhere(&mut site, 0));
+    for gateway in GATEWAYS {
+        site.gateway(gateway).stop();
+        site.gateway(gateway).use_binary(&release_binary());
+        site.make_whole(&[("sensors", GATEWAYS.len())]);
+        published.extend(publish_everywhere(&mut site, gateway));
+    }
+    for gateway in GATEWAYS {
+        let mut subscriber = client(&mut site, gateway % 3 + 1, &subscribe(gateway));
+        subscriber.args(["-W", "60", "-C", &published.len().to_string()]);
+        let received = run(&mut subscriber).success();
+        let received: BTreeSet<String> = received.lines().map(String::from).collect();
+        assert_eq!(received, published, "the session from gateway {gateway}");
+    }
+}
