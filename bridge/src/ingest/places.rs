@@ -1,6 +1,7 @@
 //! Names, ends and counts of the partitions that records are produced to.
 
 use super::{Ingest, PartitionHandle, TopicNumber};
+use weir_core::types::TopicId;
 
 impl Ingest {
     /// The partitions of a topic; none before it is open.
@@ -12,6 +13,11 @@ impl Ingest {
     pub fn name(&self, place: PartitionHandle) -> (&str, i32) {
         let partition = &self.partitions[place.index()];
         (&self.topics[partition.topic].wanted.name, partition.index)
+    }
+
+    /// The id that a partition's topic had when it was last opened.
+    pub fn topic_id(&self, place: PartitionHandle) -> TopicId {
+        self.topics[self.partitions[place.index()].topic].id
     }
 
     /// Records that are not acknowledged yet have this offset or a higher one.

@@ -75,13 +75,12 @@ impl Hub {
         let topic = wanted.topic;
         let is_done = match result {
             Ok(found) => {
-                let places = self.ingest.places(topic);
-                let ends: Vec<_> = places.map(|place| (place, self.ingest.end(place))).collect();
+                let before: Vec<_> = self.ingest.places(topic).collect();
+                let is_recreated =
+                    before.first().is_some_and(|place| self.ingest.topic_id(*place) != found.id);
                 self.ingest.opened(topic, &found, now);
-                for (place, end) in ends {
-                    if self.ingest.end(place) < end {
-                        self.renew_positions(place);
-                    }
+                if is_recreated {
+                    self.renew_positions(&before, topic);
                 }
                 true
             }

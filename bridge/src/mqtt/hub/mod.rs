@@ -68,6 +68,7 @@ use crate::slab::Key;
 use login::Auth;
 use rounds::Rounds;
 use stats::Stats;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -363,6 +364,9 @@ impl Hub {
         };
         let subscriber = session.subscriber.filter(|_| session.lasts());
         let subscriber = subscriber.and_then(|one| self.delivery.record(one)).map(Box::new);
-        SessionRecord { subscriber, ..session.record(end) }
+        let places = session.positions.iter().map(|it| it.place).filter(|place| *place != log);
+        let ids = places.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
+        let topic_ids = Vec::from_iter(BTreeMap::from_iter(ids));
+        SessionRecord { subscriber, topic_ids, ..session.record(end) }
     }
 }

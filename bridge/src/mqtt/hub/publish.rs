@@ -2,12 +2,12 @@
 
 use super::store::Storing;
 use super::{Hub, Step};
-use crate::ingest::{PartitionHandle, Ticket};
+use crate::ingest::{PartitionHandle, Ticket, TopicNumber};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::connection::Blocked;
 use crate::mqtt::delivery::Guard;
 use crate::mqtt::packet::{Incoming, Publish, Refusal, Version, is_reserved, reason, response};
-use crate::mqtt::session::{Exchange, Position, exchange};
+use crate::mqtt::session::{Exchange, Position, Session, exchange};
 use crate::mqtt::topics::{Internal, Target};
 use crate::slab::Key;
 use std::rc::Rc;
@@ -298,12 +298,14 @@ impl Hub {
         is_durable && !is_new
     }
 
-    /// Has the sessions' positions in a partition stored again, because its topic was created anew.
-    /// A start would otherwise search beyond the publishes that go there now.
-    pub(super) fn renew_positions(&mut self, place: PartitionHandle) {
-        let all = self.sessions.iter();
-        let stale = all.filter(|(_, session)| session.positions.iter().any(|it| it.place == place));
+    /// Gives the sessions that had positions in the `former` partitions of a recreated topic
+    /// positions in all of its new ones, since their waiting publishes may have moved to any.
+    pub(super) fn renew_positions(&mut self, former: &[PartitionHandle], topic: TopicNumber) {
+        let is_stale = |it: &Session| it.positions.iter().any(|one| former.contains(&one.place));
+        let stale = self.sessions.iter().filter(|(_, session)| is_stale(session));
+        let places: Vec<_> = self.ingest.places(topic).collect();
         for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
+            places.iter().for_each(|place| _ = self.has_positions(key, *place));
             self.sessions.mark_dirty(Some(key));
         }
     }

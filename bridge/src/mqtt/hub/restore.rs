@@ -11,7 +11,7 @@ use crate::mqtt::session::{
     Found, Missing, PageRecord, Role, Seen, Session, SessionRecord, parse_exchange,
 };
 use crate::slab::Key;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 use weir_core::types::NodeId;
@@ -93,7 +93,7 @@ impl Restored {
     pub fn legacy_topics(&self) -> Option<Vec<String>> {
         let mut legacy = self.sessions.values().filter_map(|it| it.0.legacy.as_ref()).peekable();
         legacy.peek()?;
-        let topics: std::collections::BTreeSet<&str> = legacy.flat_map(|it| it.topics()).collect();
+        let topics: BTreeSet<&str> = legacy.flat_map(|it| it.topics()).collect();
         Some(topics.into_iter().map(String::from).collect())
     }
 
@@ -105,6 +105,11 @@ impl Restored {
             *known = (*known).min(*offset);
         }
         least
+    }
+
+    /// The topics that positions refer to, with the ids that they had then.
+    pub fn topic_ids(&self) -> BTreeSet<(String, [u8; 16])> {
+        self.sessions.values().flat_map(|(it, _)| it.topic_ids.iter().cloned()).collect()
     }
 
     /// Takes a record that was found in `topic` after a position.
@@ -156,7 +161,7 @@ impl Hub {
 
     /// The topics of the rules that always name the same one.
     pub fn rule_topics(&self) -> Vec<Wanted> {
-        let fixed: std::collections::BTreeSet<_> = self.topics.fixed().collect();
+        let fixed: BTreeSet<_> = self.topics.fixed().collect();
         fixed.into_iter().map(|topic| self.ingest.wanted(topic)).collect()
     }
 

@@ -7,6 +7,7 @@ use crate::mqtt::hub::restore::Restored;
 use crate::mqtt::session;
 use crate::runtime;
 use std::time::{Duration, Instant};
+use weir_core::error::ErrorCode;
 use weir_core::types::NodeId;
 
 /// How long partitions are waited for whose gateways are away.
@@ -48,7 +49,19 @@ pub(crate) async fn find_publishes(
     restored: &mut Restored,
     patience: Instant,
 ) -> Result<(), Error> {
-    for ((topic, index), offset) in restored.positions() {
+    let mut positions = restored.positions();
+    for (name, id) in restored.topic_ids() {
+        match client.topic(&name).await {
+            // The offsets of its predecessor say nothing about a recreated topic.
+            Ok(topic) if topic.id.0 != id => {
+                positions.extend(topic.partitions.iter().map(|it| ((name.clone(), it.index), 0)));
+            }
+            Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {}
+            Err(error) if runtime::now() <= patience => return Err(error),
+            _ => {}
+        }
+    }
+    for ((topic, index), offset) in positions {
         let each = |record| restored.publish(&topic, &record);
         match client.read_to_end(&topic, index, Some(offset), each).await {
             Err(error) if runtime::now() > patience => log::warn!(

@@ -24,7 +24,8 @@
 //! A position is the partition's end as acknowledged when the session's record was made; everything
 //! that was not acknowledged then lies above. Each session's record carries new ones, so the start
 //! reads what came since the last PUBREL of each session that was connected at the cut. A session
-//! of one connection (clean, no expiry) ends with the gateway and needs none of this.
+//! of one connection (clean, no expiry) ends with the gateway and needs none of this. A topic that
+//! was recreated since the record was made is read from its start.
 //!
 //! The start looks at what the leader of a partition has, and that may be another gateway. What
 //! was on its way there when this one was killed must not arrive later: the record would be in the

@@ -12,6 +12,9 @@
 //! | 5 | as 3, and the retained messages that are still to be sent |
 //! | 6 | as 1; then an optional will, an optional [`SubscriberRecord`], partial publishes |
 //!
+//! A record with positions in users' topics ends with the ids of those topics, whatever its format.
+//! Earlier releases ignore these bytes.
+//!
 //! A further page of subscriptions has the key `0xff`, its number in two bytes and the client
 //! identifier; earlier releases skip keys that are not text. Its value is format 6, the session's
 //! id and a [`Page`]. Pages are written before the session's record, and are never deleted one by
@@ -55,6 +58,9 @@ pub(crate) struct SessionRecord {
     /// Publishes in `open` of which a power cut left only a part, and the part that is not stored.
     #[serde(skip)]
     pub partial: Vec<(u16, Missing)>,
+    /// The topics that `positions` are offsets of. A topic with another id was created since.
+    #[serde(skip)]
+    pub topic_ids: Vec<(String, [u8; 16])>,
 }
 
 /// A will as it is stored.
@@ -78,6 +84,13 @@ fn append(value: &impl Serialize, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("a vector has room for a record")
 }
 
+/// Decodes a value from the front of `bytes`.
+fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Option<T> {
+    let value;
+    (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
+    Some(value)
+}
+
 impl SessionRecord {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.owner.as_ref().map_or(Vec::new(), |it| append(it, vec![WITH_OWNER]));
@@ -90,39 +103,35 @@ impl SessionRecord {
         };
         bytes.push(format);
         let bytes = append(self, bytes);
-        match (format, &self.legacy, &self.will) {
+        let bytes = match (format, &self.legacy, &self.will) {
             (WITH_OWED, Some(legacy), will) => append(&(will, legacy, legacy.owed()), bytes),
             (WITH_CURSORS, Some(legacy), will) => append(&(will, legacy), bytes),
             (WITH_OFFSET, _, will) => append(&(will, &self.subscriber, &self.partial), bytes),
             (_, _, Some(will)) => append(will, bytes),
             _ => bytes,
-        }
+        };
+        if self.topic_ids.is_empty() { bytes } else { append(&self.topic_ids, bytes) }
     }
 
     /// Returns `None` for bytes that are no session of a known format.
     pub fn decode(bytes: &[u8]) -> Option<SessionRecord> {
         let (owner, bytes) = SessionRecord::split_owner(bytes)?;
         let (format, bytes) = bytes.split_first()?;
-        let (record, rest) = postcard::take_from_bytes::<SessionRecord>(bytes).ok()?;
-        let mut record = SessionRecord { owner, ..record };
+        let rest = &mut { bytes };
+        let mut record = SessionRecord { owner, ..take(rest)? };
         match *format {
             PLAIN => {}
-            WITH_WILL => record.will = Some(postcard::from_bytes(rest).ok()?),
+            WITH_WILL => record.will = Some(take(rest)?),
             WITH_CURSORS | WITH_OWED => {
-                let ((will, legacy), rest): ((_, LegacyRecord), _) =
-                    postcard::take_from_bytes(rest).ok()?;
-                let owed = if *format == WITH_OWED {
-                    postcard::from_bytes(rest).ok()?
-                } else {
-                    Vec::new()
-                };
+                let (will, legacy): (_, LegacyRecord) = take(rest)?;
+                let owed = if *format == WITH_OWED { take(rest)? } else { Vec::new() };
                 (record.will, record.legacy) = (will, Some(Box::new(legacy.with_owed(owed))));
             }
-            WITH_OFFSET => {
-                (record.will, record.subscriber, record.partial) =
-                    postcard::from_bytes(rest).ok()?;
-            }
+            WITH_OFFSET => (record.will, record.subscriber, record.partial) = take(rest)?,
             _ => return None,
+        }
+        if !rest.is_empty() {
+            record.topic_ids = take(rest)?;
         }
         Some(record)
     }

@@ -73,6 +73,16 @@ fn sessions_of_every_format_are_read_and_written_as_they_were() {
 }
 
 #[test]
+fn the_ids_of_topics_follow_a_session_of_any_format() {
+    for session in STORED.map(String::from).into_iter().chain([FORMAT_6.concat()]) {
+        let stored = bytes(&format!("{session}010174{}", "07".repeat(16)));
+        let record = SessionRecord::decode(&stored).unwrap();
+        assert_eq!(record.topic_ids, [("t".into(), [7; 16])]);
+        assert_eq!(record.encode(), stored);
+    }
+}
+
+#[test]
 fn a_session_of_format_6_is_read_with_its_pages_and_entries() {
     let stored = bytes(&FORMAT_6.concat());
     let mut session = SessionRecord::decode(&stored).unwrap();

@@ -67,3 +67,8 @@ fn what_mqtt_promises_holds_in_every_life_of_a_site() {
 fn a_subscription_does_not_begin_earlier_after_a_restart() {
     outcome(142, 1, Fault::Nothing).unwrap();
 }
+
+#[test]
+fn a_qos_2_publish_to_a_recreated_topic_is_stored_once_across_a_kill() {
+    outcome(18, 3, Fault::Nothing).unwrap();
+}
