@@ -123,6 +123,12 @@ impl Access {
         std::mem::replace(&mut self.told, self.version) != self.version
     }
 
+    /// Whether every client may publish and receive every message.
+    pub fn allows_everything(&mut self) -> bool {
+        self.refresh();
+        self.is_open && !self.rights.has_topic_denials()
+    }
+
     /// Whether a connected client may do this with a topic.
     fn allows(
         &mut self,

@@ -125,7 +125,12 @@ impl Capacity {
         self.memory.mqtt_output_bytes().min(QUEUES_BYTES_MAX)
     }
 
+    pub fn output_bytes(&self) -> usize {
+        self.output_bytes
+    }
+
     /// The bytes that may wait for one socket. While much is unread, each gets an equal share.
+    #[inline]
     pub fn output_bytes_max(&self) -> usize {
         let max = self.memory.mqtt_output_bytes();
         let share = if self.output_bytes < max { max } else { max / self.connected_count.max(1) };
@@ -143,6 +148,7 @@ impl Capacity {
     }
 
     /// Updates the totals after the output of a connection has grown or shrunk.
+    #[inline]
     pub fn count_output(&mut self, connection: &mut Connection) {
         let bytes = u32::try_from(connection.out.len()).unwrap_or(u32::MAX);
         self.output_bytes += bytes as usize;

@@ -50,6 +50,7 @@ impl Delivery {
             found.sort_unstable_by_key(|subscription| subscription.subscriber);
         }
         let mut needs_log = false;
+        self.broadcast.reset(outputs);
         for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {
             needs_log |= self.give(all[0].subscriber, all, arrival, outputs);
         }
@@ -65,14 +66,19 @@ impl Delivery {
         outputs: &mut Outputs,
     ) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
-        let (message, offset) = (arrival.message, arrival.origin.offset);
+        let offset = arrival.origin.offset;
         let options = matching.iter().map(|one| one.options).filter(|it| it.from <= offset);
-        let terms = Terms::new(options, &message, &subscriber.client_id);
+        let terms = Terms::new(options, &arrival.message, &subscriber.client_id);
         let Some(terms) = terms.filter(|terms| terms.qos > 0 || subscriber.online.is_some()) else {
             return false;
         };
         let is_kept = subscriber.is_persistent && terms.qos > 0;
         let is_next = subscriber.queue.is_empty() && subscriber.window.first_again().is_none();
+        let to = (&*subscriber, &terms);
+        if is_next && self.broadcast.send(to, &arrival.message, &mut self.outlet, outputs) {
+            return false;
+        }
+        let message = arrival.message;
         let next = (&terms, &arrival.origin, message.size());
         if (is_next || !Guard::Behind.holds())
             && room_for(subscriber, next, &self.outlet, &self.log, outputs) == Room::Free

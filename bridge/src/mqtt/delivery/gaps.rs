@@ -44,6 +44,7 @@ impl Gaps {
     }
 
     /// The losses that a session's record has to keep until its client knows of them.
+    #[inline]
     pub fn untold(&self, client_id: &str) -> u64 {
         self.0.get(client_id).map_or(0, |gap| gap.untold)
     }

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! subscribing  subscribers and their filters   filters, subscriptions, subscriber
-//! distribute   a new message to its queues     queue, jobs, log, entry
+//! distribute   a new message to its queues     queue, jobs, log, entry, broadcast
 //! sending      from a queue to the socket      outlet, window, message, properties
 //! reads        which record is fetched next    pass, records, retained, replay, sync
 //! upkeep       limits, losses and trimming     capacity, gaps, commands, figures
@@ -15,6 +15,7 @@
 //! groups       shared subscriptions            sharing, stripes, withheld
 //! ```
 
+mod broadcast;
 mod capacity;
 mod commands;
 mod distribute;
@@ -65,6 +66,7 @@ use super::connection::access::Access;
 use crate::rules::Downlinks;
 use crate::settings;
 use crate::slab::{Key, Slab};
+use broadcast::Broadcast;
 use capacity::Capacity;
 use commands::Commands;
 use filters::{Filters, Subscription};
@@ -102,6 +104,7 @@ pub(crate) struct Delivery {
     limits: QueueLimits,
     /// Reused from message to message, so that matching allocates nothing.
     found: Vec<Subscription>,
+    broadcast: Broadcast,
 }
 
 /// The most that may wait for one session.
@@ -137,6 +140,7 @@ impl Delivery {
             upkeep: Upkeep::default(),
             limits: QueueLimits { bytes: settings.session_queue_bytes, age },
             found: Vec::new(),
+            broadcast: Broadcast::default(),
         }
     }
 
@@ -147,6 +151,11 @@ impl Delivery {
 
     pub fn log_durable(&self) -> i64 {
         self.log.durable()
+    }
+
+    /// The bytes that wait for the sockets of all subscribers.
+    pub fn output_bytes(&self) -> usize {
+        self.outlet.capacity.output_bytes()
     }
 
     pub fn groups(&self) -> &Groups {

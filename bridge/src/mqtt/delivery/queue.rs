@@ -69,6 +69,7 @@ pub(super) struct Backlog {
 impl Terms {
     /// Of several subscriptions the highest QoS applies (MQTT-3.3.5-1), and the client gets one
     /// copy with all their identifiers. Returns `None` if none of them wants the message.
+    #[inline]
     pub fn new(
         subscriptions: impl IntoIterator<Item = Options>,
         message: &Message,

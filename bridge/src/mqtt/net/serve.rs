@@ -21,6 +21,10 @@ use weir_core::auth::Principal;
 /// tasks have theirs.
 const TURNS: usize = 16;
 
+/// A round also ends when it has made this much output for subscribers. Once their buffers are
+/// full, further messages would take the slower way through their queues.
+const ROUND_OUTPUT_BYTES: usize = 32 << 10;
+
 /// How long clients have to hang up when the gateway stops. Their kernels have the last packets by
 /// then, or get them later.
 const STOPPING_PATIENCE: Duration = Duration::from_millis(100);
@@ -103,12 +107,13 @@ impl Net {
     pub async fn serve(self: Rc<Net>) {
         loop {
             future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
-            let mut turns = 0;
+            let output_bytes = || self.hub.borrow_mut().delivery().output_bytes();
+            let (mut turns, output_bytes_max) = (0, output_bytes() + ROUND_OUTPUT_BYTES);
             while turns < TURNS
                 && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
             {
                 self.attend(key);
-                turns += 1;
+                turns = if output_bytes() < output_bytes_max { turns + 1 } else { TURNS };
             }
             self.settle();
             if turns == TURNS {
