@@ -257,6 +257,8 @@ impl Hub {
             self.rewrite_session(key);
         }
         self.send_will(key, now);
+        // The tick finds when a delayed will is due, and when the session expires.
+        self.tick_by(Some(now));
         Some(key)
     }
 }

@@ -8,7 +8,7 @@ use crate::mqtt::packet::{Framed, Incoming, Publish, frame, is_reserved};
 use crate::mqtt::session::{DueWill, SessionWill, WILL, WillState};
 use crate::slab::Key;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 impl Hub {
     /// Publishes the wills that are due, as far as there is room and their topics are open.
@@ -77,9 +77,12 @@ impl Hub {
         session.will = None;
         session.open.remove(&WILL);
         self.wills.finished(&session.client_id);
-        match session.connection.is_none() && session.expiry == 0 {
-            true => self.forget(session_key),
-            false => self.sessions.mark_dirty(Some(session_key)),
+        let expires = session.ended.map(|at| at + Duration::from_secs(session.expiry.into()));
+        if session.connection.is_none() && session.expiry == 0 {
+            self.forget(session_key);
+        } else {
+            self.sessions.mark_dirty(Some(session_key));
+            self.tick_by(expires);
         }
         self.come_to_rest(Some(session_key));
     }

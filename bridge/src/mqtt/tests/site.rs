@@ -2,7 +2,7 @@
 
 use super::listener::Listener;
 use super::seeds::for_each_seed;
-use super::wire::{connect, packet, packets, publish, text};
+use super::wire::{Connect, Will, connect, packet, packets, publish, text};
 use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBACK, answers};
 use crate::{runtime, settings};
@@ -108,6 +108,19 @@ fn the_will_of_a_client_is_published_once_though_its_gateway_is_lost() {
         world.passes(FAILOVER_SECONDS);
         assert_eq!(world.payloads(), ["off"], "gateway {gateway} is back");
     }
+}
+
+#[test]
+fn the_delayed_will_of_an_adopted_session_is_published_on_time() {
+    let mut world = site();
+    let will = Will { topic: "gone".into(), payload: "off".into(), delay: 2 };
+    let connect =
+        Connect { name: "d", v5: true, is_clean: false, receive_maximum: 9, will: Some(&will) };
+    let device = world.connection_at(1);
+    world.request(device, &connect.encode());
+    world.cut_power(1);
+    world.passes(FAILOVER_SECONDS);
+    assert_eq!(world.payloads(), ["off"]);
 }
 
 #[test]

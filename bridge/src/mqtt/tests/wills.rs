@@ -44,6 +44,16 @@ fn a_will_outlives_a_gateway_that_is_killed_and_is_published_once() {
 }
 
 #[test]
+fn a_session_expires_on_time_after_its_will() {
+    let mut world = World::with(settings::Mqtt { session_expiry_max: 20, ..defaults() });
+    let device = connected(&mut world, "tas", false);
+    world.passes(30);
+    world.close(device);
+    world.passes(22);
+    assert_eq!(world.status().sessions, 0);
+}
+
+#[test]
 fn a_will_stays_withdrawn_once_the_gateway_has_closed_the_connection() {
     for clean in [true, false] {
         let mut world = World::new();
