@@ -285,6 +285,11 @@ impl Groups {
         self.by_name.get_mut(name)?.progress.as_mut()?.uncommitted(known)
     }
 
+    /// A group's offset as this gateway has last committed it.
+    pub fn committed(&self, name: &str) -> Option<CommittedOffset> {
+        Some(self.by_name.get(name)?.progress.as_ref()?.committed())
+    }
+
     fn progresses(&mut self) -> impl Iterator<Item = &mut Progress> {
         self.by_name.values_mut().filter_map(|group| group.progress.as_mut())
     }

@@ -143,11 +143,28 @@ impl Done {
         self.left.extend(other.left_in(stripes));
     }
 
+    fn has(&self, offset: i64) -> bool {
+        offset < self.below[stripe_of(offset)] && !self.left.contains(&offset)
+    }
+
+    fn to_offset(&self) -> CommittedOffset {
+        let (topic, offset, metadata) = (super::LOG.into(), self.lowest(), self.metadata());
+        CommittedOffset { topic, partition: 0, offset, leader_epoch: -1, metadata }
+    }
+
     /// Whether two say the same of some stripes.
     fn is_same(&self, other: &Done, stripes: Stripes) -> bool {
         stripes.iter().all(|stripe| self.below[stripe] == other.below[stripe])
             && self.left_in(stripes).eq(other.left_in(stripes))
     }
+}
+
+/// Combines two offsets of a group: a message is done if either of them says so.
+pub(crate) fn merge(one: &CommittedOffset, other: &CommittedOffset) -> CommittedOffset {
+    let (one, other) = (Done::committed(one), Done::committed(other));
+    let below = std::array::from_fn(|stripe| one.below[stripe].max(other.below[stripe]));
+    let left = one.left.union(&other.left).filter(|it| !one.has(**it) && !other.has(**it));
+    Done { below, left: left.copied().collect() }.to_offset()
 }
 
 /// How far a gateway is with a group.
@@ -254,13 +271,12 @@ impl Progress {
         self.committed.take(&done, stripes);
         let mut all = known.map_or(Done::below(0), Done::committed);
         all.take(&done, stripes);
-        Some(CommittedOffset {
-            topic: super::LOG.into(),
-            partition: 0,
-            offset: all.lowest(),
-            leader_epoch: -1,
-            metadata: all.metadata(),
-        })
+        Some(all.to_offset())
+    }
+
+    /// The group's offset as this gateway has last committed it.
+    pub fn committed(&self) -> CommittedOffset {
+        self.committed.to_offset()
     }
 
     /// Whether there is something to commit.
@@ -301,6 +317,18 @@ mod tests {
                 let count = offsets.filter(|offset| stripes.has(stripe_of(*offset))).count();
                 assert!((85..115).contains(&count), "{count} of 300, each {step}");
             }
+        }
+    }
+
+    #[test]
+    fn merged_offsets_have_all_that_either_has() {
+        let (mut one, mut other) = (Done::below(10), Done::below(20));
+        one.below[..30].fill(90);
+        one.left.extend([3, 4]);
+        other.left.extend([4, 5, 15]);
+        let merged = Done::committed(&merge(&one.to_offset(), &other.to_offset()));
+        for offset in 0..100 {
+            assert_eq!(merged.has(offset), one.has(offset) || other.has(offset), "{offset}");
         }
     }
 

@@ -1,10 +1,16 @@
 //! A gateway's place in the consumer group of a shared subscription. To Kafka's tools it is a
 //! member like any other, but each member reads the delivery log, and the group's leader divides
 //! its stripes, see [`crate::mqtt::delivery::stripes`].
+//!
+//! All members commit the same partition, so simultaneous commits overwrite each other. Each member
+//! therefore reports its last commit when it joins, and the leader sends everyone the combination.
+//! The user data of a subscription is the weight in four bytes, and that of an assignment is the
+//! stripes in eight. Either may be followed by an offset in eight bytes and its metadata.
 
+use super::unfinished::in_log;
 use crate::client::{Broker, Client, CommittedOffset, Error, GroupTimeouts, Membership, forgive};
 use crate::mqtt::delivery::LOG;
-use crate::mqtt::delivery::stripes::Stripes;
+use crate::mqtt::delivery::stripes::{Stripes, merge};
 use crate::runtime;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -75,29 +81,37 @@ impl Member {
         Ok(false)
     }
 
-    /// Joins, and returns which stripes are this gateway's.
-    pub async fn join(&mut self, clients: usize) -> Result<Stripes, Error> {
+    /// Joins with this gateway's last commit. Returns its stripes and all members' commits, merged.
+    pub async fn join(
+        &mut self,
+        clients: usize,
+        committed: Option<CommittedOffset>,
+    ) -> Result<(Stripes, Option<CommittedOffset>), Error> {
+        let weight = u32::try_from(clients).unwrap_or(u32::MAX).to_be_bytes();
+        let user_data = user_data(&weight, committed.as_ref());
         let (client, group) = (self.client.clone(), self.membership.group.clone());
         let join = async || {
             loop {
-                match self.join_once(clients).await {
-                    Ok(stripes) => return Ok(stripes),
+                match self.join_once(user_data.clone()).await {
+                    Ok(assignment) => return Ok(assignment),
                     Err(error) => forgive(&mut self.membership, error)?,
                 }
             }
         };
-        let stripes = client.retry(Broker::Group(&group), join).await?;
+        let assignment = client.retry(Broker::Group(&group), join).await?;
+        let (bits, reported) = split_user_data(assignment).unwrap_or_default();
+        let stripes = Stripes::from_bits(u64::from_be_bytes(bits));
         let at = runtime::now();
         self.joined = Some(Joined { clients, at, stripes });
         self.heartbeat_due = at + HEARTBEAT;
-        Ok(stripes)
+        Ok((stripes, reported))
     }
 
-    async fn join_once(&mut self, clients: usize) -> Result<Stripes, Error> {
-        let weight = u32::try_from(clients).unwrap_or(u32::MAX).to_be_bytes();
+    /// Returns the user data of the assignment.
+    async fn join_once(&mut self, user_data: Bytes) -> Result<Option<Bytes>, Error> {
         let subscription = ConsumerProtocolSubscription {
             topics: vec![LOG.into()],
-            user_data: Some(Bytes::copy_from_slice(&weight)),
+            user_data: Some(user_data),
             ..Default::default()
         };
         let (client, subscription) = (&self.client, encode(&subscription, 1));
@@ -115,9 +129,7 @@ impl Member {
         self.membership.generation_id = answer.generation_id;
         let divided = if is_leader { divide(&answer.members) } else { Vec::new() };
         let assignment = client.sync(&self.membership, TIMEOUTS, PROTOCOL, divided).await?;
-        let assignment = decode::<ConsumerProtocolAssignment>(assignment).ok();
-        let bits = assignment.and_then(|one| one.user_data?.as_ref().try_into().ok());
-        Ok(bits.map_or(Stripes::default(), |bits| Stripes::from_bits(u64::from_be_bytes(bits))))
+        Ok(decode::<ConsumerProtocolAssignment>(assignment).ok().and_then(|it| it.user_data))
     }
 
     /// What the group has committed.
@@ -145,18 +157,40 @@ impl Member {
 
 /// What the leader of the group does: everybody reads the log, and has some stripes.
 fn divide(members: &[JoinGroupResponseMember]) -> Vec<(String, Bytes)> {
-    let weight = |member: &JoinGroupResponseMember| {
+    let read = |member: &JoinGroupResponseMember| {
         let subscription = decode::<ConsumerProtocolSubscription>(member.metadata.clone()).ok();
-        let weight = subscription.and_then(|one| one.user_data?.as_ref().try_into().ok());
-        weight.map_or(1, u32::from_be_bytes)
+        let user_data = split_user_data(subscription.and_then(|it| it.user_data));
+        user_data.map_or((1, None), |(weight, offset)| (u32::from_be_bytes(weight), offset))
     };
-    let weights: Vec<u32> = members.iter().map(weight).collect();
+    let (weights, offsets): (Vec<u32>, Vec<_>) = members.iter().map(read).unzip();
+    let merged = offsets.into_iter().flatten().reduce(|one, other| merge(&one, &other));
     let assigned = vec![TopicPartition { topic: LOG.into(), partitions: vec![0] }];
     let divided = members.iter().zip(Stripes::divide(&weights)).map(|(member, stripes)| {
-        let user_data = Some(Bytes::copy_from_slice(&stripes.to_bits().to_be_bytes()));
+        let user_data = Some(user_data(&stripes.to_bits().to_be_bytes(), merged.as_ref()));
         let assignment =
             ConsumerProtocolAssignment { assigned_partitions: assigned.clone(), user_data };
         (member.member_id.clone(), encode(&assignment, 1))
     });
     divided.collect()
+}
+
+fn user_data(head: &[u8], offset: Option<&CommittedOffset>) -> Bytes {
+    let mut bytes = head.to_vec();
+    if let Some(offset) = offset {
+        bytes.extend(offset.offset.to_be_bytes());
+        bytes.extend(offset.metadata.as_bytes());
+    }
+    bytes.into()
+}
+
+/// Reverses [`user_data`].
+fn split_user_data<const N: usize>(
+    bytes: Option<Bytes>,
+) -> Option<([u8; N], Option<CommittedOffset>)> {
+    let (head, rest) = bytes.as_ref()?.split_first_chunk()?;
+    let offset = rest.split_first_chunk().map(|(offset, metadata)| CommittedOffset {
+        metadata: String::from_utf8_lossy(metadata).into(),
+        ..in_log(i64::from_be_bytes(*offset))
+    });
+    Some((*head, offset))
 }

@@ -25,6 +25,7 @@ use super::unfinished::in_log;
 use crate::client::{Broker, Client, CommittedOffset, Error, FetchFrom};
 use crate::mqtt::delivery::LOG;
 use crate::mqtt::delivery::groups::shared_filter;
+use crate::mqtt::delivery::stripes::merge;
 use crate::mqtt::notices::Cursor;
 use crate::runtime;
 use futures_lite::future;
@@ -124,14 +125,17 @@ impl Group<'_> {
             let clients = context.peek().delivery().groups().weight(name, runtime::now());
             if !member.stays(clients).await? {
                 self.settle(member).await;
-                let stripes = member.join(clients).await?;
-                let committed = match offset_in_log(member).await? {
-                    Some(committed) => committed,
-                    None => member.commit(&[in_log(first)]).await.map(|()| in_log(first))?,
-                };
+                let (stripes, reported) = member.join(clients, self.committed()).await?;
+                let stored = offset_in_log(member).await?;
+                let known = stored.iter().chain(&reported).cloned().reduce(|a, b| merge(&a, &b));
+                let committed = known.unwrap_or(in_log(first));
+                let is_first = stripes.to_bits() & 1 == 1;
+                if stored.is_none_or(|stored| is_first && !is_same(&stored, &committed)) {
+                    member.commit(std::slice::from_ref(&committed)).await?;
+                }
                 self.store().await;
                 context.hub().delivery().groups_mut().divided(name, stripes, &committed);
-                self.copies.set(stripes.to_bits() & 1 == 1);
+                self.copies.set(is_first);
                 self.admit();
             }
             if runtime::elapsed(committed_at) >= COMMIT_EVERY {
@@ -141,7 +145,16 @@ impl Group<'_> {
             }
             runtime::sleep(CHECK_EVERY).await;
         }
-        self.commit(member).await
+        self.commit(member).await?;
+        // Another gateway may have overwritten an earlier commit, and this one joins no more.
+        let Some(own) = self.committed().filter(|_| !member.is_alone()) else { return Ok(()) };
+        let Some(stored) = offset_in_log(member).await? else { return Ok(()) };
+        let merged = merge(&stored, &own);
+        if is_same(&stored, &merged) { Ok(()) } else { member.commit(&[merged]).await }
+    }
+
+    fn committed(&self) -> Option<CommittedOffset> {
+        self.context.peek().delivery().groups().committed(self.name)
     }
 
     /// Has the group's messages logged while it has no members.
@@ -154,7 +167,7 @@ impl Group<'_> {
     }
 
     /// Commits what is done, if that is new. For the others' messages it repeats what they
-    /// committed last; if one of them commits more at this moment, that is sent again after a loss.
+    /// committed last. That overwrites a simultaneous commit, which the next rebalance restores.
     async fn commit(&self, member: &Member) -> Result<(), Error> {
         if !self.context.peek().delivery().groups().has_news(self.name) {
             return Ok(());
@@ -211,6 +224,10 @@ impl Group<'_> {
         }
         Ok(())
     }
+}
+
+fn is_same(one: &CommittedOffset, other: &CommittedOffset) -> bool {
+    (one.offset, &one.metadata) == (other.offset, &other.metadata)
 }
 
 async fn offset_in_log(member: &Member) -> Result<Option<CommittedOffset>, Error> {

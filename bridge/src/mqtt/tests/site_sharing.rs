@@ -117,11 +117,7 @@ fn each_member_gets_its_share_of_one_topic_wherever_it_is() {
     scene.world.passes(REBALANCE_SECONDS);
     scene.publish(2, 50);
     scene.finish(0);
-    let received = scene.received();
-    // Gateways that commit at the same moment overwrite each other's progress, as all do here.
-    let repeated = received.values().filter(|times| **times > 1).count();
-    assert!(repeated < scene.sent / 2, "{repeated} of {} messages were repeated", scene.sent);
-    assert_eq!(received.len(), scene.sent);
+    assert_eq!(scene.received(), (0..scene.sent).map(|number| (number, 1)).collect());
 }
 
 #[test]
