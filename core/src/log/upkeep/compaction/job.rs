@@ -10,11 +10,13 @@
 //! contiguous.
 //!
 //! What is kept: the newest record of each key; tombstones until `delete.retention.ms` after they
-//! were first seen here; the newest batch of each producer, without records if need be; all records
-//! beyond the map. A batch that cannot be read, or has more records than the map takes, is kept in
-//! whole, and so are all tombstones behind it, as it may hold records that they delete. An
-//! interrupted job leaves a correct partition, because records are replaced in the order of
-//! offsets: a tombstone only after the records that it deletes.
+//! were first seen here; [pinned](verdict::is_pinned) batches, without records if need be; all
+//! records beyond the map.
+//!
+//! A batch that cannot be read, or has more records than the map takes, is kept in whole, and so
+//! are all tombstones behind it, as it may hold records that they delete. An interrupted job leaves
+//! a correct partition, because records are replaced in the order of offsets: a tombstone only
+//! after the records that it deletes.
 //!
 //! Transactions: records from the last stable offset on are not touched. Aborted records are
 //! removed, and supersede nothing. A marker is kept while there are records of its transaction, as
@@ -324,9 +326,9 @@ impl Job {
         if header.is_transactional() && header.records_count > 0 {
             self.in_transaction.insert(header.producer_id);
         }
-        let producers_last = partition.producers.is_last(&header);
+        let is_pinned = verdict::is_pinned(&header, partition);
         if is_aborted(&header, partition) {
-            match producers_last {
+            match is_pinned {
                 _ if header.records_count == 0 => self.keep(open),
                 true => self.replace(&open, Bytes::from(batch::emptied(&header)), partition),
                 false => self.remove(&header, partition),
@@ -341,7 +343,7 @@ impl Job {
         };
         let verdict = self.select(&header, &plain);
         if verdict.kept == header.records_count && verdict.horizon.is_none() {
-            match verdict.kept == 0 && !producers_last {
+            match verdict.kept == 0 && !is_pinned {
                 true => self.remove(&header, partition),
                 false => self.keep(open),
             }
@@ -363,7 +365,7 @@ impl Job {
                 self.open = Some(open);
                 Some(Want::Pack(less, codec))
             }
-            Ok(None) if producers_last => {
+            Ok(None) if is_pinned => {
                 self.replace(&open, Bytes::from(batch::emptied(&header)), partition);
                 None
             }

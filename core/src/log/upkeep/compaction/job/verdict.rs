@@ -21,6 +21,14 @@ struct Horizon {
     is_over: bool,
 }
 
+/// Whether a batch must stay even without records: it is its producer's last, or the last before
+/// an open transaction. A `read_committed` consumer only reaches the last stable offset by reading
+/// a batch that ends there.
+pub(super) fn is_pinned(header: &Header, partition: &Partition) -> bool {
+    let end = header.last_offset().plus(1);
+    partition.producers.is_last(header) || end == partition.stable_end() && end < partition.log_end
+}
+
 impl Job {
     fn horizon_of(&self, header: &Header) -> Horizon {
         // One that lies further ahead was set by another gateway's clock.
@@ -52,12 +60,11 @@ impl Job {
         selection
     }
 
-    /// A marker is kept while there are records of its transaction, or while it is the last batch
-    /// of its producer.
+    /// A marker is kept while there are records of its transaction, or while it is pinned.
     pub(super) fn rewrite_marker(&mut self, open: Open, partition: &Partition) {
         let header = open.header;
         let has_records = self.in_transaction.remove(&header.producer_id);
-        if has_records || self.keeps_tombstones || partition.producers.is_last(&header) {
+        if has_records || self.keeps_tombstones || is_pinned(&header, partition) {
             return self.keep(open);
         }
         let Horizon { set, latest, is_over } = self.horizon_of(&header);

@@ -134,3 +134,16 @@ fn markers_are_removed_after_the_records_of_their_transactions() {
     assert!(world.batches.contains_key(&last));
     assert_eq!(world.partition.producers.transactions().aborted_count(), 1);
 }
+
+#[test]
+fn a_committed_reader_reaches_the_last_stable_offset_behind_aborted_records() {
+    let mut world = World::new(1);
+    world.transact(TRANSACTIONAL, 0, &[1, 2]);
+    world.transact(TRANSACTIONAL + 1, 0, &[3]);
+    world.transact(TRANSACTIONAL, 2, &[1, 2]);
+    world.end_transaction(TRANSACTIONAL, false);
+    world.compact();
+    let first = Header::parse(&world.batches[&Offset::ZERO]).unwrap();
+    assert_eq!((first.records_count, first.last_offset()), (0, Offset(1)));
+    assert_eq!(world.partition.stable_end(), Offset(2));
+}
