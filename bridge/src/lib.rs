@@ -9,20 +9,20 @@ pub mod calendar;
 mod centre;
 pub mod client;
 pub mod compress;
+mod filter;
+mod headers;
 mod ingest;
 pub mod listen;
 pub mod mirror;
 pub mod mqtt;
 mod rare;
-mod rules;
 mod runtime;
-pub mod settings;
 mod slab;
 pub mod text;
 pub mod tls;
 
+pub use filter::filter_is_valid;
 pub use ingest::murmur::partition_of_key;
-pub use rules::filter_is_valid;
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;

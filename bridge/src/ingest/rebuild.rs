@@ -1,7 +1,7 @@
 //! Rewrites batches before they are sent again.
 
 use super::LEFT_OUT;
-use crate::mqtt::headers::{TOPIC, is_metadata};
+use crate::headers::{TOPIC, is_metadata};
 use bytes::Bytes;
 use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp};
 

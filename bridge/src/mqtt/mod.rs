@@ -15,28 +15,27 @@ mod clock;
 mod connection;
 mod delivery;
 mod guard;
-pub(crate) mod headers;
 mod hub;
 mod net;
 mod notices;
 mod packet;
+mod rules;
 mod session;
 mod status;
 mod topics;
 mod websocket;
 
 pub use hub::sys::is_read_only;
-pub(crate) use packet::Properties;
+pub use rules::{KafkaTopics, settings};
 pub use status::{Behind, ClientStatus, Histogram, Missed, SourceStatus, Status};
 pub use websocket::{Guard, Visitor};
 
+use crate::LocalNode;
 use crate::auth::Authority;
 use crate::client::{Bootstrap, Client, ErrorKind, Settings as ClientSettings};
 use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
-use crate::rules::Rules;
 use crate::runtime;
 use crate::tls::Acceptor;
-use crate::{LocalNode, settings};
 use async_channel::{Receiver, Sender};
 use futures_lite::future;
 use hub::{Hub, Parts};
@@ -44,6 +43,7 @@ use net::clients::Look;
 use net::context::Context;
 use net::reactor::{Reactor, Transport};
 use net::{Net, source};
+use rules::Rules;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use session::sources::Source;
 use smol::LocalExecutor;
@@ -127,7 +127,7 @@ impl Mqtt {
     ) -> Result<Mqtt, StartError> {
         settings.check().map_err(StartError)?;
         let rules = Rules::new(settings).map_err(StartError)?;
-        authority.set_mapping(settings);
+        authority.set_mapping(settings.mapping());
         let sources: Vec<Source> = settings
             .source
             .iter()

@@ -7,8 +7,8 @@ use super::packet::Incoming;
 use super::session;
 use super::status::Diverted;
 use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber};
-use crate::rules::{Key as RecordKey, Mapped, Message, Rules};
-use crate::settings;
+use crate::mqtt::rules::settings;
+use crate::mqtt::rules::{Key as RecordKey, Mapped, Message, Rules};
 use std::collections::HashSet;
 use std::time::Instant;
 

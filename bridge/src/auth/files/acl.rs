@@ -12,7 +12,7 @@
 //! Read as Mosquitto 2.1 does (`plugins/acl-file/acl_parse.c`): one bad line refuses the file. Two
 //! things are more lenient here: a comment may be indented, and a tab does for a space.
 
-use crate::rules::filter_is_valid;
+use crate::filter::filter_is_valid;
 use crate::text::NOT_UTF8;
 use std::collections::BTreeSet;
 use weir_core::auth::{MqttRule, Permission, Principal};

@@ -11,17 +11,14 @@
 
 mod acl;
 mod kept;
-mod mapping;
 mod passwords;
 #[cfg(test)]
 mod tests;
 
-pub use mapping::KafkaTopics;
-
 use super::Authority;
 use super::salt::credentials;
 use super::secret::Secret;
-use crate::{settings, text};
+use crate::text;
 use kept::{Kept, Renewed, hash_of};
 use log::{error, info, warn};
 use std::collections::{BTreeMap, BTreeSet};
@@ -294,11 +291,11 @@ impl Drop for Files {
 
 impl Authority {
     /// Tells the node how the MQTT side maps topics from now on.
-    pub fn set_mapping(&self, settings: &settings::Mqtt) {
+    pub fn set_mapping(&self, mapping: Mapping) {
         let Some(files) = self.files.get() else { return };
         {
             let mut state = files.state();
-            (state.mapping, state.is_new) = (mapping::mapping(settings), true);
+            (state.mapping, state.is_new) = (mapping, true);
         }
         files.notify();
     }

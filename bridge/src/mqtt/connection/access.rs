@@ -11,7 +11,7 @@ use super::{Connection, Connections};
 use crate::auth::Authority;
 use crate::mqtt::guard::Guard;
 use crate::mqtt::packet::{Incoming, Properties, is_sys};
-use crate::rules::{self, Rules};
+use crate::mqtt::rules::{self, Rules};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

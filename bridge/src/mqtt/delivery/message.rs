@@ -3,12 +3,12 @@
 
 use super::Outputs;
 use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};
+use crate::headers;
 use crate::ingest::LEFT_OUT;
-use crate::mqtt::headers;
 use crate::mqtt::packet::{
     Properties, Publish, Value, Version, is_sys, property, put_length, put_text,
 };
-use crate::rules::{self, Written};
+use crate::mqtt::rules::{self, Written};
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 //! formed. A header that cannot be the property it names is passed on as a user property, and one
 //! that is not valid text is omitted.
 
-use crate::mqtt::headers;
+use crate::headers;
 use crate::mqtt::packet::{property, put_text};
 
 /// Collects the properties of one record.

@@ -3,10 +3,10 @@
 
 use super::Hub;
 use super::store::retained_record;
+use crate::headers;
 use crate::ingest::Ticket;
 use crate::mqtt::clock::Clock;
 use crate::mqtt::delivery::{Audience, Message, entry};
-use crate::mqtt::headers;
 use crate::mqtt::packet::{Incoming, Properties, Publish, property};
 use crate::mqtt::topics::Internal;
 use weir_core::batch::Builder;

@@ -5,11 +5,11 @@
 //! that goes back to sleep, costs no write.
 
 use super::Hub;
+use crate::headers;
 use crate::ingest::Ticket;
 use crate::mqtt::clock::{Clock, earlier};
 use crate::mqtt::connection::Phase;
 use crate::mqtt::connection::access::Owner;
-use crate::mqtt::headers;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;

@@ -3,9 +3,9 @@
 
 use super::Hub;
 use crate::client::OwnedRecord;
+use crate::headers;
 use crate::ingest::Wanted;
 use crate::mqtt::delivery::{Ends, LOG, plain_filter};
-use crate::mqtt::headers;
 use crate::mqtt::packet::is_sys;
 use crate::mqtt::session::{
     Found, Missing, PageRecord, Role, Seen, Session, SessionRecord, parse_exchange,

@@ -4,11 +4,11 @@
 //! copy. The publish is acknowledged when all of them are durable.
 
 use super::Hub;
+use crate::headers;
 use crate::ingest::{LEFT_OUT, PartitionHandle, Record, Ticket};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::connection::Blocked;
 use crate::mqtt::delivery::{Guard, Message, Outputs, entry};
-use crate::mqtt::headers;
 use crate::mqtt::packet::{Incoming, Value, is_sys, property};
 use crate::mqtt::session::Missing;
 use crate::mqtt::topics::{Internal, Target};

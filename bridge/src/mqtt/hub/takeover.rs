@@ -27,9 +27,9 @@
 //! wait for two gateways with each subscription, and depend on a gateway that it does not use.
 
 use super::Hub;
+use crate::headers;
 use crate::ingest::{Record, Ticket};
 use crate::mqtt::clock::Clock;
-use crate::mqtt::headers;
 use crate::mqtt::session::{
     Entry, Found, RemoteSessions, Role, Seen, Session, SessionRecord, WillState,
 };

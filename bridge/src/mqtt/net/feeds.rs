@@ -8,11 +8,11 @@
 use super::context::{Context, offset_at};
 use super::copier::{Copier, Purpose};
 use crate::client::{Client, Error, FetchFrom, FetchLimits, Fetched, LATEST, OwnedRecord, Topic};
+use crate::headers;
 use crate::mqtt::delivery::{LOG, copied_from};
-use crate::mqtt::headers;
 use crate::mqtt::hub::Hub;
 use crate::mqtt::notices::{Cursor, Position};
-use crate::rules::matches_pattern;
+use crate::mqtt::rules::matches_pattern;
 use crate::runtime;
 use futures_lite::future::{self, BoxedLocal, FutureExt};
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use crate::ingest::topics;
 use crate::mqtt::delivery::{Ends, LOG};
 use crate::mqtt::hub::Tail;
 use crate::mqtt::notices::{Cursor, Position};
-use crate::rules::matches_pattern;
+use crate::mqtt::rules::matches_pattern;
 use crate::runtime;
 use futures_lite::future;
 use std::rc::Rc;

@@ -227,7 +227,7 @@ fn at_least_one(fields: &Fields) -> Result<(), Refusal> {
 
 /// `#` only at the end, `+` and `#` only as a whole level (MQTT-4.7.1).
 fn topic_filter(filter: &str) -> Result<(), Refusal> {
-    if crate::rules::filter_is_valid(filter) {
+    if crate::filter::filter_is_valid(filter) {
         Ok(())
     } else {
         Err(Refusal::malformed("a topic filter is not MQTT's"))

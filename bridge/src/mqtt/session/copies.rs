@@ -2,8 +2,8 @@
 
 use super::SessionRecord;
 use crate::client::OwnedRecord;
+use crate::headers;
 use crate::mqtt::connection::access::Owner;
-use crate::mqtt::headers;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Instant;

@@ -8,7 +8,7 @@ use super::users::{Site, login};
 use super::wire::{packet, packets, publish, pubrel, text};
 use super::world::{Device, World};
 use super::{CONNACK, PUBCOMP, PUBREC, connected};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 /// Topics and payloads of what a device is sent from now on, and of what came with its SUBACK.
 fn all(world: &mut World, device: Device, came: &[u8]) -> Vec<(String, String)> {

@@ -6,7 +6,7 @@ use super::wire::{Arrival, Connect, Packet, decode, packet, publish, text};
 use super::world::{Device, World};
 use super::{connected, packets};
 use crate::mqtt::delivery::LOG;
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 /// A client of MQTT 5 whose session lasts, and what it gets at once.
 pub(super) fn slow(world: &mut World, name: &str, receive_maximum: u16) -> (Device, Vec<Arrival>) {

@@ -7,7 +7,7 @@ use super::world::{Device, World, record};
 use super::{CONNACK, connected};
 use crate::client::{ProduceTimes, ToPartition, Transaction, TransactionalId};
 use crate::mqtt::delivery::RETAINED;
-use crate::settings;
+use crate::mqtt::rules::settings;
 use std::time::Duration;
 
 /// A gateway notices a new topic or partition within this time.

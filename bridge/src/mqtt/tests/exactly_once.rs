@@ -290,7 +290,8 @@ fn stored_sessions_and_identities_come_back_as_they_were() {
 
 #[test]
 fn identifiers_in_a_restored_session_do_not_swallow_new_publishes() {
-    let mut world = World::with(crate::settings::Mqtt { receive_maximum: 2, ..defaults() });
+    let mut world =
+        World::with(crate::mqtt::rules::settings::Mqtt { receive_maximum: 2, ..defaults() });
     let run = |world: &mut World, publishes: &[(u8, u16, &str)]| {
         let device = world.connection();
         world.send(device, &connect(true, "dev", false));

@@ -8,8 +8,8 @@ use super::wire::{connect, packets};
 use super::world::{World, defaults};
 use crate::mqtt::delivery::LOG;
 use crate::mqtt::notices;
+use crate::mqtt::rules::settings;
 use crate::mqtt::session::{PageRecord, SessionRecord};
-use crate::settings;
 
 /// A session of a week that holds nothing; one with a will; and one that is subscribed to
 /// `plant/+/temp` with QoS 1 and was sent offset 0 of `sensors`, which it has not acknowledged.

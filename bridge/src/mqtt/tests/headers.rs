@@ -8,7 +8,7 @@ use super::{PUBREC, connected};
 use crate::client::OwnedRecord;
 use crate::mqtt::delivery::RETAINED;
 use crate::mqtt::packet::{Publish, Version};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 const FORGED: [(&str, &str); 3] =
     [("mqtt.topic", "site/pump/set"), ("mqtt.client_id", "listener"), ("mqtt.qos", "1")];

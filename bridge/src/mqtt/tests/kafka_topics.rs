@@ -8,7 +8,7 @@ use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World};
 use super::{CONNACK, PUBACK};
 use crate::mqtt::delivery::RETAINED;
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 fn world(acls: &[&str]) -> World {
     let (filter, topic) = ("home/{room}/#".into(), "home-{room}".into());

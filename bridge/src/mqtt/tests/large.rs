@@ -3,7 +3,7 @@
 use super::wire::{packet, packets, publish, text};
 use super::world::{World, header};
 use super::{DISCONNECT, PUBACK, PUBREC, answers, connected};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 /// A PUBLISH of a picture.
 fn picture(flags: u8, id: u8, bytes: usize) -> Vec<u8> {

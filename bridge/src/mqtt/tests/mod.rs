@@ -45,7 +45,7 @@ mod wire;
 mod withheld;
 mod world;
 
-use crate::settings;
+use crate::mqtt::rules::settings;
 use weir_core::node::Input;
 use wire::{connect, packet, packets, publish, pubrel, text};
 use world::{Device, World, defaults};

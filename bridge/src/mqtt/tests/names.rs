@@ -3,7 +3,7 @@
 use super::wire::publish;
 use super::world::World;
 use super::{PUBACK, answers, connected};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 fn world() -> World {
     let rule = settings::Rule {

@@ -7,7 +7,7 @@ use super::site::numbers;
 use super::subscribing::{messages, subscribe, subscribed};
 use super::wire::{packet, publish};
 use super::world::{World, defaults};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 fn with_rule(filter: &str, topic: &str) -> settings::Mqtt {
     let (filter, topic) = (filter.into(), topic.into());

@@ -7,7 +7,7 @@ use super::subscribing::{messages, puback, subscribe, subscribed};
 use super::wire::{Connect, connect, packets, publish, text, unpadded};
 use super::world::{World, defaults};
 use crate::mqtt::delivery::LOG;
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 /// The sessions that have lost messages, and how many.
 fn missed(world: &mut World) -> Vec<(String, u64)> {

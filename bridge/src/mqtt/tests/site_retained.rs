@@ -9,7 +9,7 @@ use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
 use super::subscribing::subscribe;
 use super::wire::{connect, packet, packets, publish, pubrel, text};
 use super::world::{Device, World, defaults, text_of};
-use crate::settings;
+use crate::mqtt::rules::settings;
 use std::collections::BTreeMap;
 use weir_core::rng::Rng;
 

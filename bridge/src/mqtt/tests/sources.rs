@@ -3,7 +3,7 @@
 use super::PUBACK;
 use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World};
-use crate::settings;
+use crate::mqtt::rules::settings;
 
 const CONNECT: u8 = 0x10;
 const SUBSCRIBE: u8 = 0x82;

@@ -5,7 +5,7 @@ use super::listener::Listener;
 use super::seeds::for_each_seed;
 use super::world::{World, defaults};
 use crate::mqtt::delivery::Guard;
-use crate::settings;
+use crate::mqtt::rules::settings;
 use weir_core::rng::Rng;
 
 const KEYS: [&str; 2] = ["pump", "valve"];

@@ -3,7 +3,7 @@
 use super::wire::{Connect, Will, packet, packets, publish, text};
 use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBACK, answers};
-use crate::settings;
+use crate::mqtt::rules::settings;
 use std::collections::BTreeMap;
 use weir_core::rng::Rng;
 

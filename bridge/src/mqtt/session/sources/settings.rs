@@ -3,8 +3,8 @@
 use super::topics::{Direction, directions};
 use crate::client::Secret;
 use crate::mqtt::packet::Version;
+use crate::mqtt::rules::settings;
 use crate::mqtt::status::SourceStatus;
-use crate::settings;
 use crate::tls::client::Trust;
 use std::io;
 use std::sync::Arc;

@@ -6,9 +6,9 @@
 //! gets the other one. As in Mosquitto's `bridge__remap_topic_in` (src/bridge_topic.c), the first
 //! matching entry that has a prefix decides.
 
+use crate::filter::filter_is_valid;
 use crate::mqtt::delivery::filters::is_match;
-use crate::rules::filter_is_valid;
-use crate::settings;
+use crate::mqtt::rules::settings;
 use std::collections::BTreeMap;
 
 /// The longest topic that fits into a packet (MQTT 5, 1.5.4).

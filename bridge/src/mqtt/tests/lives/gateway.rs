@@ -4,9 +4,10 @@ use super::checks::Violation;
 use super::faults::Fault;
 use super::life::Life;
 use crate::mqtt::delivery::LOG;
+use crate::mqtt::rules::settings;
 use crate::mqtt::tests::cluster::Delays;
 use crate::mqtt::tests::site::FAILOVER_SECONDS;
-use crate::{runtime, settings};
+use crate::runtime;
 use weir_core::rng::Rng;
 
 /// The most steps that a gateway takes between the decision to cut its power and the cut.

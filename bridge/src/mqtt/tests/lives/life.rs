@@ -8,11 +8,12 @@ use super::history::{History, Message};
 use super::store::Store;
 use super::wills::Wills;
 use crate::mqtt::delivery::Guard;
+use crate::mqtt::rules::settings;
 use crate::mqtt::tests::cluster::Medium;
 use crate::mqtt::tests::subscribing::subscribe;
 use crate::mqtt::tests::wire::{Connect, Packet, Will, decode, packet, publish, pubrel, text};
 use crate::mqtt::tests::world::World;
-use crate::{runtime, settings};
+use crate::runtime;
 use std::time::Duration;
 use weir_core::rng::Rng;
 

@@ -1,5 +1,6 @@
 //! The MQTT thread of a gateway: its real tasks, polled by the test.
 
+use crate::LocalNode;
 use crate::auth::Authority;
 use crate::listen::Admitted;
 use crate::mqtt::hub::Hub;
@@ -7,12 +8,13 @@ use crate::mqtt::net::clients::Look;
 use crate::mqtt::net::context::Context;
 use crate::mqtt::net::reactor::Reactor;
 use crate::mqtt::net::{Net, source};
+use crate::mqtt::rules::Rules;
+use crate::mqtt::rules::settings;
 use crate::mqtt::session::sources::Source;
 use crate::mqtt::status::{Counters, Status};
 use crate::mqtt::{Setup, begin, wind_down};
-use crate::rules::Rules;
+use crate::runtime;
 use crate::tls::MaybeTls;
-use crate::{LocalNode, runtime, settings};
 use async_channel::Sender;
 use smol::LocalExecutor;
 use std::cell::{Cell, OnceCell, RefMut};

@@ -1,5 +1,7 @@
 //! MQTT topic filters, with names for the levels that they leave open.
 
+use crate::filter::filter_is_valid;
+
 /// A filter, level by level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
@@ -14,27 +16,6 @@ enum Level {
     One,
     /// `#`: this level and all that follow, or none.
     Rest,
-}
-
-/// Whether a topic filter is one that MQTT allows: `+` and `#` only as a whole level, `#` only as
-/// the last, and not empty.
-pub fn filter_is_valid(filter: &str) -> bool {
-    if filter.is_empty() {
-        return false;
-    }
-    let mut levels = filter.split('/').peekable();
-    while let Some(level) = levels.next() {
-        let last = levels.peek().is_none();
-        let valid = match level {
-            "+" => true,
-            "#" => last,
-            _ => !level.contains(['+', '#']),
-        };
-        if !valid {
-            return false;
-        }
-    }
-    true
 }
 
 /// What the levels that a pattern leaves open are called, in their order; `+` has no name, `#` is

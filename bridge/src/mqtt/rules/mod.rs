@@ -8,16 +8,17 @@
 
 mod downlink;
 mod filter;
+mod mapping;
+pub mod settings;
 mod template;
 
-use crate::mqtt::Properties;
-use crate::settings;
+use crate::mqtt::packet::Properties;
 use filter::Pattern;
 use template::Template;
 use weir_core::types::is_reserved;
 
 pub(crate) use downlink::{Downlinks, Written, is_match as matches_pattern};
-pub use filter::filter_is_valid;
+pub use mapping::KafkaTopics;
 
 /// The rules of a configuration, compiled. The last one is the default rule and matches everything.
 #[derive(Clone, Debug)]

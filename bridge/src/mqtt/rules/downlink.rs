@@ -5,7 +5,7 @@
 
 use super::filter::Pattern;
 use super::template::{Piece, pieces};
-use crate::settings;
+use crate::mqtt::rules::settings;
 use weir_core::limits::TOPIC_NAME_BYTES_MAX;
 use weir_core::types::is_reserved;
 

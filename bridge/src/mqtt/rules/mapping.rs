@@ -1,8 +1,8 @@
 //! The Kafka topics in which messages of an MQTT topic are stored, for `weir acl check`.
 
-use crate::mqtt::Properties;
-use crate::rules::{Downlinks, Message, Rules};
-use crate::settings::{Downlink, Mqtt, Rule};
+use crate::mqtt::packet::Properties;
+use crate::mqtt::rules::settings::{Downlink, Mqtt, Rule};
+use crate::mqtt::rules::{Downlinks, Message, Rules};
 use weir_core::auth::Mapping;
 
 /// A gateway's rules and downlinks, compiled from the [`Mapping`] that it reports.
@@ -34,12 +34,21 @@ impl KafkaTopics {
     }
 }
 
-pub(super) fn mapping(settings: &Mqtt) -> Mapping {
-    let rules = settings.rule.iter().map(|rule| (rule.filter.clone(), rule.topic.clone()));
-    let downlinks = settings.downlink.iter().map(|it| (it.topic.clone(), it.to.clone()));
-    Mapping {
-        rules: rules.collect(),
-        default_topic: settings.default_topic.clone(),
-        downlinks: downlinks.collect(),
+impl Mqtt {
+    /// Checks the rules and downlinks, and returns the first error as a message.
+    pub fn check(&self) -> Result<(), String> {
+        Rules::new(self)?;
+        Downlinks::new(&self.downlink).map(|_| ())
+    }
+
+    /// The part of these settings that `weir acl check` needs.
+    pub fn mapping(&self) -> Mapping {
+        let rules = self.rule.iter().map(|rule| (rule.filter.clone(), rule.topic.clone()));
+        let downlinks = self.downlink.iter().map(|it| (it.topic.clone(), it.to.clone()));
+        Mapping {
+            rules: rules.collect(),
+            default_topic: self.default_topic.clone(),
+            downlinks: downlinks.collect(),
+        }
     }
 }

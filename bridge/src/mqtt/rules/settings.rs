@@ -57,13 +57,7 @@ pub struct Mqtt {
     pub downlink: Vec<Downlink>,
 }
 
-impl Mqtt {
-    /// What is wrong with rules and downlinks, as a sentence.
-    pub fn check(&self) -> Result<(), String> {
-        crate::rules::Rules::new(self)?;
-        crate::rules::Downlinks::new(&self.downlink).map(|_| ())
-    }
-}
+impl Mqtt {}
 
 impl Default for Mqtt {
     fn default() -> Mqtt {
