@@ -9,11 +9,8 @@
 #[path = "../src/cli/args/mod.rs"]
 mod args;
 #[allow(dead_code)]
-#[path = "../src/moment.rs"]
-mod moment;
-#[allow(dead_code)]
-#[path = "../src/units.rs"]
-mod units;
+#[path = "../src/text/mod.rs"]
+mod text;
 
 use clap::CommandFactory;
 use clap_complete::Shell;

@@ -3,35 +3,24 @@
 // They panic when the output cannot be written: `cli::output` prints.
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-mod backup;
-mod bridge;
+mod admin;
 mod cli;
 mod config;
-mod demo;
 mod driver;
+mod gateway;
 mod http;
-mod listening;
-mod logger;
-mod logins;
 mod machine;
-mod memory;
-mod moment;
 #[cfg(test)]
 mod noise;
-mod readings;
-mod reload;
 mod serve;
-mod signals;
-mod site;
-mod sockets;
-mod store;
-mod stream;
+mod status;
+mod storage;
+mod text;
 mod tls;
-mod units;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    memory::set_up_heap();
+    machine::memory::set_up_heap();
     cli::run(cli::parse())
 }

@@ -1,17 +1,17 @@
 //! `weir serve`: joins configuration, data folder, driver, bridge and HTTP into a running gateway.
 
-use crate::bridge::Bridge;
 use crate::config::{Address, Config};
 use crate::driver::{Driver, End, Handle, Limits, Progress};
+use crate::gateway::bridge::Bridge;
+use crate::gateway::listening::Listening;
+use crate::gateway::logins;
+use crate::gateway::reload;
+use crate::gateway::signals::{outlive_file_size_limit, stop_signals};
+use crate::gateway::site;
+use crate::gateway::sockets::{Sockets, advertise, bind, port_of};
 use crate::http;
-use crate::listening::Listening;
-use crate::logins;
-use crate::memory;
-use crate::reload;
-use crate::signals::{outlive_file_size_limit, stop_signals};
-use crate::site;
-use crate::sockets::{Sockets, advertise, bind, port_of};
-use crate::store::{self, Store, flush_cap};
+use crate::machine::memory;
+use crate::storage::{self, Store, flush_cap};
 use crate::tls;
 use async_channel::Receiver;
 use log::{info, warn};
@@ -85,7 +85,7 @@ async fn run(
     logins::watch(&files, &driver)?;
     let access_file = driver.keep_access_copy(&config.node.data, handle.clone());
     let port: Arc<dyn LocalNode> = Arc::new(driver.port.clone());
-    let (guard, rights) = (http::Guard::new(config), authority.clone());
+    let (guard, rights) = (crate::gateway::guard::Guard::new(config), authority.clone());
     let bridge = Bridge::start(config, guard.websocket(), port.clone(), rights, acceptor.clone())?;
     let bridge = Arc::new(bridge);
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
@@ -141,7 +141,7 @@ fn ended(mut store: Store, handle: &Handle, end: End) -> Result<(), String> {
             info!("stopped; everything is on flash");
             Ok(())
         }
-        End::Refused(error) => Err(store::refusal(&error, &store.log_path())),
+        End::Refused(error) => Err(storage::refusal(&error, &store.log_path())),
     }
 }
 
@@ -218,7 +218,7 @@ fn settings(
     let small = memory_bytes < 700 << 20;
     let checkpoint_bytes = if small { 16 << 20 } else { 64 << 20 };
     let random = |error| format!("cannot read random numbers: {error}");
-    let (seed, key) = (store::random().map_err(random)?, store::random().map_err(random)?);
+    let (seed, key) = (storage::random().map_err(random)?, storage::random().map_err(random)?);
     let settings = Settings {
         node: NodeId(config.node.id),
         rack: config.node.rack.clone(),

@@ -2,7 +2,7 @@
 //! and the console.
 
 use crate::cli::consume::{at_time, partitions_of};
-use crate::cli::output::lossy;
+use crate::text::lossy;
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;

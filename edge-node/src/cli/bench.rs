@@ -5,7 +5,7 @@ use super::args::{Bench, BenchArgs};
 use super::connect::run;
 use super::output::{print, print_json, tell};
 use super::{Failure, Outcome};
-use crate::units::{format_bytes, format_count};
+use crate::text::units::{format_bytes, format_count};
 use bytes::Bytes;
 use serde_json::json;
 use smol::{LocalExecutor, Timer};

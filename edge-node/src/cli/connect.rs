@@ -4,7 +4,7 @@ use super::Failure;
 use super::args::KafkaTarget;
 use super::said::{Refusal, said};
 use crate::config::{Address, Style};
-use crate::signals::stop_signals;
+use crate::gateway::signals::stop_signals;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use weir_bridge::client::{Bootstrap, Client, Error, ErrorKind, Settings};

@@ -3,7 +3,7 @@
 use super::args::{HttpTarget, StatusArgs};
 use super::output::{Table, plain, print_folded, print_json};
 use super::{Failure, Outcome};
-use crate::units::{format_age, format_bytes, format_count};
+use crate::text::units::{format_age, format_bytes, format_count};
 use serde_json::{Value, json};
 use std::thread;
 use std::time::Duration;

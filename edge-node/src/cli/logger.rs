@@ -2,7 +2,7 @@
 //!
 //! Under systemd the journal stamps time and wants the level as a number in front (sd-daemon(3)).
 
-use crate::moment::format_time;
+use crate::text::moment::format_time;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use rustix::fs::fstat;
 use std::collections::BTreeMap;

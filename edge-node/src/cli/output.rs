@@ -1,7 +1,8 @@
 //! What commands print: tables for people, JSON for programs.
 
 use super::Failure;
-use crate::units::{format_bytes, format_count};
+use crate::text::units::format_bytes;
+pub use crate::text::{counted, lossy};
 use serde::Serialize;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -108,17 +109,6 @@ pub fn folded(text: &str, columns: usize) -> String {
         out += &format!("{indent}{line}\n");
     }
     out
-}
-
-/// Bytes as text, for people.
-pub fn lossy(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// What there is a number of: "1 partition", "2 partitions".
-pub fn counted(count: usize, what: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{} {what}{plural}", format_count(count as u64))
 }
 
 /// Tells a person on standard error. That it cannot be written, as on a full disk, is no failure of

@@ -2,7 +2,7 @@
 
 use super::args::records::Format;
 use super::output::lossy;
-use crate::moment::format_time;
+use crate::text::moment::format_time;
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -5,10 +5,10 @@ use super::log::Medium;
 use super::log::check::Findings;
 use super::output::{Progress, print, print_json};
 use super::{Failure, Outcome};
-use crate::backup::Backup;
-use crate::moment::format_time;
-use crate::store;
-use crate::units::format_bytes;
+use crate::storage;
+use crate::storage::backup::Backup;
+use crate::text::moment::format_time;
+use crate::text::units::format_bytes;
 use std::fs;
 use weir_core::node::renumber;
 use weir_core::types::NodeId;
@@ -25,7 +25,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         )));
     }
     let mut progress = Progress::new("restored", manifest.bytes());
-    let restored = store::restore::restore(&backup, &args.data, &mut |it| progress.add(it))?;
+    let restored = storage::restore::restore(&backup, &args.data, &mut |it| progress.add(it))?;
     drop(progress);
     let node = args.node.unwrap_or(manifest.node);
     let (path, bytes) = (restored.path.clone(), manifest.medium_bytes);
@@ -41,7 +41,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     let findings = renumbered.map_err(|error| {
         // It has no name that a gateway would look for.
         drop(fs::remove_file(&medium.path));
-        store::refusal(&error, &backup.folder)
+        storage::refusal(&error, &backup.folder)
     })?;
     restored.finish(node)?;
     if args.json {

@@ -5,7 +5,7 @@ use super::acls::acls;
 use super::args::{HttpTarget, Mirror, TopArgs};
 use super::group::time_lag;
 use super::output::{Table, folded, plain, print, print_folded, print_json, screen};
-use crate::units::{format_age, format_bytes, format_count};
+use crate::text::units::{format_age, format_bytes, format_count};
 use serde_json::Value;
 use std::fmt::Write;
 use std::io::IsTerminal;

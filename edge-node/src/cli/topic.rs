@@ -5,7 +5,7 @@ use super::configs::{self, Of};
 use super::connect::run;
 use super::output::{Table, print, print_json};
 use super::{Failure, Outcome};
-use crate::units::{config_value, format_count};
+use crate::text::units::{config_value, format_count};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use weir_bridge::client::{

@@ -6,7 +6,7 @@ use super::section::Section;
 use super::security::listen_tls;
 use std::time::Duration;
 use weir_bridge::mirror::{Route, StartAt};
-use weir_bridge::settings as bridge;
+use weir_bridge::mqtt::settings as bridge;
 
 pub fn mqtt(mut section: Section) -> bridge::Mqtt {
     let mut mqtt = bridge::Mqtt::default();

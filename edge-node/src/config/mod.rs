@@ -18,14 +18,15 @@ pub use address::{Address, Style};
 pub use cluster::{Cluster, Roles};
 pub use security::{Auth, Tls};
 
-use crate::units;
+use crate::text::units;
 use address::{KAFKA, LISTEN};
 use section::{Errors, Section, nearest};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::{Source, Table};
-use weir_bridge::{mirror, settings, text};
+use weir_bridge::mqtt::settings;
+use weir_bridge::{mirror, text};
 use weir_core::log::{Card, FLUSH_WINDOW, YEAR_SECONDS};
 use weir_core::metadata::configs;
 

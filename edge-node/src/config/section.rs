@@ -3,7 +3,7 @@
 
 use super::address::{Address, Style};
 use super::tree::{Kind, Source, Table, Value, reparse};
-use crate::units;
+use crate::text::units;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,8 +1,8 @@
 //! `access.copy` in the data directory: the users and ACLs once more, for a start that finds the
 //! metadata in the log damaged. [`AccessCopy`] has the format.
 
-use super::{PRIVATE_FILE, replace};
 use crate::driver::Handle;
+use crate::storage::{PRIVATE_FILE, replace};
 use log::warn;
 use smol::Timer;
 use smol::lock::Mutex;

@@ -9,8 +9,9 @@
 
 use super::inbox::Inbox;
 use super::page_cache::UnreadWrites;
-use super::reserve::{Extent, Reserve, is_full};
-use crate::store::read_up_to;
+use super::reserve::{Reserve, is_full};
+use crate::storage::Extent;
+use crate::storage::read_up_to;
 use log::{debug, error, info};
 use rustix::fs::{Advice, fadvise};
 use std::collections::VecDeque;

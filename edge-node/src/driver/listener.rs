@@ -2,7 +2,7 @@
 
 use super::socket::Socket;
 use super::{Route, Shared};
-use crate::stream::Stream;
+use crate::driver::stream::Stream;
 use async_net::TcpListener;
 use log::debug;
 use smol::{Async, LocalExecutor};

@@ -1,7 +1,7 @@
 //! Checks passwords for the node, and passes on changes of users and rights.
 
+use super::access_copy::AccessFile;
 use super::{Driver, Handle};
-use crate::store::AccessFile;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;

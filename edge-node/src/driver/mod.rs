@@ -6,6 +6,7 @@
 //! together. The disk has threads of its own, and so has the bridge, whose connections are in
 //! memory.
 
+mod access_copy;
 mod budget;
 mod clock;
 mod disk;
@@ -19,9 +20,10 @@ pub mod peer;
 mod reserve;
 mod shared;
 mod socket;
+pub mod stream;
 
+use crate::storage::Extent;
 pub use memory::Port;
-pub use reserve::Extent;
 
 use crate::config::Address;
 use async_channel::{Receiver, Sender};

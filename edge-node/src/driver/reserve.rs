@@ -7,7 +7,8 @@
 //!
 //! Why not the whole log at once: a user who only tries weir would lose 8 GiB of disk.
 
-use crate::store::free_bytes;
+use crate::storage::Extent;
+use crate::storage::free_bytes;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 use std::fs::File;
@@ -19,13 +20,6 @@ const SLOTS_AHEAD: u64 = 12;
 /// Of these, the slots that are kept for offsets and metadata when the disk is full. Each restart
 /// opens another.
 const SLOTS_KEPT: u64 = 8;
-
-/// The size of a log when every slot was written. Zeros: a block device, which has its room.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Extent {
-    pub slot_bytes: u64,
-    pub bytes: u64,
-}
 
 #[derive(Debug)]
 pub struct Reserve {

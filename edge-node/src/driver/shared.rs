@@ -5,7 +5,7 @@ use super::budget::Budget;
 use super::inbox::Inbox;
 use super::memory::Memory;
 use super::socket::Socket;
-use crate::memory::give_back;
+use crate::machine::memory::give_back;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;

@@ -14,7 +14,7 @@
 
 use super::Shared;
 use super::frames::{BadSize, FrameReader};
-use crate::stream::Stream;
+use crate::driver::stream::Stream;
 use bytes::{Buf, Bytes};
 use log::{debug, info, warn};
 use std::cell::{Cell, RefCell};

@@ -10,8 +10,8 @@ use weir_bridge::LocalNode;
 use weir_bridge::auth::Authority;
 use weir_bridge::client::Bootstrap;
 use weir_bridge::mirror::{self, Route};
+use weir_bridge::mqtt::settings;
 use weir_bridge::mqtt::{self, Mqtt};
-use weir_bridge::settings;
 use weir_bridge::tls::Acceptor;
 use weir_core::limits::Memory;
 
@@ -63,7 +63,7 @@ impl Bridge {
 
     fn start_mqtt(&self, settings: &settings::Mqtt, guard: mqtt::Guard) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
-        let memory = Memory::new(crate::memory::available());
+        let memory = Memory::new(crate::machine::memory::available());
         let settings = &settings::Mqtt { memory, ..settings.clone() };
         let started = Mqtt::start(settings, guard, port, authority, self.acceptor.clone());
         started.map_err(|error| error.0)

@@ -1,11 +1,11 @@
 //! Prints the addresses of a gateway that has started, and a command to try.
 
 use crate::config::Config;
-use crate::site;
-use crate::sockets::Sockets;
-use crate::store::Store;
+use crate::gateway::site;
+use crate::gateway::sockets::Sockets;
+use crate::storage::Store;
+use crate::text::units::format_bytes;
 use crate::tls;
-use crate::units::format_bytes;
 use async_net::TcpListener;
 use log::warn;
 use std::io::{self, Write};

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::driver::Driver;
-use crate::store;
+use crate::storage;
 use std::sync::Arc;
 use weir_bridge::auth::Authority;
 use weir_bridge::auth::files::{Files, Settings};
@@ -23,7 +23,7 @@ pub fn open(config: &Config) -> Result<Arc<Files>, String> {
 /// Creates the authority of all listeners. It lacks the site's users until the node has read them:
 /// Kafka and MQTT accept no client before that, and HTTP goes by `Node::access_state`.
 pub fn authority(files: &Arc<Files>) -> Result<Arc<Authority>, String> {
-    let key = store::random().map_err(|error| format!("cannot read random numbers: {error}"))?;
+    let key = storage::random().map_err(|error| format!("cannot read random numbers: {error}"))?;
     let authority = Authority::new(&key);
     authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
     authority.set_files(files.clone());

@@ -3,10 +3,10 @@
 //! named, and need a restart. Certificates, passwords and rights in files need none of this: they
 //! are used when they change.
 
-use crate::bridge::Bridge;
 use crate::config::Config;
-use crate::http::Guard;
-use crate::signals::hangups;
+use crate::gateway::bridge::Bridge;
+use crate::gateway::guard::Guard;
+use crate::gateway::signals::hangups;
 use log::{error, info, warn};
 use smol::io::AsyncReadExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -4,7 +4,7 @@
 use crate::config::{Address, Config, Roles};
 use crate::driver::Handle;
 use crate::driver::peer::{Keys, Settings, Times};
-use crate::sockets::{advertise, bind};
+use crate::gateway::sockets::{advertise, bind};
 use async_net::TcpListener;
 use log::warn;
 use sd_notify::NotifyState;

@@ -6,7 +6,7 @@
 
 use crate::cli::consume::at_time;
 use crate::cli::waiting::oldest_waiting;
-use crate::moment::Moment;
+use crate::text::moment::Moment;
 use smol::Timer;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,10 +4,10 @@
 use super::State;
 use super::request::Query;
 use super::response::{Response, json, text};
-use crate::backup::Manifest;
 use crate::driver::Handle;
-use crate::moment::Moment;
-use crate::store::{length, read_up_to};
+use crate::storage::backup::Manifest;
+use crate::storage::{length, read_up_to};
+use crate::text::moment::Moment;
 use weir_core::log::inspect::bytes_of;
 
 /// Of one answer, which is in memory.

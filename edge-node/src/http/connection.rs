@@ -6,7 +6,7 @@ use super::request::{self, Head, Query, Request};
 use super::response::{Response, json, redirect, text};
 use super::status::Status;
 use super::{State, backup, browse, events, export, metrics, operate, pages};
-use crate::stream::Stream;
+use crate::driver::stream::Stream;
 use futures_lite::{AsyncWriteExt, FutureExt};
 use smol::Timer;
 use std::io::{self, ErrorKind};

@@ -5,7 +5,7 @@ use super::State;
 use super::request::Query;
 use crate::cli::consume::{Offsets, at_time, partitions_of};
 use crate::cli::records::Printed;
-use crate::moment::Moment;
+use crate::text::moment::Moment;
 use smol::Timer;
 use smol::lock::MutexGuard;
 use std::ops::ControlFlow;

@@ -19,7 +19,6 @@ mod connection;
 mod connectors;
 mod events;
 mod export;
-mod guard;
 mod login;
 mod look;
 mod metrics;
@@ -34,12 +33,12 @@ mod status;
 mod users;
 
 pub use backup::PIECE_BYTES;
-pub use guard::Guard;
 pub use login::Door;
 pub use node::Node;
 
-use crate::bridge::Bridge;
-use crate::reload::Running;
+use crate::gateway::bridge::Bridge;
+use crate::gateway::guard::Guard;
+use crate::gateway::reload::Running;
 use async_net::TcpListener;
 use connection::Connection;
 use log::{debug, info};

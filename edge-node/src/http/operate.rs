@@ -11,7 +11,7 @@ use crate::cli::cluster::{self, drain, quorum};
 use crate::cli::configs::{self, Of};
 use crate::cli::group::{self, To, WHERE, delete_one, new_offsets};
 use crate::cli::said::Refusal;
-use crate::units::config_value;
+use crate::text::units::config_value;
 use serde_json::json;
 use smol::Timer;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
 //! Reads the heads of HTTP/1.1 requests. Bodies are forms; they come in one piece, with their
 //! length.
 
-use super::guard::Sender;
+use crate::gateway::guard::Sender;
 use futures_lite::{AsyncRead, AsyncReadExt};
 use std::io::{self, ErrorKind};
 use weir_bridge::client::escaped;

@@ -1,6 +1,8 @@
 //! The names and addresses of this machine: under which browsers reach it, and for which its
 //! certificate is good.
 
+pub mod memory;
+
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

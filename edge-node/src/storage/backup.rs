@@ -16,7 +16,7 @@
 //! Why one file for each slot: sticks are often formatted with FAT, where a file has 4 GiB at most
 //! and no holes.
 
-use crate::store::{self, read_up_to};
+use crate::storage::{self, read_up_to};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -89,7 +89,7 @@ impl Manifest {
             made_ms,
             node: node.id().0,
             gateways: node.gateways(),
-            store: store::store_name(&log.store()),
+            store: storage::store_name(&log.store()),
             slot_bytes: status.slot_bytes as u32,
             slots: status.slots,
             medium_bytes: medium_bytes.min(bytes_of(status.slot_bytes as u32, status.slots)),
@@ -201,8 +201,8 @@ impl Backup {
     /// Everything is there: says so, and deletes what only the backup before had.
     pub fn finish(&self) -> Result<(), String> {
         let text = serde_json::to_string(&self.manifest).map_err(|error| error.to_string())?;
-        store::sync_folder_of(&self.slots_folder().join("0"))
-            .and_then(|()| store::replace(&self.folder.join(MANIFEST), &text, 0o600))
+        storage::sync_folder_of(&self.slots_folder().join("0"))
+            .and_then(|()| storage::replace(&self.folder.join(MANIFEST), &text, 0o600))
             .map_err(|error| format!("cannot write to {}: {error}", self.folder.display()))?;
         let files = fs::read_dir(self.slots_folder()).into_iter().flatten().flatten();
         let known: Vec<PathBuf> = self.manifest.uses.iter().map(|one| self.path(one)).collect();

@@ -3,7 +3,7 @@
 
 use super::device::{self, Content};
 use super::{PRIVATE_FILE, advice, make_private, size};
-use crate::units::format_bytes;
+use crate::text::units::format_bytes;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

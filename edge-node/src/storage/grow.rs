@@ -5,7 +5,7 @@
 //! change.
 
 use super::{advice, device, folder_of, free_bytes, read};
-use crate::units::format_bytes;
+use crate::text::units::format_bytes;
 use log::{info, warn};
 use rustix::fs::statvfs;
 use std::fs::File;

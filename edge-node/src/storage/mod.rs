@@ -4,11 +4,11 @@
 //! lock           held by whoever uses the folder; nothing stands in it but that process's number
 //! flash.log      the log, unless flash.path says otherwise
 //! flash.log.new  a log whose format was cut short; started again at the next start
-//! access.copy    see `access_copy`
+//! access.copy    see `driver::access_copy`
 //! identity.toml, life.toml    see `kept`
 //! ```
 
-mod access_copy;
+pub mod backup;
 mod device;
 mod format;
 mod grow;
@@ -18,7 +18,6 @@ mod refusal;
 pub mod restore;
 mod size;
 
-pub use access_copy::AccessFile;
 pub use device::{length, read_up_to};
 pub use format::{Formatting, format};
 pub use kept::{Past, replace, store_name, sync_folder_of};
@@ -27,7 +26,6 @@ pub use refusal::refusal;
 pub use size::{flush_cap, free_bytes, has_room};
 
 use crate::config;
-use crate::driver::Extent;
 use log::warn;
 use refusal::advice;
 use rustix::fs::{FlockOperation, flock};
@@ -41,7 +39,14 @@ use weir_core::log::{OpenError, Start, Stats};
 use weir_core::node::History;
 
 /// The mode of files that hold records or credentials.
-const PRIVATE_FILE: u32 = 0o600;
+pub const PRIVATE_FILE: u32 = 0o600;
+
+/// The size of a log when every slot was written. Zeros: a block device, which has its room.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extent {
+    pub slot_bytes: u64,
+    pub bytes: u64,
+}
 
 /// An open data folder. It and its log are locked as long as this lives.
 #[derive(Debug)]

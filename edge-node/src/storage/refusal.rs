@@ -1,7 +1,7 @@
 //! Explains why a log cannot be opened, and what to do.
 
 use super::kept::IDENTITY;
-use crate::units::format_bytes;
+use crate::text::units::format_bytes;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use weir_core::log::OpenError;

@@ -2,7 +2,7 @@
 //! unfinished one, which no gateway opens.
 
 use super::{PRIVATE_FILE, advice, create_folder, has_room, kept, lock, new_name};
-use crate::backup::Backup;
+use crate::storage::backup::Backup;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,6 +1,6 @@
 //! Moments as people write them: how long ago, or a date and time in UTC.
 
-use crate::units::parse_duration;
+use crate::text::units::parse_duration;
 use std::time::{SystemTime, UNIX_EPOCH};
 use weir_bridge::calendar;
 

@@ -10,7 +10,7 @@
 //! gets another one. A gateway into which `ca.pem` and `ca.key` of another one were copied gets its
 //! certificate from that CA, so that the clients of a site need one file.
 
-use crate::store::replace;
+use crate::storage::replace;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,

@@ -11,8 +11,8 @@ use crate::cli::said::Refusal;
 use crate::cli::{Failure, Outcome};
 use serde::Serialize;
 use std::fmt;
-use weir_bridge::auth::files::KafkaTopics;
 use weir_bridge::client::Client;
+use weir_bridge::mqtt::KafkaTopics;
 use weir_bridge::mqtt::is_read_only;
 use weir_core::auth::{
     self, Decision, MqttAction, Operation, PLACEHOLDER, PatternType, Principal, ResourceType,

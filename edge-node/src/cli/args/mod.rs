@@ -384,7 +384,7 @@ pub struct FormatArgs {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    crate::units::parse_bytes(text).ok_or_else(|| "write a size as in 8GiB".to_string())
+    crate::text::units::parse_bytes(text).ok_or_else(|| "write a size as in 8GiB".to_string())
 }
 
 #[derive(Debug, Subcommand)]

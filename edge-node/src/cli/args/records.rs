@@ -1,7 +1,7 @@
 //! What can be said after `weir produce`, `weir consume` and `weir last`.
 
 use super::KafkaTarget;
-use crate::moment::Moment;
+use crate::text::moment::Moment;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 use weir_bridge::filter_is_valid;
@@ -129,5 +129,6 @@ fn filter(text: &str) -> Result<String, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    crate::units::parse_duration(text).ok_or_else(|| "write a duration as in 10min".to_string())
+    crate::text::units::parse_duration(text)
+        .ok_or_else(|| "write a duration as in 10min".to_string())
 }

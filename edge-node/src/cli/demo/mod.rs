@@ -164,7 +164,7 @@ async fn leave(
 
 /// Runs until it is done or a signal comes.
 async fn show_until_interrupted(show: impl Future<Output = ()>) -> Outcome {
-    let (signals, forward) = crate::signals::stop_signals()
+    let (signals, forward) = crate::gateway::signals::stop_signals()
         .map_err(|error| format!("cannot handle signals: {error}"))?;
     let interrupted = async {
         let _ = signals.recv().await;

@@ -1,7 +1,7 @@
 //! What the demo shows: a screen on a terminal, a line each second elsewhere.
 
 use super::World;
-use crate::units::{format_bytes, format_count};
+use crate::text::units::{format_bytes, format_count};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;

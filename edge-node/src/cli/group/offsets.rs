@@ -3,7 +3,7 @@
 
 use super::super::output::{Table, print, print_json};
 use super::super::{Failure, KafkaTarget, Outcome, connect::run};
-use crate::moment::Moment;
+use crate::text::moment::Moment;
 use serde::Serialize;
 use weir_bridge::client::{Broker, Client, CommittedOffset, EARLIEST, Error, LATEST};
 use weir_core::wire::share_group::{

@@ -3,7 +3,7 @@
 use super::Medium;
 use crate::cli::output::{print, print_json, tell};
 use crate::cli::{Failure, Outcome};
-use crate::units::{format_bytes, format_count};
+use crate::text::units::{format_bytes, format_count};
 use bytes::Bytes;
 use serde::Serialize;
 use std::io::{self, ErrorKind, IsTerminal};

@@ -5,9 +5,9 @@ pub mod check;
 use super::args::{FormatArgs, Log, LogArgs};
 use super::output::{Table, print, print_json};
 use super::{Failure, Outcome};
-use crate::moment::format_time;
-use crate::store::{self, Formatting};
-use crate::units::format_bytes;
+use crate::storage::{self, Formatting};
+use crate::text::moment::format_time;
+use crate::text::units::format_bytes;
 use bytes::Bytes;
 use std::fs::File;
 use std::path::PathBuf;
@@ -28,9 +28,9 @@ pub fn command(log: Log) -> Outcome {
 fn format(args: &FormatArgs) -> Outcome {
     let formatting =
         Formatting { bytes: args.bytes, slot_bytes: None, node: args.node, yes: args.yes };
-    let made = store::format(&args.path, &formatting)?;
+    let made = storage::format(&args.path, &formatting)?;
     let bytes = u64::from(made.slot_bytes) * u64::from(made.slots);
-    let name = store::store_name(&made.store);
+    let name = storage::store_name(&made.store);
     if args.json {
         return print_json(&serde_json::json!({
             "store": name, "slots": made.slots, "slot_bytes": made.slot_bytes,
@@ -64,20 +64,20 @@ impl Medium {
         };
         let open = || {
             let file = File::options().read(true).write(writes).open(&path)?;
-            let bytes = store::length(&file)?;
+            let bytes = storage::length(&file)?;
             Ok((file, bytes))
         };
         let (file, bytes) = open().map_err(|error: std::io::Error| {
             format!("cannot read {}: {error}. Name a data folder, or a flash log", path.display())
         })?;
-        store::claim(&file, &path)?;
+        storage::claim(&file, &path)?;
         Ok(Medium { path, file, bytes })
     }
 
     /// Beyond the end there are zeros: the log expects that of a medium that grows.
     pub fn read(&self, at: u64, len: u32) -> Option<Bytes> {
         let mut bytes = vec![0; len as usize];
-        match store::read_up_to(&self.file, &mut bytes, at) {
+        match storage::read_up_to(&self.file, &mut bytes, at) {
             Ok(_) => Some(bytes.into()),
             Err(error) => {
                 log::error!("reading {len} bytes at {at}: {error}");
@@ -97,7 +97,7 @@ impl Medium {
     }
 
     fn refusal(&self, error: &OpenError) -> Failure {
-        Failure::Failed(store::refusal(error, &self.path))
+        Failure::Failed(storage::refusal(error, &self.path))
     }
 }
 

@@ -5,7 +5,7 @@ use super::parts::{field, needed, table};
 use super::{Ask, Part, Parts};
 use crate::cli::group::{Listed, To, WHERE, described, listed, new_offsets, time_lag};
 use crate::cli::said::said;
-use crate::units::format_count;
+use crate::text::units::format_count;
 use maud::{Markup, html};
 use weir_bridge::client::escaped;
 use weir_core::node::{GroupStatus, MemberStatus, OffsetStatus};

@@ -20,7 +20,7 @@ use super::login::{Access, NO_STATUS};
 use super::request::{Head, Query};
 use super::response::{Response, html};
 use super::status::Look;
-use crate::units::format_age;
+use crate::text::units::format_age;
 use maud::{DOCTYPE, Markup, html as markup};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;

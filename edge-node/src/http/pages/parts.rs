@@ -1,7 +1,7 @@
 //! What pages are made of: tables, facts, forms and curves.
 
-use crate::moment::format_time;
-use crate::units::{format_age, format_count};
+use crate::text::moment::format_time;
+use crate::text::units::{format_age, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
 

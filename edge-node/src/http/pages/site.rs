@@ -8,7 +8,7 @@ use super::{Ask, Part, Parts};
 use crate::cli::cluster::partitions::Moving;
 use crate::cli::cluster::status::{Gateway, Status};
 use crate::cli::said::said;
-use crate::units::{format_age, format_bytes, format_count};
+use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use serde_json::Value;
 use std::time::Duration;

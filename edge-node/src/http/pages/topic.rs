@@ -4,10 +4,10 @@
 use super::super::look::{Look, Turn};
 use super::parts::{choice, curve, field, needed, table, time};
 use super::{Ask, Part, Parts};
+use crate::admin::readings::excerpt;
 use crate::cli::configs::{self, Of, Setting};
-use crate::cli::output::counted;
 use crate::cli::said::said;
-use crate::readings::excerpt;
+use crate::text::counted;
 use maud::{Markup, html};
 use std::collections::VecDeque;
 use weir_bridge::client::{OwnedRecord, Topic, escaped};

@@ -3,7 +3,7 @@
 use super::super::status::{Look, Status};
 use super::parts::{field, needed, rate, table};
 use super::{Ask, Part, Parts};
-use crate::units::{format_age, format_bytes, format_count};
+use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
 use weir_bridge::client::escaped;

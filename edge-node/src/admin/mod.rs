@@ -1,0 +1,3 @@
+//! The operations that the command line, the HTTP API and the console share.
+
+pub mod readings;

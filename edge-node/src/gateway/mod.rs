@@ -1,0 +1,11 @@
+//! The parts of a running gateway around its node: listeners, reloads, signals, and the threads of
+//! MQTT and the mirrors.
+
+pub mod bridge;
+pub mod guard;
+pub mod listening;
+pub mod logins;
+pub mod reload;
+pub mod signals;
+pub mod site;
+pub mod sockets;
