@@ -14,16 +14,16 @@ pub const ARM64: &str = "aarch64-unknown-linux-gnu";
 pub const ARMV7: &str = "armv7-unknown-linux-gnueabihf";
 pub const ARMV6: &str = "arm-unknown-linux-gnueabihf";
 
-/// Where `cross/build` leaves a target's release build.
+/// Where `cross/build --profile dist` leaves the binary that a target's package holds.
 pub fn built(target: &str) -> PathBuf {
-    root().join("target").join(target).join("release/weir")
+    root().join("target").join(target).join("dist/weir")
 }
 
 /// The arm64 build that `tests/run` names, or the release build; nothing where it cannot be made.
 pub fn arm64_binary(what: &str) -> Option<PathBuf> {
     let path = std::env::var_os("WEIR_BIN_ARM64").map_or_else(|| built(ARM64), PathBuf::from);
     if !path.exists() {
-        skipped(&format!("{what}: there is no {}; cross/build {ARM64} makes it", path.display()));
+        skipped(&format!("{what}: there is no {}; tests/run --boards builds it", path.display()));
         return None;
     }
     Some(path)

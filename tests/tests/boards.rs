@@ -29,13 +29,13 @@ fn weir_for_arm64() -> Option<&'static Path> {
         }
         let target = "aarch64-unknown-linux-gnu";
         let mut build = Command::new(root().join("cross/build"));
-        let built =
-            tools::run_for(build.arg(target).current_dir(root()), Duration::from_secs(2_400));
+        build.args([target, "--profile", "dist"]).current_dir(root());
+        let built = tools::run_for(&mut build, Duration::from_secs(2_400));
         if built.code != Some(0) {
             skipped(&format!("boards: weir cannot be built for arm64 here: {}", built.stderr));
             return None;
         }
-        Some(root().join("target").join(target).join("release/weir"))
+        Some(root().join("target").join(target).join("dist/weir"))
     });
     built.as_deref()
 }
