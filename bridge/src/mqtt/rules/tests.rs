@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::filter::filter_is_valid;
 
 fn rules(rules: &[(&str, &str, &str)]) -> Result<Rules, String> {
     let rule = rules

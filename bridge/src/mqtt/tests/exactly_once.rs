@@ -150,7 +150,7 @@ fn a_release_is_answered_only_when_it_is_durable() {
     let out = world.send(device, &publish(false, 4, "a", 1, "one"));
     assert_eq!(packets(&out), [(PUBREC, vec![0, 1])]);
     world.machine().steps_left = 1;
-    assert_eq!(world.send(device, &pubrel(1)), []);
+    assert_eq!(world.send(device, &pubrel(1)), b"");
     world.restart();
     let device = world.connection();
     let out = world.send(device, &connect(false, "dev", false));
@@ -200,7 +200,7 @@ fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
             // The first time nobody waits for the answer.
             world.delays().produce_requests = true;
             let device = world.connection();
-            assert_eq!(world.send(device, &connect(false, "dev", true)), []);
+            assert_eq!(world.send(device, &connect(false, "dev", true)), b"");
             world.close(device);
             world.delays().produce_requests = false;
         }

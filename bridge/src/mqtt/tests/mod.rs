@@ -96,7 +96,7 @@ fn nothing_is_acknowledged_before_the_flush() {
     let device = connected(&mut world, false, "d");
     world.send(device, &publish(false, 2, "a", 1, "opens the topic"));
     world.machine().holds_flushes = true;
-    assert_eq!(world.send(device, &publish(false, 2, "a", 1, "one")), []);
+    assert_eq!(world.send(device, &publish(false, 2, "a", 1, "one")), b"");
     world.machine().holds_flushes = false;
     assert_eq!(answers(&world.run(device)), [(PUBACK, 1)]);
 }
@@ -118,7 +118,7 @@ fn who_does_not_speak_mqtt_is_not_listened_to() {
     for bytes in [&b"G"[..], b"GET / HTTP/1.1", &[0x30], &[0xc0, 0], &[0x16, 3, 1]] {
         let mut world = World::new();
         let device = world.connection();
-        assert_eq!(world.send(device, bytes), []);
+        assert_eq!(world.send(device, bytes), b"");
         let has_ended = world.has_ended(device);
         assert_eq!(has_ended, bytes[0] >> 4 != 1, "{bytes:x?}");
     }
@@ -241,7 +241,7 @@ fn publishes_wait_while_the_storage_is_full_whatever_the_version() {
     for (v5, device) in devices {
         for (flags, id) in [(2, 1), (4, 2), (2, 3)] {
             let publish = publish(v5, flags, "a", id, &format!("{v5} {id}"));
-            assert_eq!(world.send(device, &publish), [], "a PUBACK would make it forget");
+            assert_eq!(world.send(device, &publish), b"", "a PUBACK would make it forget");
         }
     }
     // A session that is kept needs room, one that ends with its connection does not.

@@ -64,7 +64,7 @@ fn a_live_subscriber_does_not_wait_for_the_flush_at_qos_0_and_1() {
     world.send(device, &publish(false, 0, "b", 0, "opens the topic"));
     world.machine().holds_flushes = true;
     let bytes = [publish(false, 0, "a", 0, "0"), publish(false, 2, "a", 1, "1")];
-    assert_eq!(world.send(device, &bytes.concat()), [], "the PUBACK waits");
+    assert_eq!(world.send(device, &bytes.concat()), b"", "the PUBACK waits");
     assert_eq!(messages(&world.run(listener)).len(), 2);
 }
 

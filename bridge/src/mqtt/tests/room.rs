@@ -57,7 +57,7 @@ fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
     world.cut_power(2);
     world.passes(FAILOVER_SECONDS);
     (0..20).for_each(|number| world.send_only(first, &large(&away, number)));
-    assert_eq!(world.send(first, &[0xc0, 0]), [], "its packets are taken in order");
+    assert_eq!(world.send(first, &[0xc0, 0]), b"", "its packets are taken in order");
     assert!(world.unsent_bytes(first) > 0, "the gateway has stopped reading");
     left.into_iter().for_each(|device| world.close(device));
     let second = connected_at(&mut world, 0, "second");

@@ -87,7 +87,7 @@ fn a_filter_is_remembered_before_it_is_subscribed_to() {
     let broker = world.broker();
     world.request(broker, &[]);
     world.machine().steps_left = 1;
-    assert_eq!(world.send(broker, &packet(0x20, &[&[0, 0]])), []);
+    assert_eq!(world.send(broker, &packet(0x20, &[&[0, 0]])), b"");
 }
 
 #[test]

@@ -157,7 +157,7 @@ fn a_session_gets_what_it_missed_in_order_also_over_a_restart() {
         ];
         assert_eq!(got, wanted, "restart {restart}");
         let acks: Vec<u8> = (1..5).flat_map(puback).collect();
-        assert_eq!(world.send(listener, &acks), []);
+        assert_eq!(world.send(listener, &acks), b"");
         let device = connected(&mut world, false, "device");
         let out = world.send(device, &publish(false, 2, "a", 9, "new"));
         assert_eq!(packets(&out), [(PUBACK, vec![0, 9])]);

@@ -42,12 +42,12 @@ fn whoever_subscribes_to_sys_gets_all_figures_at_once_and_each_ten_seconds() {
     }
     assert!(value("load/bytes/received/15min").is_some());
     world.passes(9);
-    assert_eq!(world.run(exporter), []);
+    assert_eq!(world.run(exporter), b"");
     world.passes(2);
     let again = messages(&world.run(exporter));
     assert_eq!(again.len(), first.len());
     assert!(again.iter().all(|(flags, ..)| *flags == 0), "no longer retained: {again:?}");
-    assert_eq!(world.run(all), [], "# is not for topics that begin with $");
+    assert_eq!(world.run(all), b"", "# is not for topics that begin with $");
     assert_eq!(world.payloads(), [""; 0], "nothing of it is in the log");
 }
 
@@ -84,7 +84,7 @@ fn clients_cannot_publish_below_sys() {
         world.send(listener, &subscribe(false, 9, "$SYS/#", 2));
         let device = connected(&mut world, v5, "device");
         let topic = "$SYS/broker/uptime";
-        assert_eq!(world.send(device, &publish(v5, 0, topic, 0, "lie")), []);
+        assert_eq!(world.send(device, &publish(v5, 0, topic, 0, "lie")), b"");
         let reason: &[u8] = if v5 { &[0x87] } else { &[] };
         for (flags, answer) in [(2, 0x40), (4, 0x50)] {
             let out = world.send(device, &publish(v5, flags | 1, topic, 7, "lie"));
