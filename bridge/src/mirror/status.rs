@@ -6,11 +6,13 @@ use serde::{Deserialize, Serialize};
 
 /// A snapshot of every route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Status {
     pub routes: Vec<RouteStatus>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RouteStatus {
     pub name: String,
     pub state: State,
@@ -22,14 +24,10 @@ pub struct RouteStatus {
     pub transactional_id: String,
     pub priority: i32,
     /// What the route is for, as its section says.
-    #[serde(default)]
     pub topics: Vec<String>,
-    #[serde(default)]
     pub prefix: String,
-    #[serde(default)]
     pub transactional: bool,
     /// Whom the target knows the route as, if it logs in by name.
-    #[serde(default)]
     pub username: Option<String>,
     pub partitions: Vec<PartitionStatus>,
     /// Since the start of the process.
@@ -49,21 +47,18 @@ pub struct RouteStatus {
     /// The sum over the partitions.
     pub lag: i64,
     /// About how many bytes the source has of what waits.
-    #[serde(default)]
     pub bytes_waiting: u64,
     /// The age of the oldest record that waits, by its timestamp.
-    #[serde(default)]
     pub oldest_waiting_ms: Option<u64>,
     /// Topics that the target does not take at this moment. The others go on.
-    #[serde(default)]
     pub refused: Vec<RefusedTopic>,
     /// Routes that send some of the same topics to the same target: their records are sent twice.
-    #[serde(default)]
     pub overlaps: Vec<String>,
     pub last_error: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RefusedTopic {
     pub topic: String,
     pub reason: String,
@@ -87,6 +82,7 @@ pub enum State {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PartitionStatus {
     pub topic: String,
     pub partition: i32,
@@ -99,9 +95,7 @@ pub struct PartitionStatus {
     /// The offset on the target after the last record that was mirrored; -1 before the first one.
     pub target_offset: i64,
     pub gaps: u64,
-    #[serde(default)]
     pub bytes_waiting: u64,
-    #[serde(default)]
     pub oldest_waiting_ms: Option<u64>,
     pub last_error: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! What the MQTT side is doing: counters that its thread writes and anyone may read.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use std::time::Duration;
 const BUCKETS: usize = 20;
 
 /// The state of the MQTT side at one moment.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Status {
     pub connections: u64,
     /// Connections since the start.
@@ -75,7 +76,8 @@ pub struct ClientStatus {
 }
 
 /// A subscriber that has not got everything yet.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Behind {
     pub client_id: String,
     /// It is behind because it is slow; else because it is away.
@@ -85,7 +87,8 @@ pub struct Behind {
 }
 
 /// The messages that a session has lost since the gateway started.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Missed {
     pub client_id: String,
     /// Not all of them were for it.
@@ -93,7 +96,8 @@ pub struct Missed {
 }
 
 /// Durations in doubling buckets.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Histogram {
     /// Upper ends in microseconds; the last bucket has none, so there is one count more.
     pub le_micros: Vec<u64>,
@@ -102,7 +106,8 @@ pub struct Histogram {
 }
 
 /// One `[[mqtt.source]]`.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SourceStatus {
     pub name: String,
     pub url: String,

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use core::fmt::Write;
 
 /// Counters and levels for status, console and metrics.
-#[derive(Clone, Debug, Default, serde::Serialize)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Stats {
     /// The number of the last commit group on flash. It never goes back, not even at a start.
     #[serde(skip)]
@@ -79,7 +80,8 @@ pub struct Stats {
     pub scrub: ScrubStats,
 }
 
-#[derive(Clone, Copy, Debug, Default, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct CompactionStats {
     /// Compactions of a partition that came to their end and got further.
     pub jobs: u64,
@@ -92,7 +94,8 @@ pub struct CompactionStats {
 }
 
 /// What the index takes in memory.
-#[derive(Clone, Copy, Debug, Default, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct IndexStats {
     /// Which slots hold what of each partition: 16 to 24 bytes each. All of it is in memory.
     pub runs: u64,
@@ -106,7 +109,7 @@ pub struct IndexStats {
     pub extents_bytes_max: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pressure {
     #[default]
@@ -140,7 +143,8 @@ pub struct ScrubPlan {
     pub quarantine_unreadable: bool,
 }
 
-#[derive(Clone, Debug, Default, serde::Serialize)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct ScrubStats {
     pub passes: u64,
     /// The slot that comes next.
@@ -212,14 +216,15 @@ impl core::fmt::Display for Damage {
 pub const YEAR_SECONDS: u64 = 31_557_600;
 
 /// What the card's maker states, and how long it should last, in time that the gateway runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Card {
     pub endurance_bytes: u64,
     pub wanted_seconds: u64,
 }
 
 /// Counters over the life of the medium, which the owner keeps over restarts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Life {
     /// Time that the log was open.
     pub seconds: u64,

@@ -11,10 +11,11 @@ use crate::wire::ApiKey;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Everything that console, metrics and command line show.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Status {
     pub node: i32,
     /// Kafka's form of a cluster id: 22 characters of URL-safe base64. Empty before the start is
@@ -46,7 +47,7 @@ pub struct Status {
 }
 
 /// How far a node has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// The log reads headers, the checkpoint and the tails.
@@ -63,7 +64,8 @@ pub enum Phase {
     Fenced,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TopicStatus {
     pub name: String,
     /// Kafka's form of a topic id: 22 characters of URL-safe base64.
@@ -74,7 +76,8 @@ pub struct TopicStatus {
     pub partitions: Vec<PartitionStatus>,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PartitionStatus {
     /// The partition's number in the flash log, as `weir log dump` shows it.
     pub number: u32,
@@ -85,7 +88,8 @@ pub struct PartitionStatus {
     pub bytes: u64,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct GroupStatus {
     pub id: String,
     /// Kafka's name of the state: Empty, PreparingRebalance, CompletingRebalance, Stable; of a
@@ -99,14 +103,16 @@ pub struct GroupStatus {
     pub offsets: Vec<OffsetStatus>,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MemberStatus {
     pub member_id: String,
     pub group_instance_id: Option<String>,
     pub client_id: String,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct OffsetStatus {
     pub topic: String,
     pub partition: i32,
@@ -118,7 +124,8 @@ pub struct OffsetStatus {
     pub oldest_waiting_ms: Option<u64>,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ConnectionStatus {
     pub id: u64,
     pub client_id: String,
@@ -128,7 +135,8 @@ pub struct ConnectionStatus {
     pub requests_waiting: u64,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ApiStatus {
     /// Kafka's name of the API, as `Produce`.
     pub api: String,
