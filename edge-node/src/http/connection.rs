@@ -5,7 +5,7 @@ use super::proxy::Ends;
 use super::request::{self, Head, Query, Request};
 use super::response::{Response, json, redirect, text};
 use super::status::Status;
-use super::{State, backup, browse, events, export, metrics, operate, pages};
+use super::{State, backup, browse, console, events, export, metrics, operate};
 use crate::driver::stream::Stream;
 use futures_lite::{AsyncWriteExt, FutureExt};
 use smol::Timer;
@@ -112,7 +112,7 @@ impl Connection<'_> {
             "/healthz" => return Err(healthy(self.state).await),
             "/readyz" if is_local => return Err(ready(self.state).await),
             path => {
-                if let Some(file) = pages::file(path) {
+                if let Some(file) = console::file(path) {
                     return Err(file);
                 }
             }
@@ -156,7 +156,7 @@ impl Connection<'_> {
                 None => backup::get(state, piece, &head.query).await,
             },
             ("GET" | "HEAD", _) => {
-                if let Some(page) = pages::page(state, access, path, &head.query).await {
+                if let Some(page) = console::page(state, access, path, &head.query).await {
                     return page;
                 }
                 // These are authorized by topic.
@@ -174,7 +174,7 @@ impl Connection<'_> {
                 (None, true) => operate::post(state, access, path, &head.all()).await,
                 (None, false) => match operate::form(state, access, head).await {
                     Ok(address) => redirect(&address),
-                    Err(refused) => pages::refused(state, access, head, &refused).await,
+                    Err(refused) => console::refused(state, access, head, &refused).await,
                 },
             },
             _ => text(405, "only GET, HEAD and POST are served here\n"),

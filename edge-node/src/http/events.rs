@@ -7,7 +7,7 @@
 use super::connection::Connection;
 use super::request::Head;
 use super::response::text;
-use super::{State, pages};
+use super::{State, console};
 use futures_lite::FutureExt;
 use smol::Timer;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -46,9 +46,9 @@ pub async fn send(connection: &mut Connection<'_>, page: &str, head: &Head) -> i
     let _watched = Watched(state);
     connection.write(HEAD).await?;
     let (mut sent, mut memory, mut said_at) =
-        (Vec::new(), pages::Memory::of_stream(), Instant::now());
+        (Vec::new(), console::Memory::of_stream(), Instant::now());
     while let Ok(access) = connection.admit(head).await {
-        let parts = pages::parts(state, &access, page, &head.query, &mut memory).await;
+        let parts = console::parts(state, &access, page, &head.query, &mut memory).await;
         let changed = changed(&parts, &mut sent);
         if !changed.is_empty() {
             let event = serde_json::to_string(&changed).unwrap_or_default();

@@ -11,7 +11,7 @@
 //! or from this machine: elsewhere everybody on the way could read them. Does not know bearer
 //! tokens.
 
-use super::pages;
+use super::console;
 use super::proxy::Ends;
 use super::request::Head;
 use super::response::{Response, redirect, text};
@@ -169,9 +169,9 @@ pub async fn check(
     }
     match (&*head.path, &principal) {
         ("/login", Principal::User(user)) => Err(begun(authority, visitor, head, user, now)),
-        ("/login", _) => Err(pages::answer(200, door.page(head, is_private, ""))),
+        ("/login", _) => Err(console::answer(200, door.page(head, is_private, ""))),
         ("/logout", _) => {
-            let page = pages::answer(200, door.page(head, is_private, "You are logged out."));
+            let page = console::answer(200, door.page(head, is_private, "You are logged out."));
             Err(page.with(&set_cookie(visitor, head, "", 0)))
         }
         _ => Ok(Access { rights, principal, host, is_private }),
@@ -182,7 +182,7 @@ impl Door {
     /// Browsers get a page to log in with, tools the question that they know.
     fn question(&self, head: &Head, is_private: bool, said: &str) -> Response {
         match head.is_browser {
-            true => pages::answer(401, self.page(head, is_private, said)),
+            true => console::answer(401, self.page(head, is_private, said)),
             false => text(401, "log in with a name and a password, as by curl -u NAME\n")
                 .with("WWW-Authenticate: Basic realm=\"weir\", charset=\"UTF-8\""),
         }
@@ -191,8 +191,8 @@ impl Door {
     /// Where a password could be read on its way, the page says where to log in instead.
     fn page(&self, head: &Head, is_private: bool, said: &str) -> String {
         match is_private {
-            true => pages::login(said),
-            false => pages::login_elsewhere(&head.sender.host, self.tls_port),
+            true => console::login(said),
+            false => console::login_elsewhere(&head.sender.host, self.tls_port),
         }
     }
 }

@@ -28,8 +28,8 @@ use weir_core::node::Phase;
 
 /// What every browser may have: it says nothing of the gateway.
 const FILES: [(&str, &str, &str); 2] = [
-    ("/console.css", "text/css; charset=utf-8", include_str!("../console/console.css")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("../console/console.js")),
+    ("/console.css", "text/css; charset=utf-8", include_str!("console.css")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("console.js")),
 ];
 /// Nothing from outside, and no script inside a page: text of a device stays text.
 const POLICY: &str = "Content-Security-Policy: default-src 'self'; img-src data:; \
