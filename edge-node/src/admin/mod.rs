@@ -1,3 +1,20 @@
 //! The operations that the command line, the HTTP API and the console share.
+//!
+//! An operation takes a Kafka client and a typed request, and returns a typed result or an
+//! [`Error`]. It prints nothing and knows nothing about flags, routes or pages: callers parse the
+//! input, call the operation and render the result. The serialized form of a result is the JSON
+//! that `--json` and the API publish, so its field names must not change.
 
+pub mod acls;
+pub mod cluster;
+pub mod configs;
+mod error;
+pub mod groups;
+pub mod partitions;
+pub mod quorum;
 pub mod readings;
+pub mod records;
+pub mod topics;
+pub mod users;
+
+pub use error::{Error, Result};

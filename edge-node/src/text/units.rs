@@ -1,8 +1,8 @@
-//! Sizes and durations as people write them: "8GiB", "30s".
+//! Parses and formats sizes and durations, such as "8GiB" and "30s".
 
 use std::time::Duration;
 
-/// A letter alone is a binary unit, as for systemd and `df -h`.
+/// A single letter is a binary unit, as in systemd and `df -h`.
 const SIZES: [(&str, u64); 13] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
@@ -30,13 +30,13 @@ const DURATIONS: [(&str, u64); 7] = [
     ("d", 86_400_000_000),
 ];
 
-/// "8GiB", "1.5 MiB", "4096". `None` when it is none of these.
+/// Parses a size such as "8GiB", "1.5 MiB" or "4096".
 pub fn parse_bytes(text: &str) -> Option<u64> {
     parse(text, &SIZES, 1)
 }
 
-/// "800us", "500ms", "30s", "10min", "2h", "7d". A bare number is refused: nobody could know its
-/// unit.
+/// Parses a duration such as "800us", "500ms", "30s", "10min", "2h" or "7d". A number without a
+/// unit is rejected as ambiguous.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     if text.trim().chars().all(|c| c.is_ascii_digit()) {
         return None;
@@ -44,8 +44,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     parse(text, &DURATIONS, 0).map(Duration::from_micros)
 }
 
-/// A value for one of Kafka's configs, which are numbers of milliseconds and bytes: `7d` and `1GiB`
-/// become such numbers, anything else stays as it is.
+/// Converts a value such as `7d` or `1GiB` to the milliseconds or bytes that a Kafka config
+/// expects. Any other value is returned unchanged.
 pub fn config_value(name: &str, text: &str) -> String {
     let is_number = text.parse::<i64>().is_ok();
     let number = match name {
@@ -74,7 +74,7 @@ fn parse(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
     (value.is_finite() && value < u64::MAX as f64).then_some(value as u64)
 }
 
-/// 1.4 GiB, 312 KiB, 17 B.
+/// Formats a size: 1.4 GiB, 312 KiB, 17 B.
 pub fn format_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {
@@ -87,7 +87,7 @@ pub fn format_bytes(bytes: u64) -> String {
     format!("{value:.1} TiB")
 }
 
-/// How long ago something was: 12 s, 5 min, 3 h, 2 d.
+/// Formats an age: 12 s, 5 min, 3 h, 2 d.
 pub fn format_age(age: Duration) -> String {
     let seconds = age.as_secs();
     match seconds {
@@ -98,7 +98,16 @@ pub fn format_age(age: Duration) -> String {
     }
 }
 
-/// 1,234,567.
+/// Formats the lag of a group as a time: "0 s" if it has caught up, "-" if the time is unknown.
+pub fn format_time_lag(lag: i64, oldest_waiting_ms: Option<u64>) -> String {
+    match oldest_waiting_ms {
+        _ if lag <= 0 => "0 s".into(),
+        Some(age) => format_age(Duration::from_millis(age)),
+        None => "-".into(),
+    }
+}
+
+/// Formats a number with thousands separators: 1,234,567.
 pub fn format_count(count: u64) -> String {
     let digits = count.to_string();
     let mut out = String::new();
