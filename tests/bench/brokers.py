@@ -1,4 +1,4 @@
-"""Brokers that the benchmarks start: Weir and its peers, each in a folder of its own, ended by process id."""
+"""Starts Weir and the brokers it is compared with, each in its own directory, and stops them by process id."""
 import json
 import os
 import pathlib

@@ -1,4 +1,4 @@
-"""The cases of the benchmarks: what is asked of which broker, and which figures come of it."""
+"""The benchmark cases: the workload for each broker, and the figures that it produces."""
 import functools
 import os
 import pathlib

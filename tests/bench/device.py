@@ -1,4 +1,4 @@
-"""What reaches the device: writes, flushes and bytes of an ext4 file system on a loop device of its own."""
+"""Counts the writes, flushes and bytes that reach the device, using ext4 on a dedicated loop device."""
 import mmap
 import os
 import pathlib

@@ -1,4 +1,4 @@
-"""What the flash log does besides appending: cleaning, key compaction, reading scattered partitions, starting large."""
+"""Benchmarks of the flash log: cleaning, key compaction, reading scattered partitions, and opening a large log."""
 import json
 import pathlib
 import resource

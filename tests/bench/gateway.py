@@ -1,4 +1,4 @@
-"""What a gateway meets besides speed: ten thousand devices, slow ones, large messages, TLS, many partitions."""
+"""Benchmarks with ten thousand devices, slow subscribers, large messages, TLS and many partitions."""
 import resource
 import subprocess
 import time

@@ -1,4 +1,4 @@
-"""How many instructions the node takes on ARM64: what a virtual PC's time does not show, and what does not vary."""
+"""Counts the instructions that the node executes on ARM64. Unlike timings on a virtual PC, the counts do not vary."""
 import functools
 import os
 import re

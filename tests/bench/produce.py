@@ -1,4 +1,4 @@
-"""One Produce or Fetch request over many partitions, as bytes: of known size, which no client library makes."""
+"""Encodes Produce and Fetch requests of an exact size over many partitions, which client libraries cannot do."""
 import os
 import socket
 import struct

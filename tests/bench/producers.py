@@ -1,4 +1,4 @@
-"""Kafka producers at full speed. One broker takes all shapes of a case in turn, each after a warm-up of its own size."""
+"""Kafka producers at full speed. One broker runs all variants of a case in turn, each after its own warm-up."""
 import time
 
 import device

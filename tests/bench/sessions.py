@@ -1,4 +1,4 @@
-"""MQTT sessions whose clients are away: what they cost in memory, on flash and in flushes."""
+"""Measures the memory, flash space and flushes that offline MQTT sessions use."""
 import time
 
 from brokers import Weir

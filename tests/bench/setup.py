@@ -1,4 +1,4 @@
-"""Builds what the benchmarks need: the load generators, the sync delay, and the peers from their registries."""
+"""Builds the load generators and the sync delay, and installs the other brokers from their registries."""
 import os
 import shutil
 import subprocess

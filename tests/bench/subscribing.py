@@ -1,4 +1,4 @@
-"""What a subscription costs: among many retained messages, and as one of many in a persistent session."""
+"""Measures the cost of subscribing when there are many retained messages, or many subscriptions in one session."""
 import socket
 import statistics
 import time

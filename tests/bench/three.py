@@ -1,4 +1,4 @@
-"""Sites of three gateways and of three Kafka nodes: what replication costs, and how long a failed leader is missed."""
+"""Compares three gateways with three Kafka nodes: the cost of replication, and the time to replace a failed leader."""
 import concurrent.futures
 import json
 import re

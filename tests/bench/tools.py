@@ -1,4 +1,4 @@
-"""Loads that the cases put on a broker, and what they cost it."""
+"""Runs workloads against a broker and measures the resources that it uses."""
 import json
 import os
 import subprocess

@@ -1,7 +1,11 @@
 #!/usr/bin/env python3
-"""What transactions of one record cost a broker, one at a time and 50 at a time:
-transactions.py BOOTSTRAP PID [HTTP]. HTTP is a gateway's console, which counts flushes. The topic "figures" has to be
-there, with one partition. Needs confluent-kafka."""
+"""Measures the cost of single-record transactions, one at a time and 50 at a time.
+
+    transactions.py BOOTSTRAP PID [HTTP]
+
+HTTP is a gateway's HTTP address, which is used to count flushes. The topic "figures" must exist and have one
+partition. Needs confluent-kafka.
+"""
 import sys
 import threading
 import time

@@ -1,7 +1,7 @@
-//! `weir-boot-test`: boots an image for boards in QEMU, publishes over MQTT and Kafka, reads over
-//! Kafka, pulls the plug, and does so again with what the disk has kept, many times.
+//! `weir-boot-test`: boots a card image in QEMU, publishes over MQTT and Kafka, consumes over Kafka
+//! and cuts the power. It then repeats this many times on the disk that the cut left behind.
 //!
-//! `weir_tests::board` does the work.
+//! The implementation is in `weir_tests::board`.
 
 #![allow(clippy::unwrap_used)]
 

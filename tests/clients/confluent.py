@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""librdkafka through confluent-kafka: confluent.py SCENARIO BOOTSTRAP TOPIC. Exits 0 when every fact holds."""
+"""librdkafka through confluent-kafka: confluent.py SCENARIO BOOTSTRAP TOPIC. Exits 0 if all assertions pass."""
 import sys
 import time
 

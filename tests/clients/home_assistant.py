@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Does with paho what Home Assistant and its devices do: home_assistant.py PORT DEVICES.
+"""Imitates Home Assistant and its devices with Paho: home_assistant.py PORT DEVICES.
 
-Devices keep their configuration as retained messages. Home Assistant finds them, subscribes to the
-topics of all, and says "online"; whoever hears that tells its state.
+Devices publish their configuration as retained messages. Home Assistant discovers them, subscribes to their
+topics and publishes "online". Each device then publishes its state.
 """
 import json
 import sys

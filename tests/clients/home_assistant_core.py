@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Runs Home Assistant's core with its MQTT integration and one automation: home_assistant_core.py FOLDER PORT HTTP_PORT.
+"""Runs Home Assistant's core with its MQTT integration and one automation.
 
-Nothing else of it is loaded, so that it speaks to the broker alone. The automation tells the state of a sensor that
-was discovered: `told/boiler`.
+    home_assistant_core.py FOLDER PORT HTTP_PORT
+
+No other integration is loaded, so it connects only to the broker. The automation publishes the state of a
+discovered sensor to `told/boiler`.
 """
 import asyncio
 import json

@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
-"""kafka-python and aiokafka: kafka_python.py SCENARIO BOOTSTRAP TOPIC. Exits 0 when every fact holds.
-Scenario `site NAME PARTITIONS PER_SECOND` is a producer with a ledger, as in site.py."""
+"""kafka-python and aiokafka: kafka_python.py SCENARIO BOOTSTRAP TOPIC. Exits 0 if all assertions pass.
+
+The scenario `site NAME PARTITIONS PER_SECOND` is a producer with a ledger, as in site.py.
+"""
 import asyncio
 import os
 import sys

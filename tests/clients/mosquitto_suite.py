@@ -2,12 +2,12 @@
 
     mosquitto_suite.py WEIR SUITE SCRIPT PORT...
 
-WEIR is the binary, SUITE the folder `test` of Mosquitto's source. The script runs in the current
-folder, which should be empty. Where it starts `mosquitto`, this starts a gateway with those settings
-of the script's configuration that a gateway has, too. The exit code is the script's.
+WEIR is the binary, and SUITE is the `test` directory of Mosquitto's source. The script runs in the current
+directory, which should be empty. When it tries to start `mosquitto`, a gateway is started instead, with those of
+the script's settings that Weir supports. The exit code is the script's.
 
-The scripts compare whole packets byte by byte. Where MQTT leaves a broker a choice, other bytes
-that say the same are taken here: see `says`.
+The scripts compare whole packets byte by byte. Where MQTT gives the broker a choice, equivalent encodings are
+also accepted: see `says`.
 """
 
 import importlib.abc

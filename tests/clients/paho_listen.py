@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Listens with paho, QoS 2 and a session that lasts: paho_listen.py PORT VERSION COUNT.
+"""Subscribes with Paho, using QoS 2 and a persistent session: paho_listen.py PORT VERSION COUNT.
 
-Prints "ready" when it is subscribed. Exits 0 when it had the numbers from 0 to COUNT once each and in order,
-whatever became of its connection meanwhile.
+Prints "ready" once it has subscribed. Exits 0 after receiving the numbers from 0 to COUNT exactly once and in
+order, even if its connection was interrupted.
 """
 import queue
 import sys

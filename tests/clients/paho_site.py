@@ -1,6 +1,9 @@
 #!/usr/bin/env python3
-"""A device of a site with a ledger: paho_site.py HOST:PORT,... TOPIC PER_SECOND. Publishes numbers with QoS 1 until
-its input is closed; when its gateway is lost it goes on at another, and sends again what nobody has confirmed."""
+"""An MQTT device that keeps a ledger: paho_site.py HOST:PORT,... TOPIC PER_SECOND.
+
+Publishes numbers with QoS 1 until its input is closed. If its gateway fails, it connects to another one and
+resends its unacknowledged messages.
+"""
 import os
 import queue
 import sys

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Subscribes with paho: paho_subscribe.py PORT VERSION. Exits 0 when everything came as it should."""
+"""Subscribes with Paho: paho_subscribe.py PORT VERSION. Exits 0 if all messages arrived as expected."""
 import queue
 import sys
 

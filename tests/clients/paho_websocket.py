@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Publishes and receives with paho over WebSocket: paho_websocket.py PORT VERSION.
+"""Publishes and receives with Paho over WebSocket: paho_websocket.py PORT VERSION.
 
-Payloads have lengths on either side of those at which a frame's head grows. Exits 0 when each message came back whole.
+Payload sizes lie on both sides of the points at which the frame header grows. Exits 0 if every message came back
+intact.
 """
 import sys
 import threading

@@ -1,6 +1,9 @@
 #!/usr/bin/env python3
-"""What clients leave in a store, and what they find there: released.py fill BOOTSTRAP MQTT_PORT TURN,
-released.py read BOOTSTRAP. The second prints everything as JSON."""
+"""Fills a store through real clients, or reads it back and prints its contents as JSON.
+
+    released.py fill BOOTSTRAP MQTT_PORT TURN
+    released.py read BOOTSTRAP
+"""
 import hashlib
 import json
 import os

@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
-"""Clients of a site that keep ledgers: site.py SCENARIO BOOTSTRAP TOPIC ARG... Each line of output is
-an event, told at once. Whoever goes on does so until its input is closed."""
+"""Clients of a site that keep ledgers: site.py SCENARIO BOOTSTRAP TOPIC ARG...
+
+Each event is printed immediately, on a line of its own. Long-running scenarios stop when their input is closed.
+"""
 import os
 import sys
 import threading

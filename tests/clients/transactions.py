@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Transactions of librdkafka and kafka-python: transactions.py SCENARIO BOOTSTRAP TOPIC. Exits 0 when every fact holds."""
+"""Transactions with librdkafka and kafka-python: transactions.py SCENARIO BOOTSTRAP TOPIC.
+
+Exits 0 if all assertions pass.
+"""
 import random
 import sys
 import time

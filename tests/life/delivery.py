@@ -1,7 +1,7 @@
-"""The model of MQTT delivery: which session is owed which message, and what it has received.
+"""The model of MQTT delivery: the messages that each session must receive, and those that it has received.
 
-A `Session` is the broker's side. It is part of the history, so a restore rolls it back. A
-`Receiver` is the client's side, which remembers what has arrived in any history.
+A `Session` is the broker's side. It is part of the history, so a restore rolls it back. A `Receiver` is the
+client's side, which remembers what has arrived in any history.
 """
 
 from collections import deque

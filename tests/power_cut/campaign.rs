@@ -1,4 +1,4 @@
-//! One recording, many images, and the certificate.
+//! Builds many disk images from one recording, checks each, and reports the result.
 
 use crate::Options;
 use crate::check::{self, Breach, Expected, Verdict, gateway};

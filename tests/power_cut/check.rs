@@ -1,4 +1,4 @@
-//! Starts weir on an image and holds what it has against the ledgers.
+//! Starts Weir on a disk image and compares its contents with the clients' ledgers.
 
 use crate::device::{DataLocation, Device, Shared, lock};
 use crate::load;

@@ -1,5 +1,5 @@
-//! The images that a power cut may leave of a recording: everything up to a flush, and what the cut
-//! has left of the writes after it.
+//! Builds the disk images that a power cut could leave: all recorded writes up to a flush, and some
+//! of the writes after it.
 
 use crate::disk::{Event, Pages};
 use weir_core::rng::Rng;

@@ -1,9 +1,9 @@
-//! The recorded disk as a block device: a file system in user space with one file, a loop device
-//! on that file, ext4 on the loop device.
+//! Exposes the recorded disk as a block device: a FUSE file system with one file, a loop device on
+//! that file, and ext4 on the loop device.
 //!
-//! This process serves the file, so it must never itself touch what is mounted from it: killed in
-//! the middle of such a call it would wait for its own answer for ever. Everything on the mounts is
-//! done by children.
+//! This process serves the file, so it must never access the mounted file system itself. If it were
+//! killed during such a call, it would wait forever for its own response. Child processes perform
+//! all operations on the mounts.
 
 use crate::disk::Disk;
 use fuser::{

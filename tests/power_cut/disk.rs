@@ -1,5 +1,4 @@
-//! A disk in memory that keeps every write and flush in their order, and answers with errors on
-//! demand.
+//! An in-memory disk that records every write and flush in order, and returns errors on demand.
 
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap};

@@ -1,5 +1,5 @@
-//! A disk that takes no writes for a while: weir moves on to another slot, or stops writing, and
-//! says so; nothing that was acknowledged is lost.
+//! A disk that temporarily rejects writes. Weir must move to another slot or stop writing, report
+//! the failure, and lose no acknowledged record.
 
 use crate::Options;
 use crate::check::{self, Breach, Expected, Verdict, gateway};

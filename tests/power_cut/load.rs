@@ -1,5 +1,5 @@
-//! The load: MQTT devices, Kafka producers and a group that commits, each with a ledger of what
-//! was acknowledged to it, and when.
+//! The workload: MQTT devices, Kafka producers and a consumer group that commits offsets. Each
+//! keeps a ledger of its acknowledgements and their times.
 
 use crate::device::{Shared, lock};
 use std::collections::BTreeMap;

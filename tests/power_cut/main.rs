@@ -1,20 +1,20 @@
-//! `weir-power-cut`: cuts the power of a real weir on a real ext4, many times, and looks whether
-//! anything that was acknowledged is lost.
+//! `weir-power-cut`: repeatedly cuts the power to a real gateway on ext4, and checks that no
+//! acknowledged record is lost.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `disk` | the disk in memory, which keeps every write and flush in their order |
-//! | `device` | the disk as a file in user space, a loop device and ext4 on it |
-//! | `load` | clients, and their ledgers of what was acknowledged, and when |
-//! | `cut` | the images that a cut may leave |
-//! | `check` | weir on an image, held against the ledgers |
-//! | `campaign` | many images of one recording, and the certificate |
-//! | `io_errors` | a disk that takes no writes for a while |
-//! | `read_errors` | a disk that cannot read some blocks |
+//! | `disk` | an in-memory disk that records every write and flush in order |
+//! | `device` | that disk as a FUSE file, with a loop device and ext4 on top |
+//! | `load` | clients, and their ledgers of acknowledgements |
+//! | `cut` | the disk images that a power cut could leave |
+//! | `check` | starts Weir on an image and compares it with the ledgers |
+//! | `campaign` | checks many images from one recording and reports the result |
+//! | `io_errors` | a disk that temporarily rejects writes |
+//! | `read_errors` | a disk with unreadable blocks |
 //!
-//! It runs itself again in namespaces of its own: with its end, however that comes, its gateways,
-//! mounts and loop devices are gone, and nobody else takes its ports. It needs root, `/dev/fuse`
-//! and loop devices; where these are missing it says so and ends with 3.
+//! The program re-executes itself in new namespaces. Its gateways, mounts and loop devices
+//! therefore disappear however it exits, and no other process can take its ports. It needs root,
+//! `/dev/fuse` and loop devices; without them, it reports what is missing and exits with status 3.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,6 @@
-//! A disk that cannot read some of its blocks: what stood there is not served, and says so; all
-//! else is, and the gateway goes on. What a later read finds again was never lost.
+//! A disk with unreadable blocks. The gateway must report the records in those blocks as
+//! unavailable and keep serving all others. If a block becomes readable again, its records are not
+//! lost.
 
 use crate::check::{AFTER, Breach, gateway};
 use crate::device::{DataLocation, Device, Medium, Shared, lock};

@@ -1,8 +1,8 @@
-//! Binaries of ARM machines, QEMU's user-mode emulation for them, and an arm64 Debian in a folder.
+//! ARM binaries, QEMU's user-mode emulation to run them, and an arm64 Debian root directory.
 //!
-//! `tests/run --only cross` builds an arm64 binary; `--boards` makes the release build, and has
-//! `tests/setup/arm` prepare the rest. What is not there is said by [`skipped`]; the tests that
-//! need it pass then, and prove nothing.
+//! `tests/run --only cross` builds an arm64 binary. `--boards` makes the release build and runs
+//! `tests/setup/arm` to prepare the rest. Anything missing is reported through [`skipped`], and the
+//! tests that need it then pass without proving anything.
 
 use crate::{cache, root, skipped, tools};
 use std::ffi::OsString;

@@ -1,5 +1,5 @@
-//! What a power cut does to the writes that were not flushed: any part of them is there, in any
-//! order, torn between sectors.
+//! The effect of a power cut on unflushed writes: any subset may survive, in any order, torn at
+//! sector boundaries.
 
 use bytes::Bytes;
 use std::ops::AddAssign;

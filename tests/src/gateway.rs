@@ -1,4 +1,4 @@
-//! A real `weir serve` in a folder of its own.
+//! A real `weir serve` process with its own directory.
 
 use crate::{folder, free_port, release_binary, wait_for, wait_within};
 use std::ffi::OsString;

@@ -1,5 +1,4 @@
-//! A real Apache Kafka: the centre that gateways mirror to, and the reference that tests compare
-//! with.
+//! A real Apache Kafka, used as the target of mirrors and as the reference for tests.
 
 use crate::{Proxy, folder, free_port, root, tools};
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
-//! What clients of a site were told, held against what the site has in the end. Each check is named
-//! by the promise that it proves, and has a ledger that it must refuse.
+//! Compares the acknowledgements that clients received with the final contents of a site. Each
+//! check is named after the promise that it proves, and is tested with a ledger that it must
+//! reject.
 
 use crate::tools;
 use std::collections::{BTreeMap, BTreeSet};

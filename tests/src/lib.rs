@@ -1,7 +1,7 @@
-//! What the whole-system tests share: a real gateway, a real Apache Kafka, real clients.
+//! Shared code for the system tests: a real gateway, a real Apache Kafka and real clients.
 //!
-//! The tests stand in `tests/tests`, one file a subject. `tests/run` installs what they need and
-//! runs them; a test that misses something fails with a sentence that says so.
+//! The tests are in `tests/tests`, one file per subject. `tests/run` installs their dependencies
+//! and runs them. If a dependency is missing, the test fails with a message that names it.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Loop devices: block devices and small file systems of a test's own, where the machine allows it.
+//! Loop devices, which give a test its own block devices and small file systems if the machine
+//! permits it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

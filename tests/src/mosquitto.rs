@@ -1,4 +1,4 @@
-//! A real Mosquitto, as a broker beside the gateway.
+//! A real Mosquitto broker that runs alongside the gateway.
 
 use crate::{folder, free_port, wait_for};
 use std::net::TcpStream;

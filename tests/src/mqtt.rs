@@ -1,5 +1,5 @@
-//! A bare MQTT client that a test controls packet by packet: what no well-behaved library would
-//! send.
+//! A minimal MQTT client that a test controls packet by packet, so it can send packets that no
+//! well-behaved library would.
 
 use std::io::{Error, Read, Write};
 use std::net::TcpStream;

@@ -1,10 +1,11 @@
-//! A network of a test's own: a namespace for each gateway, joined by a bridge, whose links can be
-//! cut one way. Where the machine does not allow that, several loopback addresses.
+//! A private network for a test: one namespace per gateway, joined by a bridge, with links that can
+//! be cut in one direction. If the machine does not permit this, several loopback addresses are
+//! used.
 //!
-//! A link is cut one way by a neighbour entry for the other end that leads nowhere: nothing is
-//! refused, nothing answers, and connections stay open. That takes no kernel module, such as
-//! `tc netem` and `iptables` do. A slow link is a token bucket, which most kernels have, behind a
-//! queue that is too short for bursts, so that it loses packets, too.
+//! A link is cut by adding a neighbour entry that leads nowhere, so packets vanish silently and
+//! connections stay open. Unlike `tc netem` and `iptables`, this needs no kernel module. A slow
+//! link is a token bucket, which most kernels support, with a queue too short for bursts, so it
+//! also loses packets.
 
 use crate::tools;
 use std::ffi::OsString;

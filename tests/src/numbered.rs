@@ -1,5 +1,5 @@
-//! Numbered records, and whether each has arrived once and in order: what tests of the mirror hold
-//! a cluster against.
+//! Numbered records, and a check that each has arrived exactly once and in order. The mirror tests
+//! use them to verify the target.
 
 use bytes::Bytes;
 use std::ops::Range;

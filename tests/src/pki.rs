@@ -1,4 +1,4 @@
-//! Certificates of a test: a CA of its own, and what it has signed, in PEM files.
+//! A test CA and the certificates that it signs, as PEM files.
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::path::{Path, PathBuf};

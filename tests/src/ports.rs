@@ -1,4 +1,4 @@
-//! TCP ports of the loopback address for gateways and other servers.
+//! Allocates loopback TCP ports for gateways and other servers.
 
 use std::net::TcpListener;
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! An identity provider of a test: it gives tokens to whoever knows the secret.
+//! A test identity provider, which issues tokens to clients that present the right secret.
 
 use base64ct::{Base64, Base64UrlUnpadded, Encoding};
 use std::io::{BufRead, BufReader, Read, Write};

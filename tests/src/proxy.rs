@@ -1,4 +1,4 @@
-//! A TCP link that a test can cut, or turn into a black hole: nothing is refused, nothing answers.
+//! A TCP link that a test can cut, or turn into a black hole that accepts data and never responds.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! A site of real gateways, each in a network of its own, and what befalls it.
+//! A site of real gateways, each in its own network, and the faults that tests inject into it.
 
 use crate::network::{End, Network};
 use crate::tools::{self, command, run};

@@ -1,5 +1,5 @@
-//! Test-suites of other projects: a list in `tests/clients` says which of their tests a gateway
-//! passes, and why not the others.
+//! Runs the test suites of other projects. A list in `tests/clients` records which of their tests a
+//! gateway passes, and why the others fail.
 
 use crate::root;
 use std::sync::Mutex;

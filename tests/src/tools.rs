@@ -1,4 +1,4 @@
-//! Running other programs: real clients with what they printed.
+//! Runs other programs, such as real clients, and captures their output.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};

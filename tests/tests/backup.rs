@@ -1,4 +1,4 @@
-//! Backups of a running gateway, and the gateways that are made of them.
+//! Backups of a running gateway, and gateways restored from them.
 
 #![allow(clippy::unwrap_used)]
 

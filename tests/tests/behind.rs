@@ -1,4 +1,4 @@
-//! Consumer groups that are behind: where they resume, and how long records have waited for them.
+//! Lagging consumer groups: where they resume, and how long their records have been waiting.
 
 #![allow(clippy::unwrap_used)]
 

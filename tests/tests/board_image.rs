@@ -1,5 +1,5 @@
-//! The image for boards: made twice, booted, its plug pulled ten times, updated, and given what is
-//! wrong. Only with `tests/run --boards` (`WEIR_TESTS_BOARDS`): this takes over half an hour.
+//! The card image: built twice, booted, powered off ten times, updated, and given invalid input.
+//! This takes over half an hour, so it runs only with `tests/run --boards` (`WEIR_TESTS_BOARDS`).
 
 #![allow(clippy::unwrap_used)]
 

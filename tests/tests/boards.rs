@@ -1,7 +1,7 @@
-//! Images for boards: made, written to cards, booted in QEMU, and their plugs pulled.
+//! Building card images, writing them to cards, booting them in QEMU and cutting their power.
 //!
-//! This boots a tiny image: Debian's kernel for arm64, busybox and Weir, with the log as its only
-//! disk. `board_image` has the image that users get.
+//! These tests boot a tiny image with Debian's arm64 kernel, busybox and Weir, whose only disk is
+//! the log. `board_image` tests the image that users get.
 
 #![allow(clippy::unwrap_used)]
 

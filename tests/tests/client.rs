@@ -1,4 +1,4 @@
-//! Our own Kafka client against a real Apache Kafka: what the bridge and the command line rely on.
+//! Weir's own Kafka client, which the bridge and the command line use, against a real Apache Kafka.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,4 @@
-//! The command line as the README shows it: tables for people, JSON for scripts, exit codes for
-//! both.
+//! The command line as the manual describes it: tables, JSON output and exit codes.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Key compaction, as Kafka's own tools see it, and what it writes, as it is stored.
+//! Key compaction as seen by Kafka's own tools, and the batches that it stores.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! The builds for ARM: their size, the instructions in them, and their work under emulation; what
-//! `cross` makes of our configuration; what is said when something is missing.
+//! The ARM builds: their size, their CPU instructions and their behaviour under emulation. Also
+//! covers our configuration for `cross`, and the error messages for missing tools.
 
 #![allow(clippy::unwrap_used)]
 

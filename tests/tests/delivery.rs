@@ -1,4 +1,4 @@
-//! What waits for an MQTT session does not depend on the users' topics, and only on its own limits.
+//! An MQTT session's queue depends only on its own limits, not on the Kafka topics of the rules.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Messages out of the log to real subscribers: what kcat writes, and what members of a shared
-//! subscription get of it.
+//! Downlinks deliver records written by kcat to real MQTT subscribers, including members of a
+//! shared subscription.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! What was acknowledged is there, whatever is killed; and a start that cannot succeed says why.
+//! Acknowledged records survive any process being killed, and a gateway that cannot start reports
+//! why.
 
 #![allow(clippy::unwrap_used)]
 

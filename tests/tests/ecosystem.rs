@@ -1,5 +1,5 @@
-//! Programs around Kafka, unchanged, with nothing but gateways as their brokers: Kafka Connect,
-//! Kafka Streams, MirrorMaker 2 and Apache Flink, each of them exactly once.
+//! Kafka Connect, Kafka Streams, MirrorMaker 2 and Apache Flink run unmodified, in exactly-once
+//! mode, with gateways as their only brokers.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Kafka bytes that no well-behaved client sends: the answer or the end of one connection, nothing
-//! more.
+//! Malformed Kafka requests cause an error response or close that one connection, and have no other
+//! effect.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,8 +1,8 @@
-//! Kafka's clients, unchanged: librdkafka, kafka-python, aiokafka, franz-go, Sarama and kcat
-//! against one gateway.
+//! Unmodified Kafka clients against one gateway: librdkafka, kafka-python, aiokafka, franz-go,
+//! Sarama and kcat.
 //!
-//! Each scenario asserts its facts itself, in `tests/clients`. With `WEIR_TESTS_REFERENCE=kafka`
-//! the same scenarios run against a real Apache Kafka, where all of them pass.
+//! The scenarios and their assertions are in `tests/clients`. With `WEIR_TESTS_REFERENCE=kafka`
+//! they run against a real Apache Kafka, where all of them pass.
 
 #![allow(clippy::unwrap_used)]
 

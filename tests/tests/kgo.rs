@@ -1,6 +1,7 @@
-//! franz-go's own test-suite (`pkg/kgo`, v1.22.2) against one gateway.
+//! franz-go's own test suite (`pkg/kgo`, v1.22.2) against one gateway.
 //!
-//! What does not pass yet stands in [`MISSING`] with the reason; it is left out and said aloud.
+//! Tests that do not pass yet are listed in [`MISSING`] with the reason, and are reported as
+//! skipped.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! librdkafka's own tests, run against a gateway that has users and rights, where their client logs
-//! in: `tests/clients/librdkafka_suite.txt` says which of them pass, and what the others want.
+//! librdkafka's own test suite, run as an authenticated client against a gateway with users and
+//! ACLs. `tests/clients/librdkafka_suite.txt` lists the tests that pass and what the others need.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! The medium on the real path: cards that wear, budgets that run out, raw partitions, damage, and
-//! disks that say no. Nothing that was acknowledged is lost after the cause is gone.
+//! A real gateway's storage: card wear, an exhausted disk budget, raw partitions, damage, and disks
+//! that reject writes. Once the fault is cleared, no acknowledged record may be missing.
 
 #![allow(clippy::unwrap_used)]
 

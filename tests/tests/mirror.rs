@@ -1,6 +1,5 @@
-//! The whole way: a gateway mirrors to a real Apache Kafka, and each record arrives once and in
-//! order, although the gateway and Kafka are killed and the link is cut and hangs; what cannot
-//! arrive is told.
+//! A gateway mirrors to a real Apache Kafka. Each record must arrive once and in order, even though
+//! both are killed and the link is cut or hangs. Records that cannot arrive must be reported.
 
 #![allow(clippy::unwrap_used)]
 

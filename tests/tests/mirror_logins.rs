@@ -1,5 +1,5 @@
-//! A mirror logs in to a real Apache Kafka in each way that central clusters ask for, and has no
-//! other rights there than those that `weir mirror acls` names.
+//! A mirror logs in to a real Apache Kafka with each supported mechanism, and has only the
+//! permissions that `weir mirror acls` lists.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Mosquitto's own tests of its broker, run against a gateway: `tests/clients/mosquitto_suite.txt`
-//! says which of them pass, and why the others cannot.
+//! Mosquitto's own broker tests, run against a gateway. `tests/clients/mosquitto_suite.txt` lists
+//! the tests that pass and explains why the others cannot.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! MQTT in, Kafka out: real publishers on one side, kcat on the other.
+//! Messages from real MQTT publishers can be consumed over Kafka with kcat.
 
 #![allow(clippy::unwrap_used)]
 

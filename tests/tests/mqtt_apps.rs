@@ -1,5 +1,4 @@
-//! Programs that people put behind an MQTT broker: Node-RED, Telegraf, Home Assistant, and a page
-//! in a browser.
+//! Common MQTT applications against a gateway: Node-RED, Telegraf, Home Assistant and a web page.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! What people do with an MQTT broker, done by their programs: Mosquitto's tools and bridge, paho,
-//! MQTT.js, and the patterns of Home Assistant and Zigbee2MQTT.
+//! Typical uses of an MQTT broker with real clients: Mosquitto's tools and bridge, Paho, MQTT.js,
+//! and the traffic patterns of Home Assistant and Zigbee2MQTT.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What a gateway tells of its MQTT side: in `$SYS`, in its status and in its metrics.
+//! A gateway's MQTT statistics in `$SYS`, the status and the metrics.
 
 #![allow(clippy::unwrap_used)]
 

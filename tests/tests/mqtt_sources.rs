@@ -1,5 +1,5 @@
-//! Bridges to other brokers (`[[mqtt.source]]`). The other broker is Mosquitto where it can show
-//! the behaviour, and otherwise the test itself, packet by packet as MQTT 5 specifies them.
+//! Bridges to other brokers (`[[mqtt.source]]`). The remote broker is Mosquitto where possible. For
+//! behaviour that Mosquitto does not show, the test plays the broker itself, following MQTT 5.
 
 #![allow(clippy::unwrap_used)]
 

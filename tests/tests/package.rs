@@ -1,4 +1,4 @@
-//! The Debian package, made of the arm64 build and installed in an arm64 Debian.
+//! The Debian package, built from the arm64 binary and installed in an arm64 Debian system.
 
 #![allow(clippy::unwrap_used)]
 

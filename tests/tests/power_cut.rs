@@ -1,8 +1,8 @@
-//! Cutting the power of a real weir on a real ext4 loses nothing that was acknowledged.
+//! Cutting the power to a real gateway on ext4 loses no acknowledged record.
 //!
-//! `weir-power-cut` does the work (see `tests/power_cut`). Where there is no FUSE, no loop device
-//! or no right to mount, these tests say so on standard error, past whatever captures the output,
-//! and again at the end of `tests/run`; they pass then, and prove nothing.
+//! `weir-power-cut` does the work (see `tests/power_cut`). Without FUSE, loop devices or permission
+//! to mount, these tests pass without proving anything. They report this on standard error,
+//! bypassing output capture, and again at the end of `tests/run`.
 
 #![allow(clippy::unwrap_used)]
 

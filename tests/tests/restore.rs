@@ -1,5 +1,5 @@
-//! A gateway whose history goes back, by `weir restore` or by a copy made by hand, and what its
-//! mirror, its consumers and its producers make of that.
+//! How mirrors, consumers and producers behave when a gateway is rolled back, by `weir restore` or
+//! by copying its files.
 
 #![allow(clippy::unwrap_used)]
 

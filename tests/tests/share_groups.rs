@@ -1,4 +1,5 @@
-//! Share groups of Kafka's own clients and tools (KIP-932): records are for one member at a time.
+//! Share groups (KIP-932) with Kafka's own clients and tools: each record is held by one member at
+//! a time.
 //!
 //! With `WEIR_TESTS_REFERENCE=kafka` the same scenarios run against a real Apache Kafka.
 

@@ -1,4 +1,4 @@
-//! A site of real gateways: how it forms, what it refuses, and what comes back.
+//! A site of real gateways: how it forms, what it rejects, and how it recovers.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! A site where everybody has to log in, whose gateways serve each other all the same.
+//! The gateways of a site can still serve each other when all clients must log in.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,8 @@
-//! Clients of a site go on while links, gateways and power fail, and lose nothing they were told.
+//! Clients of a site keep working while links, gateways and power fail, and no acknowledged record
+//! is lost.
 //!
-//! Five rounds in a plain run, 100 in a long one; `SITE_ROUNDS` and `SITE_SEED` choose others.
+//! A normal run has five rounds and a long one 100. `SITE_ROUNDS` and `SITE_SEED` set the number of
+//! rounds and the seed.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,6 @@
-//! MQTT clients of a site: what is published at one gateway is heard at another, and what a lost
-//! gateway knew of its clients is not lost. `SITE_SEED` and `SITE_ROUNDS` choose which gateway is
-//! lost when.
+//! MQTT clients of a site: messages published at one gateway are delivered at another, and client
+//! state survives the loss of a gateway. `SITE_SEED` and `SITE_ROUNDS` determine which gateway
+//! fails and when.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! TLS on the listeners of Kafka, MQTT and HTTP, with real clients, and certificates as people make
-//! them.
+//! TLS on the Kafka, MQTT and HTTP listeners, with real clients and certificates in the forms that
+//! users supply.
 
 #![allow(clippy::unwrap_used)]
 

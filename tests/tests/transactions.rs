@@ -1,5 +1,5 @@
-//! Transactions of Kafka's clients, unchanged: librdkafka, kafka-python, Java; and Kafka's tools
-//! that look after them.
+//! Transactions with unmodified Kafka clients (librdkafka, kafka-python and Java), and Kafka's
+//! tools for managing them.
 //!
 //! With `WEIR_TESTS_REFERENCE=kafka` the same scenarios run against a real Apache Kafka.
 

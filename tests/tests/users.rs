@@ -1,5 +1,5 @@
-//! Users and rights as people make them: by `weir user` and `weir acl`, and by the files that
-//! Mosquitto's own tools write.
+//! Users and ACLs created with `weir user` and `weir acl`, and in files written by Mosquitto's
+//! tools.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! MQTT over WebSocket: a real client, and what one must not do.
+//! MQTT over WebSocket, with a real client and with protocol violations.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! From publishers to subscribers: how long messages take, and how many arrive.
+//! Measures the latency and throughput of delivery from publishers to subscribers.
 //!
-//! Each payload begins with the moment at which it was due. As fast as it goes means that no more
-//! than a window of messages is on its way to the slowest subscriber.
+//! Each payload starts with the time at which it was due. At full speed, at most one window of
+//! messages is in flight to the slowest subscriber.
 
 use crate::connection::{packet, string};
 use crate::report::Latencies;

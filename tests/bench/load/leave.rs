@@ -1,4 +1,4 @@
-//! Sessions that last and whose clients are away.
+//! Creates persistent sessions and disconnects their clients.
 
 use crate::Options;
 use crate::connection::{packet, string};

@@ -1,8 +1,8 @@
-//! `weir-load`: an MQTT load generator that costs little, for the benchmarks.
+//! `weir-load`: a lightweight MQTT load generator for the benchmarks.
 //!
-//! One thread, non-blocking sockets, packets encoded once. Latency is counted from the moment a
-//! message was due (at a rate) or sent (as fast as it goes), so a stall is charged to every message
-//! it delays.
+//! It uses one thread and non-blocking sockets, and encodes each packet once. Latency is measured
+//! from the time a message was due (at a fixed rate) or sent (at full speed), so a stall counts
+//! against every message that it delays.
 
 mod connection;
 mod deliver;

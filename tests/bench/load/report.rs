@@ -1,4 +1,4 @@
-//! What the load generator measured.
+//! The load generator's results.
 
 use std::time::Instant;
 

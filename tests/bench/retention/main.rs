@@ -1,10 +1,10 @@
-//! `weir-retention`: how much the flash log writes for a byte that it is given, while records die
-//! after an hour, a day and a week, or other times, and so much of the medium counts at any time.
+//! `weir-retention`: measures the flash log's write amplification for given retention times (by
+//! default an hour, a day and a week) and a given share of live data.
 //!
-//! The log is the one of the broker; its disk is memory that counts, and its clock runs through
-//! three weeks in seconds, because nothing but time makes records expire as they do on a gateway.
-//! Weeks one and two fill the log and bring it to rest; the third is what is counted. With other
-//! times a week is the longest of them.
+//! It runs the broker's own log on an in-memory disk that counts writes. The clock covers three
+//! weeks in seconds, because records must expire by time to behave as they do on a gateway. The
+//! first two weeks fill the log and bring it to a steady state, and the third is measured. With
+//! other retention times, the longest of them takes the place of a week.
 
 mod split;
 

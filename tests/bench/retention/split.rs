@@ -1,4 +1,5 @@
-//! What the bytes that reach the device are for: see `core/src/log/store/layout` for the fields.
+//! Breaks down the bytes written to the device by purpose. See `core/src/log/store/layout` for the
+//! fields.
 
 use std::fmt::Write;
 

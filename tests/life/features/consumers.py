@@ -1,4 +1,4 @@
-"""Consumers: groups that come and go, and two that live through everything, restores included."""
+"""Consumer groups that come and go, and two consumers that run for the whole life, even across restores."""
 
 import contextlib
 import json

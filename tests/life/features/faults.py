@@ -1,4 +1,4 @@
-"""Gateways are restarted, killed and frozen, stay away for a while, and get empty cards."""
+"""Gateways are restarted, killed and frozen, stay offline for a while, and get empty cards."""
 
 import contextlib
 import shutil

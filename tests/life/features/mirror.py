@@ -1,4 +1,4 @@
-"""The mirror carries the topics of the model to a centre, over a link that is cut."""
+"""A mirror copies the model's topics to a central cluster over an unreliable link."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""More waits for a session than its queue or the disk can hold. It is told, and carries on."""
+"""A session's backlog exceeds its queue limit or the disk. The loss is reported, and the session continues."""
 
 from ..clients.mqtt_wire import MqttConnection
 from ..delivery import PROMISE, review

@@ -1,4 +1,4 @@
-"""Devices with a will leave politely, vanish, or stay until a fault ends their connection."""
+"""Devices with a will disconnect cleanly, vanish, or stay until a fault ends their connection."""
 
 import time
 

@@ -1,4 +1,4 @@
-//! A board in QEMU, with a disk whose plug can be pulled.
+//! A board emulated by QEMU, whose power can be cut.
 
 use super::load::{Ledgers, publish_while};
 use super::writes::{End, Pulled, take};

@@ -1,4 +1,5 @@
-//! Takes from an image what the firmware of a board would load, and puts the rest on a disk.
+//! Extracts the files that a board's firmware would load from an image, and puts the rest on a
+//! disk.
 
 use super::guest::{Boot, Machine};
 use crate::tools;

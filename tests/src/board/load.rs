@@ -1,4 +1,4 @@
-//! Clients that publish numbers, and a ledger of what was acknowledged to each.
+//! Clients that publish numbered messages, each with a ledger of its acknowledgements.
 
 use crate::mqtt::{Mqtt, PUBACK, PUBCOMP, PUBREC};
 use crate::numbered::{stamped_batch, try_records};

@@ -1,18 +1,18 @@
-//! Boards in QEMU, with an image on a disk whose plug can be pulled.
+//! Boards emulated by QEMU, which boot a card image and can lose power.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `image` | takes from an image what the firmware of a board would load |
+//! | `image` | extracts the files that a board's firmware would load |
 //! | `guest` | a board in QEMU |
-//! | `writes` | what it wrote, and what a pulled plug leaves of that |
-//! | `load` | clients, and their ledgers of what was acknowledged |
+//! | `writes` | the guest's writes, and the disk that a power cut leaves |
+//! | `load` | clients, and their ledgers of acknowledgements |
 //!
-//! QEMU records each write and flush of the guest (`blklogwrites`); it is ended by `kill -9`, and
-//! the disk of the next boot is made of the recording up to some entry of the last seconds, mostly
-//! one where writes wait for their flush: everything before the last flush, and of the rest a
-//! random part, in any order, torn between sectors. A ledger knows how long the recording was at
-//! each acknowledgement. The board `raspi3b` has an SD card without a write cache; there, what was
-//! written stays.
+//! QEMU records each write and flush of the guest (`blklogwrites`) and is stopped with `kill -9`.
+//! The disk for the next boot is built from the recording, up to an entry from the last few
+//! seconds, usually one at which writes are waiting for a flush. It contains everything before the
+//! last flush and a random subset of the later writes, reordered and torn at sector boundaries. The
+//! ledgers note the length of the recording at each acknowledgement. The board `raspi3b` has an SD
+//! card without a write cache, so all its writes survive.
 
 mod guest;
 mod image;

@@ -1,13 +1,14 @@
-//! What a guest has written to its disk, as QEMU's `blklogwrites` has recorded it, and the disk
-//! that a pulled plug leaves of it.
+//! Reads a guest's disk writes as recorded by QEMU's `blklogwrites`, and builds the disk that a
+//! power cut would leave.
 //!
 //! ```text
 //! sector 0      magic u64, version u64, number of entries u64, bytes of a sector u32
 //! each entry    a sector: at u64 and length u64 in sectors, flags u64; then the data
 //! ```
 //!
-//! Little-endian, the format of Linux's dm-log-writes. QEMU records a write when it is done and a
-//! flush before the guest hears of it, so what stands before a flush is what the guest may rely on.
+//! This is the little-endian format of Linux's dm-log-writes. QEMU records a write when it
+//! completes, and a flush before it notifies the guest. The guest may therefore rely on every write
+//! that precedes a flush in the recording.
 
 use crate::cut::{Harm, SECTOR, damage};
 use bytes::Bytes;

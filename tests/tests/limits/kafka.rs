@@ -1,4 +1,4 @@
-//! Loads of Kafka clients.
+//! Kafka workloads that drive a gateway to its limits.
 
 use crate::{PATIENCE, logged};
 use bytes::Bytes;

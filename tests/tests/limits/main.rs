@@ -1,8 +1,9 @@
-//! The promise Bounded on the smallest board: a gateway with 128 MiB is driven to its limits.
+//! Tests the promise Bounded for the smallest board, by driving a gateway with 128 MiB to its
+//! limits.
 //!
-//! The cap is `RLIMIT_DATA`, which needs no privileges: the gateway scales its limits to it, and
-//! an allocation beyond it ends the process. It counts reserved memory and thread stacks, but not
-//! the kernel's socket buffers. Each test prints the peak of anonymous memory.
+//! Memory is capped with `RLIMIT_DATA`, which needs no privileges. The gateway scales its limits to
+//! the cap, and an allocation beyond it ends the process. The cap counts reserved memory and thread
+//! stacks, but not the kernel's socket buffers. Each test prints its peak anonymous memory.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Loads of MQTT clients.
+//! MQTT workloads that drive a gateway to its limits.
 
 use crate::{PATIENCE, logged};
 use std::net::TcpStream;

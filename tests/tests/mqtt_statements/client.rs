@@ -1,4 +1,4 @@
-//! A client that says exactly what a case wants, and shows what comes back.
+//! A client that sends exactly the packets that a test specifies, and returns the responses.
 
 use std::time::Duration;
 use weir_tests::mqtt::{Mqtt, PUBACK, packet};

@@ -1,5 +1,6 @@
-//! What MQTT demands of a server, statement by statement ([MQTT-x.y.z-n], numbers of MQTT 5.0),
-//! over a bare socket: those that Mosquitto's own tests do not reach.
+//! Tests the MQTT specification's server requirements that Mosquitto's own tests do not cover, one
+//! statement at a time, over a raw socket. Statement numbers ([MQTT-x.y.z-n]) are those of MQTT
+//! 5.0.
 
 #![allow(clippy::unwrap_used)]
 

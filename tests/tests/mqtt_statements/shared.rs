@@ -1,4 +1,4 @@
-//! Shared subscriptions. MQTT 3.1.1 says nothing of them; they are the same there.
+//! Shared subscriptions. MQTT 3.1.1 does not specify them, but Weir treats them as in MQTT 5.
 
 use super::Case;
 use weir_tests::mqtt::{PUBACK, packet};

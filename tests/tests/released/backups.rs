@@ -1,9 +1,9 @@
 //! Backups and MQTT sessions of earlier releases.
 //!
-//! `ef738f7.tar.xz` has a store of that release and a backup of it (version 1), with an open
-//! transaction, a retained message, and an offline session that has messages waiting.
-//! `backup-2.tar.xz` has a backup of version 2, and `session-format-6.tar.xz` a store with a
-//! session and a shared subscription that have messages waiting in the delivery log.
+//! `ef738f7.tar.xz` contains a store from that release and a backup of it (version 1), with an open
+//! transaction, a retained message, and an offline session with queued messages. `backup-2.tar.xz`
+//! contains a version 2 backup. `session-format-6.tar.xz` contains a store in which a session and a
+//! shared subscription have messages waiting in the delivery log.
 
 use super::{filled, found, pack, unpacked};
 use serde_json::Value;

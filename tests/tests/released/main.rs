@@ -1,13 +1,22 @@
-//! What people have of an earlier release works with this one: their store, and what they rely on.
+//! The stores and interfaces of earlier releases still work with this one.
 //!
-//! `log-format-1.tar.xz` is a store that the first release has filled, and `log-format-1.json` what
-//! its clients found there afterwards; `cluster-level-3` has client quotas, and marks of when
-//! records arrived; `cluster-level-4` has a user and ACLs; `cluster-level-5` has transactions that
-//! were committed, aborted and left open, `cluster-level-6` also some of the second protocol;
-//! `cluster-level-7` has a consumer group of KIP-848 with a member, `cluster-level-8` a share
-//! group, and `cluster-level-9` a streams group with a member. `backups` has the fixtures with
-//! backups. A new format gets a test and a pair of its own, which the binary in `WEIR_BIN` makes:
-//! `FIXTURE=log-format-2 cargo test -p weir-tests --test released log_format_2`.
+//! Each fixture is a store (`NAME.tar.xz`) and the data that clients read from it (`NAME.json`):
+//!
+//! | fixture | contents |
+//! |---|---|
+//! | `log-format-1` | a store filled by the first release |
+//! | `cluster-level-3` | client quotas, and the arrival times of records |
+//! | `cluster-level-4` | a user and ACLs |
+//! | `cluster-level-5` | committed, aborted and open transactions |
+//! | `cluster-level-6` | also transactions of protocol version 2 |
+//! | `cluster-level-7` | a KIP-848 consumer group with a member |
+//! | `cluster-level-8` | a share group |
+//! | `cluster-level-9` | a streams group with a member |
+//!
+//! The module `backups` covers the fixtures that contain backups. A new format gets its own test
+//! and fixture. To create the fixture with the binary in `WEIR_BIN`, run:
+//!
+//! `FIXTURE=log-format-2 cargo test -p weir-tests --test released log_format_2`
 
 #![allow(clippy::unwrap_used)]
 

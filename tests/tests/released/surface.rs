@@ -1,7 +1,8 @@
-//! Commands with their flags, configuration keys, HTTP routes, JSON keys, metrics and Kafka APIs:
-//! more than a release had is fine, less is not. `surface.json` has what was there, `weir.toml`
-//! every key. What a release adds gets there with `FIXTURE=surface cargo test -p weir-tests --test
-//! released offered`.
+//! Checks that no released command, flag, configuration key, HTTP route, JSON key, metric or Kafka
+//! API has been removed. `surface.json` records the released interface, and `weir.toml` sets every
+//! key. To record the additions of a new release, run:
+//!
+//! `FIXTURE=surface cargo test -p weir-tests --test released offered`
 
 use super::{ask, here};
 use serde_json::{Map, Value, json};

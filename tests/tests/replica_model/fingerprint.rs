@@ -1,5 +1,5 @@
-//! Tells states of the model apart: by what makes a difference to what can happen next, whichever
-//! of the gateways is which.
+//! Identifies a state of the model by the parts that affect what can happen next. States that
+//! differ only in the numbering of the gateways are the same.
 
 use crate::gateway::{Gateway, REPLICAS, Role};
 use crate::partition::{Controller, State};

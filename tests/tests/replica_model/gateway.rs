@@ -1,4 +1,5 @@
-//! One gateway of the model: a log, what of it is on flash, and what it is to the partition.
+//! One gateway in the model: its log, the part of it that is on flash, and its role in the
+//! partition.
 
 use weir_core::replica::{Answer, Content, Fetch, Follower, Leader, LogState, Step, Verdict};
 use weir_core::types::{LeaderEpoch, NodeId, Offset, Time};

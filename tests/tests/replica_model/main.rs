@@ -1,14 +1,15 @@
-//! Replication of one partition, checked exhaustively with `stateright`: every order in which three
-//! gateways, their disks, the network and the controller can act, within small bounds.
+//! Checks the replication of one partition exhaustively with `stateright`. Within small bounds, it
+//! explores every order in which three gateways, their disks, the network and the controller can
+//! act.
 //!
-//! The model drives the very [`Leader`](weir_core::replica::Leader) and
-//! [`Follower`](weir_core::replica::Follower) that the node drives. The plain run checks three
-//! records, three epochs and a crash that loses what is not on flash, and fewer of those with
-//! changes of the in-sync set; a long run has all of it at once.
+//! The model drives the same [`Leader`](weir_core::replica::Leader) and
+//! [`Follower`](weir_core::replica::Follower) as the node. A normal run checks three records, two
+//! epochs and a crash that loses unflushed data, and smaller bounds with changes to the in-sync
+//! set. A long run checks three records and three epochs together with those changes.
 //!
-//! Left out, for the simulation of the cluster to find: time (whoever is behind may leave the
-//! in-sync set, or stay), requests and answers that come late or are lost on their way back, a log
-//! that is trimmed, and a second crash.
+//! The cluster simulation covers what the model leaves out: time (here, a lagging replica may
+//! either leave the in-sync set or stay), delayed requests, delayed or lost responses, log
+//! trimming, and a second crash.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! The model: what can happen to three gateways that hold one partition, and to the controller.
+//! The model: the possible actions of the controller and of three gateways that hold one partition.
 
 use crate::gateway::{Entry, Gateway, Heard, Mutation, NOW, REPLICAS, Role, node};
 use stateright::{Model, Property};

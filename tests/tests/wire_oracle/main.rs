@@ -1,8 +1,9 @@
-//! Every message and version against two other implementations, `kafka-protocol` and `kafka-wire`.
+//! Checks every Kafka message and version against two other implementations, `kafka-protocol` and
+//! `kafka-wire`.
 //!
-//! The first one's decoder is fed by a source that makes up whatever it asks for (`source`), so the
-//! messages have every field that *it* knows. Then all three must read the same bytes, write them
-//! back unchanged, and agree on what each field is called (`names`).
+//! The decoder of `kafka-protocol` reads from a buffer that generates values on demand (`source`),
+//! so each message has every field that this decoder knows. All three implementations must then
+//! decode the same bytes, re-encode them unchanged, and agree on the name of each field (`names`).
 #![allow(clippy::unwrap_used)]
 
 mod names;

@@ -1,5 +1,5 @@
-//! Whether two messages hold the same values under the same names. Bytes alone would not tell a
-//! `min_version` from a `max_version`.
+//! Checks that two messages have the same values under the same field names. Comparing bytes alone
+//! would not notice that `min_version` and `max_version` were swapped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use weir_core::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! Messages out of nothing: a buffer that makes up each value when the decoder of `kafka-protocol`
-//! asks for it, so that the decoder itself says what a message of that version consists of.
+//! A buffer that generates each value when the decoder of `kafka-protocol` reads it, so that the
+//! decoder itself determines the fields of each message version.
 
 use bytes::{Buf, Bytes, TryGetError};
 use kafka_protocol::protocol::Decodable;
