@@ -1,15 +1,21 @@
-//! Holds the manual's tables of configuration keys against the code: every key stands there once,
-//! with the default that it has.
+//! Checks the manual's tables of configuration keys against the code: every key appears once, with
+//! its actual default.
 
 #![allow(clippy::unwrap_used)]
 
 use super::load;
 use std::collections::BTreeSet;
 
-const MANUAL: [&str; 2] =
-    [include_str!("../../README.md"), include_str!("../../../bridge/README.md")];
+/// The pages that have key tables.
+const MANUAL: [&str; 5] = [
+    include_str!("../../docs/configuration.md"),
+    include_str!("../../docs/mqtt.md"),
+    include_str!("../../docs/mqtt-rules.md"),
+    include_str!("../../docs/mqtt-bridges.md"),
+    include_str!("../../docs/mirroring.md"),
+];
 
-/// Lists of sections, each with what one section needs.
+/// Repeatable sections, each with its required keys.
 const LISTS: [(&str, &str); 4] = [
     ("mqtt.rule", r##"filter="#",topic="t""##),
     ("mqtt.downlink", r##"topic="t",to="t""##),
@@ -17,7 +23,7 @@ const LISTS: [(&str, &str); 4] = [
     ("mirror", r#"name="n",bootstrap=["h:1"],topics=["t"]"#),
 ];
 
-/// The flag that sets a key, in a section of its own where the key belongs to a list.
+/// Builds the `--set` argument for a key. A key of a repeatable section gets a section of its own.
 fn flag(key: &str, value: &str) -> String {
     let is_text = value.parse::<f64>().is_err() && !matches!(value, "true" | "false" | "[]");
     let value = if is_text { format!("\"{value}\"") } else { value.to_string() };
@@ -36,7 +42,7 @@ fn loaded(flag: &str) -> Result<String, String> {
     load(None, std::iter::empty(), &[flag.to_string()]).map(|config| format!("{config:?}"))
 }
 
-/// The keys of a section, which the answer to an unknown one lists.
+/// The keys of a section, taken from the error message for an unknown key.
 fn keys_of(section: &str) -> Vec<String> {
     let error = loaded(&flag(&format!("{section}.zzzzzzzzzzzzzzzzzzzzzzzz"), "1")).unwrap_err();
     let (_, keys) = error.split_once("; there are ").unwrap_or_else(|| panic!("{error}"));
@@ -98,8 +104,8 @@ fn the_manual_names_the_defaults_that_hold() {
     assert!(compared > 30, "{compared} defaults were compared");
 }
 
-/// GO-2026-4827 (NATS): passwords on the command line were shown by monitoring. Here each stands in
-/// a file, which a key names.
+/// GO-2026-4827 (NATS): passwords on the command line were shown by monitoring. Weir reads every
+/// secret from a file.
 #[test]
 fn no_key_takes_a_secret_itself() {
     let secrets = ["password", "secret", "token", "credentials"];
