@@ -1,4 +1,4 @@
-# Alerts for gateways that Prometheus scrapes as the job "weir": see README.md of edge-node.
+# Alert rules for gateways that Prometheus scrapes as the job "weir". See edge-node/docs/monitoring.md.
 groups:
   - name: weir
     rules:
@@ -8,46 +8,46 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Is it powered and on the network? Its log is in the journal of the unit weir."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Check its power and network, then run journalctl -u weir on it."
       - alert: WeirGatewayNotServing
         expr: "weir_serving == 0"
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} serves no clients"
-          description: "It is starting, or its site has no majority: weir cluster status."
+          summary: "{{ $labels.instance }} is not serving clients"
+          description: "It is starting, or its site has no majority. Run weir cluster status."
       - alert: WeirCardReadOnly
         expr: "weir_fenced == 1"
         labels:
           severity: critical
         annotations:
-          summary: "The card of {{ $labels.instance }} takes no more writes"
-          description: "Copy the data folder and replace the card."
+          summary: "The card of {{ $labels.instance }} no longer accepts writes"
+          description: "Copy the data directory and replace the card."
       - alert: WeirCardFails
         expr: "increase(weir_flash_write_failures_total[1h]) > 0 or weir_flash_damaged_ranges > 0"
         labels:
           severity: critical
         annotations:
-          summary: "The card of {{ $labels.instance }} fails"
-          description: "weir log check names what is damaged. Replace the card soon."
+          summary: "The card of {{ $labels.instance }} is failing"
+          description: "weir log check lists the damaged records. Replace the card soon."
       - alert: WeirCardWearsOut
         expr: "weir_flash_forecast_years < 1"
         for: 6h
         labels:
           severity: warning
         annotations:
-          summary: "The card of {{ $labels.instance }} lasts less than a year"
-          description: "Set flash.card_tbw, or plan a new card."
+          summary: "The card of {{ $labels.instance }} will last less than a year"
+          description: "Set flash.card_tbw or plan to replace the card."
       - alert: WeirDiskFull
         expr: "weir_flash_disk_full == 1"
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "Other files have filled the disk of {{ $labels.instance }}"
-          description: "Producers are refused until there is room."
+          summary: "The disk of {{ $labels.instance }} is full of other files"
+          description: "Producers are refused until you free up space."
       - alert: WeirLogFull
         expr: "weir_flash_free_ratio < weir_flash_refuse_ratio"
         for: 1m
@@ -55,23 +55,23 @@ groups:
           severity: critical
         annotations:
           summary: "The log of {{ $labels.instance }} is full"
-          description: "Producers are refused. Lower retention.ms, or delete a topic."
+          description: "Producers are refused. Lower retention.ms or delete a topic."
       - alert: WeirLogShort
         expr: "weir_flash_free_ratio < weir_flash_expire_ratio or increase(weir_flash_expired_early_records_total[1d]) > 0"
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "Records on {{ $labels.instance }} expire before their retention"
-          description: "Lower retention.ms, or give it a larger log."
+          summary: "Records on {{ $labels.instance }} are expiring before their retention time"
+          description: "Lower retention.ms or increase flash.bytes."
       - alert: WeirLogFillsUp
         expr: "weir_flash_full_in_seconds < 86400"
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The log of {{ $labels.instance }} is full within a day"
-          description: "Then records expire early. Lower retention.ms, or give it a larger log."
+          summary: "The log of {{ $labels.instance }} will be full within a day"
+          description: "Records will then expire early. Lower retention.ms or increase flash.bytes."
       - alert: WeirClockNotTrusted
         expr: "weir_clock_trusted == 0"
         for: 1h
@@ -79,7 +79,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has no time server"
-          description: "New records may get a wrong time."
+          description: "New records may get wrong timestamps. Set up NTP or a battery-backed clock."
       - alert: WeirControllerUnreachable
         expr: "weir_controller_reachable == 0"
         for: 2m
@@ -87,7 +87,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot reach the controller"
-          description: "It has given up its leaderships. Look at the network between the gateways."
+          description: "It no longer leads any partitions. Check the other gateways and the network between them."
       - alert: WeirPartitionsWithoutLeader
         expr: "weir_partitions_without_leader > 0"
         for: 2m
@@ -95,57 +95,57 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} partitions on {{ $labels.instance }} have no leader"
-          description: "Bring back the gateways that hold them: weir cluster status."
+          description: "Restore the gateways that hold them; weir cluster status shows which are offline."
       - alert: WeirPartitionsOutOfSync
         expr: "weir_partitions_out_of_sync > 0"
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} partitions on {{ $labels.instance }} are not on all their gateways"
-          description: "Another failure may make them unavailable: weir cluster status."
+          summary: "{{ $value }} partitions on {{ $labels.instance }} are under-replicated"
+          description: "Another failure may make them unavailable. Run weir cluster status."
       - alert: WeirMirrorStands
         expr: "weir_mirror_streaming == 0 and weir_mirror_lag > 0"
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The mirror {{ $labels.mirror }} of {{ $labels.instance }} sends nothing"
-          description: "weir mirror status says why."
+          summary: "Mirror {{ $labels.mirror }} on {{ $labels.instance }} is not sending"
+          description: "weir mirror status shows the reason."
       - alert: WeirMirrorBehind
         expr: "weir_mirror_oldest_waiting_seconds > 86400"
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "The mirror {{ $labels.mirror }} of {{ $labels.instance }} is a day behind"
-          description: "Retention may take records before they are sent."
+          summary: "Mirror {{ $labels.mirror }} on {{ $labels.instance }} is more than a day behind"
+          description: "Retention may delete records before they are sent."
       - alert: WeirMirrorGaps
         expr: "increase(weir_mirror_gaps_total[1h]) > 0"
         labels:
           severity: critical
         annotations:
-          summary: "Records of {{ $labels.instance }} will never reach the centre"
-          description: "Gap markers name them. Give the topics a longer retention.ms."
+          summary: "Some records from {{ $labels.instance }} will never reach the central cluster"
+          description: "Gap markers list the offsets. Raise retention.ms or flash.bytes."
       - alert: WeirSubscribersOvertaken
         expr: "increase(weir_mqtt_overtaken_total[1h]) > 0"
         labels:
           severity: warning
         annotations:
-          summary: "Retention deletes records on {{ $labels.instance }} before MQTT subscribers get them"
-          description: "weir_mqtt_subscriber_lag names those furthest behind."
+          summary: "MQTT sessions on {{ $labels.instance }} are losing queued messages"
+          description: "weir_mqtt_session_overtaken_total names the sessions. Raise mqtt.session_queue_bytes or mqtt.session_queue_seconds, or enlarge the log."
       - alert: WeirMqttSourceAway
         expr: "weir_mqtt_source_connected == 0"
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "The MQTT source {{ $labels.source }} of {{ $labels.instance }} is not connected"
-          description: "weir status says why."
+          summary: "MQTT source {{ $labels.source }} on {{ $labels.instance }} is not connected"
+          description: "weir status shows the reason."
       - alert: WeirMqttSourceLosesMessages
         expr: "increase(weir_mqtt_source_dropped_total[1h]) > 0 or increase(weir_mqtt_source_sessions_lost_total[1h]) > 0"
         labels:
           severity: warning
         annotations:
-          summary: "The MQTT source {{ $labels.source }} of {{ $labels.instance }} has lost messages"
-          description: "The other broker rejected messages or lost its session. The gateway's log has the reason."
+          summary: "MQTT source {{ $labels.source }} on {{ $labels.instance }} has lost messages"
+          description: "The other broker rejected messages or lost its session. The gateway's journal has the reason."
