@@ -1,8 +1,8 @@
 """Drives the console in Chromium as a person would, and checks each page with axe-core.
 
 console.py URL AXE_JS FOLDER: the gateway has the topic `sensors`, a reading `21.5` of plant/line1/temp, one that
-is a script, the subscriber panel-3, the group `panel`, and a mirror `central` whose centre is away. Pictures of the
-pages go into FOLDER. The gateway is started again when the file `restart` is there, which is taken away then.
+is a script, the subscriber panel-3, the group `panel`, and a mirror `central` whose target is down. Screenshots of the
+pages go into FOLDER. Creating the file `restart` there makes the test restart the gateway and then delete the file.
 """
 
 import sys
@@ -35,14 +35,14 @@ def look_at_all(browser, errors):
             if page.evaluate("document.documentElement.scrollWidth") > width:
                 errors.append(f"{name} is wider than {width}")
             picture = name.partition("?")[0] + ("-one" if "?" in name else "")
-            page.screenshot(path=FOLDER / f"{picture or 'now'}-{scheme}-{width}.png", full_page=True)
+            page.screenshot(path=FOLDER / f"{picture or 'overview'}-{scheme}-{width}.png", full_page=True)
         context.close()
 
 
 def work(page):
-    """What people do there. All of it works without a script, too."""
+    """Typical tasks. All of them also work without JavaScript."""
     page.goto(URL)
-    expect(page.locator("main")).to_contain_text("The mirror central cannot send")
+    expect(page.locator("main")).to_contain_text("Mirror central cannot send")
     page.get_by_role("link", name="Readings").click()
     row = page.get_by_role("row").filter(has_text="plant/line1/temp")
     expect(row).to_contain_text("21.5")
@@ -69,7 +69,7 @@ def work(page):
         page.get_by_role("link", name="Save as CSV").click()
     assert ",tried,0,0,,on" in Path(download.value.path()).read_text()
     page.locator("[name=config]").select_option("retention.ms")
-    page.get_by_label("Value, as").fill("2h")
+    page.get_by_label("Value, such as").fill("2h")
     page.get_by_role("button", name="Change").click()
     expect(page.locator("dd").filter(has_text="7200000")).to_be_visible()
     page.get_by_label("Type the topic's name").fill("trie")
@@ -84,9 +84,9 @@ def work(page):
     page.get_by_role("link", name="panel").click()
     page.get_by_label("To earliest").fill("latest")
     page.get_by_role("button", name="Preview").click()
-    expect(page.locator("main")).to_contain_text("This would be committed")
-    page.get_by_role("button", name="Set").click()
-    expect(page.get_by_role("status")).to_have_text("The offsets are committed.")
+    expect(page.locator("main")).to_contain_text("These offsets would be committed")
+    page.get_by_role("button", name="Reset").click()
+    expect(page.get_by_role("status")).to_have_text("The offsets were reset.")
 
     page.get_by_role("link", name="Mirrors").click()
     page.get_by_role("button", name="Pause central").click()
@@ -94,8 +94,8 @@ def work(page):
     expect(page.get_by_role("button", name="Pause central")).to_be_visible()
 
     page.get_by_role("link", name="Users").click()
-    page.get_by_label("User; * for all").fill("ann")
-    page.get_by_label("Name of the resource; * for all").fill("sensors")
+    page.get_by_label("User (* for all)").fill("ann")
+    page.get_by_label("Resource name (* for all)").fill("sensors")
     page.get_by_role("button", name="Add").last.click()
     expect(page.get_by_role("status")).to_have_text("Added.")
     page.get_by_role("button", name="Remove allow read on sensors for ann").click()
@@ -113,7 +113,7 @@ def say(value):
 
 
 def stay(page):
-    """A page stays up to date, also after the gateway has been away, and what is marked stays."""
+    """A page stays up to date, even across a restart of the gateway, and keeps what the user has typed."""
     page.goto(f"{URL}/topic?name=sensors")
     page.get_by_label("Key", exact=True).fill("not sent yet")
     say("22.5")

@@ -1,4 +1,4 @@
-//! The console in a real browser: each page, and what people do there.
+//! Tests of the console: every page and task in a real browser, and its forms with curl.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +17,7 @@ fn a_person_finds_readings_and_changes_topics_and_mirrors() {
         return skipped("the console in a browser: there is no Chromium, or no npm");
     }
     weir_tests::network::use_private_loopback();
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     let mirror = "mirror=[{name=\"central\",bootstrap=[\"127.0.0.1:1\"],topics=[\"sensors\"],\
                   prefix=\"gw1.\"}]";
     let mut gateway = Gateway::new("console").set(mirror);
@@ -52,7 +52,7 @@ fn a_person_finds_readings_and_changes_topics_and_mirrors() {
     std::fs::remove_dir_all(pictures).unwrap();
 }
 
-/// Ann logs in by the page, and her browser follows what happens until she has another password.
+/// Ann logs in through the form, and her page receives updates until her password changes.
 #[test]
 fn a_page_is_kept_up_to_date_until_its_login_ends() {
     let mut gateway = Gateway::new("console-login").config("[auth]\nanonymous = false\n");
@@ -96,8 +96,8 @@ fn a_page_is_kept_up_to_date_until_its_login_ends() {
     assert!(run(&mut curl(&[], "/")).success().contains("current-password"));
 }
 
-/// The first user makes the site's first administrator; passwords stay out of addresses, pages and
-/// the log.
+/// The first user becomes the site's administrator. Passwords never appear in URLs, pages or the
+/// log.
 #[test]
 fn users_and_rights_are_changed_by_plain_forms() {
     let gateway = Gateway::started("console-users");
@@ -145,7 +145,7 @@ fn users_and_rights_are_changed_by_plain_forms() {
     assert!(!gateway.log().contains("s3cret"));
 }
 
-/// The lag of a group is right also where its gateway does not hold the partition.
+/// A group's lag is correct even when its coordinator does not hold the partition.
 #[test]
 fn replicas_leaders_and_votes_are_changed_by_plain_forms() {
     let mut site = Site::new("console-site", 3).started();

@@ -1,4 +1,5 @@
-//! The dashboard and the alerts that users import, with a real Prometheus and a gateway in trouble.
+//! Tests how an unhealthy gateway is reported: by the CLI, the console, and a real Prometheus with
+//! the alert rules and the Grafana dashboard.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,8 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use weir_tests::site::WHOLE;
 use weir_tests::tools::{command, run};
-use weir_tests::{Gateway, cache, folder, free_port, root, skipped, wait_for};
+use weir_tests::{Gateway, Site, cache, folder, free_port, root, skipped, wait_for};
 
 fn file(name: &str) -> String {
     fs::read_to_string(root().join("edge-node/monitoring").join(name)).unwrap()
@@ -40,7 +42,7 @@ impl Prometheus {
         Prometheus { child, port, folder }
     }
 
-    /// What it answers, nothing while it does not.
+    /// The results of a query; empty until Prometheus responds.
     fn ask(&self, path: &str, query: &str) -> Vec<Value> {
         let mut curl = command("curl -s -G");
         curl.arg(format!("http://127.0.0.1:{}/api/v1/{path}", self.port));
@@ -64,12 +66,12 @@ impl Drop for Prometheus {
 fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
     let promtool = cache().join("prometheus/usr/bin/promtool");
     if !promtool.exists() {
-        return skipped("dashboard and alerts: Debian's package of Prometheus was not to be had");
+        return skipped("dashboard and alerts: Debian's Prometheus package is not available");
     }
     let rules = root().join("edge-node/monitoring/alerts.yml");
     run(Command::new(promtool).args(["check", "rules"]).arg(&rules)).success();
 
-    // Nobody listens on port 1, and nobody leads without the other voters.
+    // Nothing listens on port 1.
     let mirror = "mirror=[{name=\"central\",bootstrap=[\"127.0.0.1:1\"],topics=[\"sensors\"],\
                   prefix=\"gw1.\"}]";
     let source = "mqtt.source=[{name=\"old\",url=\"mqtt://127.0.0.1:1\",filters=[\"#\"]}]";
@@ -79,7 +81,7 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
     run(&mut command(&publish)).success();
     gateway.weir(&["consume", "sensors", "--group", "g", "--from-beginning", "-n", "1"]).success();
 
-    // People wait before they wake somebody; a test does not.
+    // Remove the delays, so that the alerts fire immediately.
     let eager: Vec<String> = file("alerts.yml")
         .lines()
         .filter(|line| !line.trim_start().starts_with("for: "))
@@ -113,4 +115,26 @@ fn the_dashboard_shows_a_gateway_and_the_alerts_say_what_is_wrong_with_it() {
             });
         }
     }
+}
+
+#[test]
+fn status_the_fleet_table_and_the_console_all_report_a_lost_controller() {
+    let mut site = Site::new("monitoring-site", 3).started();
+    let reports = |gateway: &Gateway| {
+        let address = format!("{}:{}", gateway.host, gateway.http_port);
+        let views = [
+            gateway.weir(&["status"]).success(),
+            gateway.weir(&["status", &address]).success(),
+            gateway.http("/").unwrap().1,
+        ];
+        views.map(|text| text.contains("The controller is unreachable"))
+    };
+    wait_for("no view reports it", WHOLE, || {
+        (reports(site.gateway(1)) == [false; 3]).then_some(())
+    });
+    site.kill(2);
+    site.kill(3);
+    wait_for("every view reports it", WHOLE, || {
+        (reports(site.gateway(1)) == [true; 3]).then_some(())
+    });
 }

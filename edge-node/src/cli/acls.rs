@@ -3,16 +3,13 @@
 use super::args::HttpTarget;
 use super::output::{Table, plain, print, print_json};
 use super::{Failure, Outcome};
-use weir_bridge::mirror::{Right, RouteStatus, rights};
+use weir_bridge::mirror::{Right, rights};
 
 pub fn acls(name: &str, principal: Option<&str>, target: &HttpTarget) -> Outcome {
-    let status = target.status()?;
-    let routes = status["mirror"]["routes"].as_array().cloned().unwrap_or_default();
-    let route = routes.into_iter().find(|route| route["name"] == name).ok_or_else(|| {
+    let routes = super::status::fetch(target)?.mirror.routes;
+    let route = routes.into_iter().find(|route| route.name == name).ok_or_else(|| {
         Failure::Failed(format!("there is no mirror {name}: see `weir mirror status`"))
     })?;
-    let route: RouteStatus = serde_json::from_value(route)
-        .map_err(|error| Failure::Failed(format!("the gateway is of another release: {error}")))?;
     let rights = rights(&route);
     if target.json {
         return print_json(&rights);

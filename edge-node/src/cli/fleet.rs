@@ -1,128 +1,112 @@
-//! `weir status` of several gateways at once: a line for each, and what is wrong with it.
+//! `weir status` for several gateways: one table row each, followed by their problems.
 
 use super::args::{HttpTarget, StatusArgs};
 use super::output::{Table, plain, print_folded, print_json};
+use super::status::fetch;
 use super::{Failure, Outcome};
+use crate::status::{Status, health, log_free_bytes};
 use crate::text::units::{format_age, format_bytes, format_count};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use std::thread;
 use std::time::Duration;
 
-type Answer = Result<Value, String>;
-
+/// Fails if any gateway does not respond. A gateway's problems do not affect the exit code.
 pub fn command(args: &StatusArgs) -> Outcome {
     let names = match args.site {
-        true => of_site(&args.target)?,
+        true => site_addresses(&args.target)?,
         false => args.gateways.clone(),
     };
-    let answers = ask_all(&args.target, &names);
-    let silent = answers.iter().filter(|answer| answer.is_err()).count();
-    if args.target.json {
-        let rows = names.iter().zip(&answers).map(|(name, answer)| match answer {
+    let failed = if args.target.json {
+        let responses = query_all(&args.target, &names, HttpTarget::status);
+        let rows = names.iter().zip(&responses).map(|(name, response)| match response {
             Ok(status) => json!({ "gateway": name, "status": status }),
-            Err(why) => json!({ "gateway": name, "error": why }),
+            Err(error) => json!({ "gateway": name, "error": error }),
         });
         print_json(&rows.collect::<Vec<_>>())?;
+        responses.iter().filter(|response| response.is_err()).count()
     } else {
-        print_folded(&table(&names, &answers))?;
-    }
-    match silent {
+        let responses = query_all(&args.target, &names, fetch);
+        print_folded(&table(&names, &responses))?;
+        responses.iter().filter(|response| response.is_err()).count()
+    };
+    match failed {
         0 => Ok(()),
-        _ => Err(Failure::Failed(format!("no answer from {silent} of {} gateways", names.len()))),
+        _ => Err(Failure::Failed(format!("no status from {failed} of {} gateways", names.len()))),
     }
 }
 
-/// All gateways of the site that tell clients where they are, on the port of the one that is asked.
-fn of_site(target: &HttpTarget) -> Result<Vec<String>, Failure> {
-    let site: Value = target.get("/api/v1/site")?;
-    let gateways = site["gateways"].as_array().into_iter().flatten();
+/// The HTTP addresses of the site's gateways: each advertised host, with the target's port.
+fn site_addresses(target: &HttpTarget) -> Result<Vec<String>, Failure> {
+    #[derive(Deserialize)]
+    struct Site {
+        gateways: Vec<Gateway>,
+    }
+    #[derive(Deserialize)]
+    struct Gateway {
+        address: String,
+    }
+    let site: Site = target.get("/api/v1/site")?;
     let port = target.port()?;
-    let hosts = gateways.filter_map(|one| one["address"].as_str()?.rsplit_once(':'));
+    let hosts = site.gateways.iter().filter_map(|gateway| gateway.address.rsplit_once(':'));
     Ok(hosts
         .filter(|(host, _)| !host.is_empty())
         .map(|(host, _)| format!("{host}:{port}"))
         .collect())
 }
 
-/// Side by side: one that is away takes as long as it takes.
-fn ask_all(target: &HttpTarget, names: &[String]) -> Vec<Answer> {
-    let ask = |name: &String| {
+/// Queries the gateways in parallel, so that the timeouts of offline ones do not add up.
+fn query_all<T: Send>(
+    target: &HttpTarget,
+    names: &[String],
+    query: fn(&HttpTarget) -> Result<T, Failure>,
+) -> Vec<Result<T, String>> {
+    let query_one = |name: &String| {
         let target = HttpTarget { http: Some(name.clone()), ..target.clone() };
-        target.status().map_err(|failure| failure.sentence().to_string())
+        query(&target).map_err(|failure| failure.sentence().to_string())
     };
     thread::scope(|scope| {
-        let asked: Vec<_> = names.iter().map(|name| scope.spawn(move || ask(name))).collect();
-        let answer = |asked: thread::ScopedJoinHandle<'_, Answer>| {
-            asked.join().unwrap_or_else(|_| Err("asking it failed".into()))
-        };
-        asked.into_iter().map(answer).collect()
+        let threads: Vec<_> =
+            names.iter().map(|name| scope.spawn(move || query_one(name))).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined.map(|result| result.unwrap_or_else(|_| Err("the request failed".into()))).collect()
     })
 }
 
-fn table(names: &[String], answers: &[Answer]) -> String {
+fn table(names: &[String], responses: &[Result<Status, String>]) -> String {
     let mut table = Table::new(&["GATEWAY", "NODE", "UP", "FREE", "DEVICES", "UNSENT"]);
     let mut notes = String::new();
-    for (name, answer) in names.iter().zip(answers) {
-        let cells = match answer {
-            Ok(status) => cells(status),
-            Err(_) => [(); 5].map(|()| "-".to_string()),
-        };
-        table.row([name.clone()].into_iter().chain(cells));
-        let wrong = match answer {
-            Ok(status) => problems(status),
-            Err(why) => {
-                let why = why.strip_prefix(&format!("cannot ask {name}: ")).unwrap_or(why);
-                vec![why.split(". ").next().unwrap_or(why).to_string()]
+    for (name, response) in names.iter().zip(responses) {
+        let mut note = |text: &str| notes += &(plain(&format!("{name}: {text}")) + "\n");
+        let cells = match response {
+            Ok(status) => {
+                for problem in health::problems(status) {
+                    note(&format!("{}: {}", problem.label, problem.summary));
+                }
+                cells(status)
+            }
+            Err(error) => {
+                // Omit the address, which starts the line, and the advice that follows.
+                let error = error.split_once(&format!("{name}: ")).map_or(&**error, |(_, it)| it);
+                note(error.split(". ").next().unwrap_or(error));
+                [(); 5].map(|()| "-".to_string())
             }
         };
-        wrong.iter().for_each(|what| notes += &format!("{name}: {}\n", plain(what)));
+        table.row([name.clone()].into_iter().chain(cells));
     }
     let gap = if notes.is_empty() { "" } else { "\n" };
     format!("{}{gap}{notes}", table.render(false))
 }
 
-fn cells(status: &Value) -> [String; 5] {
-    let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let log = &status["log"];
-    let routes = status["mirror"]["routes"].as_array().into_iter().flatten();
-    let lags: Vec<u64> = routes.map(|route| number(&route["lag"])).collect();
+fn cells(status: &Status) -> [String; 5] {
+    let lags = status.mirror.routes.iter().map(|route| route.lag.max(0) as u64);
     [
-        status["node"].to_string(),
-        format_age(Duration::from_secs(number(&status["uptime_seconds"]))),
-        format_bytes(number(&log["slots_free"]) * number(&log["slot_bytes"])),
-        format_count(number(&status["mqtt"]["connections"])),
-        if lags.is_empty() { "-".into() } else { format_count(lags.iter().sum()) },
+        status.node.node.to_string(),
+        format_age(Duration::from_secs(status.uptime_seconds)),
+        format_bytes(log_free_bytes(&status.node.log)),
+        format_count(status.mqtt_connections()),
+        lags.reduce(u64::saturating_add).map_or("-".into(), format_count),
     ]
-}
-
-/// What somebody should look at, in the order in which it matters.
-fn problems(status: &Value) -> Vec<String> {
-    let (log, count) = (&status["log"], |value: &Value| value.as_u64().unwrap_or(0));
-    let mut found = Vec::new();
-    let mut say = |is_so: bool, what: &str| found.extend(is_so.then(|| what.to_string()));
-    let phase = status["phase"].as_str().unwrap_or("unknown");
-    say(phase == "fenced", "the card takes no more writes: replace it");
-    say(!matches!(phase, "serving" | "fenced"), &format!("does not serve clients: {phase}"));
-    say(log["disk_full"] == true, "other files have filled the disk: producers are refused");
-    match log["pressure"].as_str() {
-        Some("refusing") => say(true, "the log is full: producers are refused"),
-        Some("expiring") => say(true, "the log is almost full: records expire early"),
-        Some("low") => say(true, "the log is getting full"),
-        _ => {}
-    }
-    say(count(&log["damaged_ranges"]) > 0, "records are damaged: weir log check names them");
-    say(count(&log["write_failures"]) > 0, "the card has refused writes: replace it soon");
-    say(status["controller_reachable"] == false, "the controller of its site is not reachable");
-    say(count(&status["partitions_without_leader"]) > 0, "partitions have no leader");
-    say(count(&status["partitions_out_of_sync"]) > 0, "partitions are under-replicated");
-    say(status["clock_trusted"] == false, "the clock may be wrong: no time server");
-    for route in status["mirror"]["routes"].as_array().into_iter().flatten() {
-        if let Some(reason) = route["state"]["reason"].as_str() {
-            let name = route["name"].as_str().unwrap_or_default();
-            found.push(format!("mirror {name}: {reason}"));
-        }
-    }
-    found
 }
 
 #[cfg(test)]
@@ -130,14 +114,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gateways_stand_in_a_table_and_what_is_wrong_below_it() {
+    fn problems_and_errors_follow_the_table() {
         let names = ["gw1".to_string(), "gw2".to_string()];
-        let log = json!({ "slots_free": 3, "slot_bytes": 1 << 20, "pressure": "refusing" });
+        let log = json!({ "slots_free": 3, "slot_bytes": 1 << 20, "disk_full": true });
         let status = json!({ "node": 1, "phase": "serving", "uptime_seconds": 90, "log": log });
-        let text = table(&names, &[Ok(status), Err("cannot ask gw2: it is away. Is it?".into())]);
+        let status = Status::from_json(status).expect("the status parses");
+        let error = "cannot reach gw2: timed out. Is it running?";
+        let text = table(&names, &[Ok(status), Err(error.into())]);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], "gw1         1  90 s  3 MiB        0  -");
-        assert_eq!(lines[4], "gw1: the log is full: producers are refused");
-        assert_eq!(lines[5], "gw2: it is away");
+        assert!(lines[4].starts_with("gw1: DISK FULL: The disk is full"), "{text}");
+        assert_eq!(lines[5], "gw2: timed out");
     }
 }

@@ -1,1 +1,156 @@
 //! The status of a gateway, and the rules that decide whether it is healthy.
+//!
+//! The gateway serializes [`Status`] at `/api/v1/status` and the CLI deserializes it, so the two
+//! may be different releases. The JSON keys are a published interface.
+
+pub mod health;
+mod parse;
+mod process;
+#[cfg(test)]
+mod tests;
+
+pub use process::Process;
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use weir_bridge::mirror::{RouteStatus, State};
+use weir_core::log::Stats;
+use weir_core::node::{GroupStatus, Phase, TopicStatus};
+
+/// A snapshot of the node, MQTT, the mirrors and the process. Read one from another gateway with
+/// [`Status::from_json`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub version: String,
+    pub serving: bool,
+    pub uptime_seconds: u64,
+    pub process: Process,
+    /// TCP connections of Kafka clients.
+    pub kafka_connections: usize,
+    /// Bytes of requests that are being received or handled.
+    pub request_bytes: usize,
+    #[serde(flatten)]
+    pub node: weir_core::node::Status,
+    /// Age of each topic's newest record, by topic name. Topics with an unknown age are omitted.
+    pub newest_record_ms: BTreeMap<String, u64>,
+    /// Time until records expire early for lack of space; `None` unless the log is filling up.
+    pub log_full_in_seconds: Option<u64>,
+    pub mqtt: Option<weir_bridge::mqtt::Status>,
+    pub mirror: weir_bridge::mirror::Status,
+    #[serde(skip)]
+    pub unknown: UnknownStates,
+}
+
+/// States that a newer gateway reported and this release does not know. The corresponding fields
+/// of the status hold their defaults.
+#[derive(Debug, Default, PartialEq)]
+pub struct UnknownStates {
+    phase: Option<String>,
+    pressure: Option<String>,
+    /// By mirror name.
+    mirrors: BTreeMap<String, String>,
+}
+
+impl Status {
+    /// The phase, spelled as in the JSON.
+    pub fn phase_name(&self) -> &str {
+        self.unknown.phase.as_deref().unwrap_or(match self.node.phase {
+            Phase::Opening => "opening",
+            Phase::Replaying => "replaying",
+            Phase::Serving => "serving",
+            Phase::Stopping => "stopping",
+            Phase::Stopped => "stopped",
+            Phase::Refused => "refused",
+            Phase::Fenced => "fenced",
+        })
+    }
+
+    /// The state of a mirror, for display.
+    pub fn mirror_state_name(&self, route: &RouteStatus) -> &str {
+        let known = match route.state {
+            State::Connecting => "connecting",
+            State::Streaming => "streaming",
+            State::BackingOff { .. } => "retrying",
+            State::Paused => "paused",
+            State::Standby => "standby",
+        };
+        self.unknown.mirrors.get(&route.name).map_or(known, String::as_str)
+    }
+
+    /// All topics except the internal ones, sorted by name.
+    pub fn user_topics(&self) -> impl Iterator<Item = &TopicStatus> {
+        self.node.topics.iter().filter(|topic| !topic.internal)
+    }
+
+    /// Records ever written to the user topics.
+    pub fn records_written(&self) -> u64 {
+        self.user_topics().map(|topic| TopicTotals::of(topic).written).sum()
+    }
+
+    /// Records ever written to one topic; 0 if it does not exist.
+    pub fn records_written_to(&self, name: &str) -> u64 {
+        let topics = &self.node.topics;
+        let found = topics.binary_search_by(|topic| topic.name.as_str().cmp(name));
+        found.map_or(0, |index| TopicTotals::of(&topics[index]).written)
+    }
+
+    /// MQTT publishes accepted since startup, at any QoS.
+    pub fn mqtt_publishes(&self) -> u64 {
+        self.mqtt.as_ref().map_or(0, |mqtt| mqtt.publishes.iter().sum())
+    }
+
+    pub fn mqtt_connections(&self) -> u64 {
+        self.mqtt.as_ref().map_or(0, |mqtt| mqtt.connections)
+    }
+}
+
+/// Sums over the partitions of a topic on this gateway.
+#[derive(Default)]
+pub struct TopicTotals {
+    /// Records ever written, including deleted ones.
+    pub written: u64,
+    /// Records between the log start offset and the log end offset.
+    pub records: u64,
+    pub bytes: u64,
+}
+
+impl TopicTotals {
+    pub fn of(topic: &TopicStatus) -> TopicTotals {
+        let mut totals = TopicTotals::default();
+        for partition in &topic.partitions {
+            totals.written += partition.log_end.max(0) as u64;
+            totals.records += partition.log_end.saturating_sub(partition.log_start).max(0) as u64;
+            totals.bytes += partition.bytes;
+        }
+        totals
+    }
+}
+
+/// The lag of a consumer group over all its partitions.
+pub struct GroupLag {
+    pub records: i64,
+    /// Age of the oldest unread record, if it is known.
+    pub oldest_waiting_ms: Option<u64>,
+}
+
+impl GroupLag {
+    /// Returns `None` for a group without committed offsets, whose lag is unknown.
+    pub fn of(group: &GroupStatus) -> Option<GroupLag> {
+        let offsets = &group.offsets;
+        (!offsets.is_empty()).then(|| GroupLag {
+            records: offsets.iter().map(|offset| offset.lag.max(0)).sum(),
+            oldest_waiting_ms: offsets.iter().filter_map(|offset| offset.oldest_waiting_ms).max(),
+        })
+    }
+}
+
+/// The size of the flash log.
+pub fn log_bytes(log: &Stats) -> u64 {
+    u64::from(log.slots).saturating_mul(log.slot_bytes)
+}
+
+/// The free space in the flash log.
+pub fn log_free_bytes(log: &Stats) -> u64 {
+    u64::from(log.slots_free).saturating_mul(log.slot_bytes)
+}

@@ -285,15 +285,14 @@ async fn watch_flash(addresses: Addresses, world: Rc<RefCell<World>>) {
     loop {
         let (http, login) = (addresses.http.clone(), addresses.login.clone());
         let target = HttpTarget { http, login, json: false };
-        if let Ok(status) = smol::unblock(move || target.status()).await {
-            let log = &status["log"];
-            let number = |name: &str| log[name].as_u64().unwrap_or(0);
+        if let Ok(status) = smol::unblock(move || super::status::fetch(&target)).await {
+            let log = &status.node.log;
             world.borrow_mut().flash = Some(Flash {
-                written_bytes: number("written_bytes"),
-                payload_bytes: number("payload_bytes"),
-                flushes: number("flushes"),
-                flush_ms_last: number("flush_ns_last") as f64 / 1e6,
-                free_bytes: number("slots_free") * number("slot_bytes"),
+                written_bytes: log.written_bytes,
+                payload_bytes: log.payload_bytes,
+                flushes: log.flushes,
+                flush_ms_last: log.flush_ns_last as f64 / 1e6,
+                free_bytes: crate::status::log_free_bytes(log),
             });
         }
         Timer::after(Duration::from_secs(1)).await;

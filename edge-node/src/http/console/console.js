@@ -1,10 +1,10 @@
-// Keeps a page up to date: the server sends the parts of it that have changed.
+// Keeps a page up to date with the changed parts that the server sends.
 "use strict";
 
 const by = id => document.getElementById(id);
 
-// Makes a part like a new one, but leaves alone what is the same: focus, marked text, scroll bars.
-function become(old, fresh) {
+// Updates a node in place. Unchanged nodes are kept, which preserves focus, selection and scrolling.
+function patch(old, fresh) {
   if (old.nodeName !== fresh.nodeName) return old.replaceWith(fresh);
   if (old.nodeType === Node.TEXT_NODE) {
     if (old.data !== fresh.data) old.data = fresh.data;
@@ -14,12 +14,12 @@ function become(old, fresh) {
   for (const { name, value } of fresh.attributes)
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const now = [...old.childNodes], next = [...fresh.childNodes];
-  next.forEach((child, at) => now[at] ? become(now[at], child) : old.append(child));
+  next.forEach((child, at) => now[at] ? patch(now[at], child) : old.append(child));
   now.slice(next.length).forEach(child => child.remove());
 }
 
-// Times come in UTC.
-function tellTimes(part) {
+// The server sends times in UTC.
+function localizeTimes(part) {
   for (const time of part.querySelectorAll("time")) time.textContent = new Date(time.dateTime).toLocaleString();
 }
 
@@ -41,13 +41,13 @@ function follow() {
       if (!old) continue;
       const fresh = old.cloneNode(false);
       fresh.innerHTML = html;
-      tellTimes(fresh);
-      become(old, fresh);
+      localizeTimes(fresh);
+      patch(old, fresh);
     }
   };
   events.onerror = () => {
     document.body.classList.add("away");
-    // It comes back by itself, unless it was refused: then there is a login to ask for.
+    // The browser reconnects unless the server rejected the request. In that case, reload to show the login form.
     if (events.readyState === EventSource.CLOSED) {
       events = null;
       setTimeout(() => document.activeElement.form ? follow() : location.reload(), 5000);
@@ -56,7 +56,7 @@ function follow() {
 }
 
 if (document.body.dataset.events) {
-  tellTimes(document);
+  localizeTimes(document);
   by("pause").hidden = false;
   by("pause").addEventListener("click", () => {
     paused = !paused;

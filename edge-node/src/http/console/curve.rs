@@ -1,7 +1,7 @@
-//! How the log has grown in the last hour, for the curve of the first page, and when the log will
-//! be full. One look in ten seconds is all that a console costs which nobody opens.
+//! Samples the log's growth over the last hour, for the overview's chart and to forecast when the
+//! log will be full. One sample every ten seconds is the only cost of an unused console.
 
-use super::super::State;
+use crate::http::State;
 use smol::Timer;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -9,35 +9,38 @@ use std::time::Duration;
 use weir_core::log::Stats;
 
 const EVERY: Duration = Duration::from_secs(10);
-const KEPT: usize = 360;
+const SAMPLES_MAX: usize = 360;
 
-/// From less time, and from fewer slots, nothing is forecast.
+/// A forecast needs at least this much history and this many newly used slots.
 const FORECAST_FROM: Duration = Duration::from_secs(600);
 const FORECAST_SLOTS: u32 = 4;
 
 #[derive(Default)]
 pub struct Curve {
-    /// The newest last.
-    seen: RefCell<VecDeque<Seen>>,
+    /// Oldest first.
+    samples: RefCell<VecDeque<Sample>>,
 }
 
-struct Seen {
-    /// Bytes of records since the start.
-    taken: u64,
+struct Sample {
+    /// Bytes of records since startup.
+    payload_bytes: u64,
     slots_free: u32,
 }
 
 impl Curve {
-    /// Never ends.
+    /// Takes samples forever, and frees the console's unused caches.
     pub async fn draw(&self, state: &State) {
         loop {
             let log = state.parts.node.ask(|node| node.look(|it| it.log().stats())).await;
             {
-                let mut seen = self.seen.borrow_mut();
-                if seen.len() > KEPT {
-                    seen.pop_front();
+                let mut samples = self.samples.borrow_mut();
+                if samples.len() > SAMPLES_MAX {
+                    samples.pop_front();
                 }
-                seen.push_back(Seen { taken: log.payload_bytes, slots_free: log.slots_free });
+                samples.push_back(Sample {
+                    payload_bytes: log.payload_bytes,
+                    slots_free: log.slots_free,
+                });
             }
             state.looked.tidy();
             state.readings.tidy();
@@ -45,18 +48,20 @@ impl Curve {
         }
     }
 
-    /// Bytes a second.
+    /// Bytes written per second in each interval.
     pub fn values(&self) -> Vec<f64> {
-        let taken: Vec<u64> = self.seen.borrow().iter().map(|seen| seen.taken).collect();
+        let payload_bytes: Vec<u64> =
+            self.samples.borrow().iter().map(|sample| sample.payload_bytes).collect();
         let rate = |pair: &[u64]| pair[1].saturating_sub(pair[0]) as f64 / EVERY.as_secs_f64();
-        taken.windows(2).map(rate).collect()
+        payload_bytes.windows(2).map(rate).collect()
     }
-    /// Seconds until records expire early for want of space, if the log fills on as in the last
-    /// hour; `None` if it does not fill.
+
+    /// Seconds until records expire early for lack of space, at the last hour's rate; `None` unless
+    /// the log is filling up.
     pub fn full_in_seconds(&self, log: &Stats) -> Option<u64> {
-        let seen = self.seen.borrow();
-        let elapsed = EVERY * seen.len().saturating_sub(1) as u32;
-        let filled = seen.front()?.slots_free.saturating_sub(log.slots_free);
+        let samples = self.samples.borrow();
+        let elapsed = EVERY * samples.len().saturating_sub(1) as u32;
+        let filled = samples.front()?.slots_free.saturating_sub(log.slots_free);
         let left = log.slots_free.saturating_sub(log.slots_expire_below);
         let is_known = elapsed >= FORECAST_FROM && filled >= FORECAST_SLOTS;
         is_known.then(|| u64::from(left) * elapsed.as_secs() / u64::from(filled))
@@ -68,12 +73,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_fills_is_full_after_some_time() {
-        let full_in = |looks: u32, slots_a_look: u32| {
-            let seen =
-                (0..looks).map(|at| Seen { taken: 0, slots_free: 1_000 - at * slots_a_look });
-            let curve = Curve { seen: RefCell::new(seen.collect()) };
-            let slots_free = 1_000 - (looks - 1) * slots_a_look;
+    fn the_forecast_needs_history_and_growth() {
+        let full_in = |count: u32, slots_each: u32| {
+            let samples = (0..count)
+                .map(|at| Sample { payload_bytes: 0, slots_free: 1_000 - at * slots_each });
+            let curve = Curve { samples: RefCell::new(samples.collect()) };
+            let slots_free = 1_000 - (count - 1) * slots_each;
             let log = Stats { slots_free, slots_expire_below: 100, ..Stats::default() };
             curve.full_in_seconds(&log)
         };

@@ -1,21 +1,21 @@
-//! Groups: their lag in records and in time; their offsets, which are set after a preview.
+//! The consumer group pages: lag in records and in time, and offset resets with a preview.
 
-use super::super::status::Look;
-use super::parts::{field, needed, table};
-use super::{Ask, Part, Parts};
-use crate::cli::group::{Listed, To, WHERE, described, listed, new_offsets, time_lag};
-use crate::cli::said::said;
-use crate::text::units::format_count;
+use super::parts::{field, required, table};
+use super::{Context, Part, Parts};
+use crate::admin::groups::{self, Reset, ResetTo, Summary};
+use crate::http::status::Snapshot;
+use crate::status::GroupLag;
+use crate::text::units::{format_count, format_time_lag};
 use maud::{Markup, html};
 use weir_bridge::client::escaped;
 use weir_core::node::{GroupStatus, MemberStatus, OffsetStatus};
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    let look = Look::at(ask.state).await;
-    let groups = &look.status.node.groups;
-    let client = &ask.state.client;
-    let Some(name) = ask.query.get("name") else {
-        let mut others = listed(client).await.unwrap_or_default();
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    let snapshot = Snapshot::current(context.state).await;
+    let groups = &snapshot.status.node.groups;
+    let client = &context.state.client;
+    let Some(name) = context.query.get("name") else {
+        let mut others = groups::list(client).await.unwrap_or_default();
         others.retain(|other| groups.iter().all(|group| group.id != other.group));
         return Ok(vec![Part::Live(html! {
             section { h2 { "Groups" } (all(groups, &others)) }
@@ -23,18 +23,19 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
     };
     let shown = match groups.iter().find(|group| group.id == name) {
         Some(group) => one(group),
-        None => one(&elsewhere(ask, name).await?),
+        None => one(&remote_group(context, name).await?),
     };
-    let change = match ask.memory.is_stream {
+    let change = match context.memory.is_stream {
         true => html! {},
-        false => reset(ask, name).await?,
+        false => reset(context, name).await?,
     };
     Ok(vec![Part::Live(html! { section { h2 { (name) } (shown) } }), Part::Still(change)])
 }
 
-/// A group that another gateway coordinates.
-async fn elsewhere(ask: &Ask<'_>, name: &str) -> Result<GroupStatus, String> {
-    let group = described(&ask.state.client, name).await.map_err(|error| said(&error))?;
+/// Describes a group that another gateway coordinates.
+async fn remote_group(context: &Context<'_>, name: &str) -> Result<GroupStatus, String> {
+    let group =
+        groups::describe(&context.state.client, name).await.map_err(|error| error.to_string())?;
     let offsets = group.offsets.into_iter().map(|it| OffsetStatus {
         topic: it.topic,
         partition: it.partition,
@@ -54,17 +55,14 @@ async fn elsewhere(ask: &Ask<'_>, name: &str) -> Result<GroupStatus, String> {
     })
 }
 
-/// In records and in time. Of a group that has never committed anything nobody knows it.
+/// The lag in records and in time, formatted for the table.
 fn lag(group: &GroupStatus) -> (String, String) {
-    let lag: i64 = group.offsets.iter().map(|offset| offset.lag.max(0)).sum();
-    let oldest = group.offsets.iter().filter_map(|offset| offset.oldest_waiting_ms).max();
-    match group.offsets.is_empty() {
-        true => ("–".into(), "–".into()),
-        false => (format_count(lag as u64), time_lag(lag, oldest)),
-    }
+    GroupLag::of(group).map_or(("–".into(), "–".into()), |lag| {
+        (format_count(lag.records as u64), format_time_lag(lag.records, lag.oldest_waiting_ms))
+    })
 }
 
-fn all(groups: &[GroupStatus], others: &[Listed]) -> Markup {
+fn all(groups: &[GroupStatus], others: &[Summary]) -> Markup {
     let link = |name: &str| html! { a href=(format!("groups?name={}", escaped(name))) { (name) } };
     let rows = html! {
         @for group in groups {
@@ -89,7 +87,9 @@ fn all(groups: &[GroupStatus], others: &[Listed]) -> Markup {
         @if groups.is_empty() && others.is_empty() { p { "No groups yet." } }
         @else { (table("Groups", &["Group", "State", "#Members", "#Lag", "#Time lag"], rows)) }
         @if !others.is_empty() {
-            p.soft { "Other gateways coordinate the groups without figures: open one to see them." }
+            p.soft {
+                "Groups without figures are coordinated by other gateways. Open one to see its lag."
+            }
         }
     }
 }
@@ -102,7 +102,7 @@ fn one(group: &GroupStatus) -> Markup {
                 td.n { (offset.partition) }
                 td.n { (offset.committed) }
                 td.n { (format_count(offset.lag.max(0) as u64)) }
-                td.n { (time_lag(offset.lag, offset.oldest_waiting_ms)) }
+                td.n { (format_time_lag(offset.lag, offset.oldest_waiting_ms)) }
             }
         }
     };
@@ -115,38 +115,38 @@ fn one(group: &GroupStatus) -> Markup {
     html! {
         p {
             (group.state) ", "
-            @if members.is_empty() { "no members" } @else { "members " (members.join(", ")) }
+            @if members.is_empty() { "no members" } @else { "members: " (members.join(", ")) }
         }
         @if group.offsets.is_empty() { p { "No committed offsets." } }
         @else { (table("Offsets", &heads, offsets)) }
     }
 }
 
-async fn reset(ask: &Ask<'_>, name: &str) -> Result<Markup, String> {
-    let (to, topic) = (ask.query.get("to"), ask.query.get("topic"));
+async fn reset(context: &Context<'_>, name: &str) -> Result<Markup, String> {
+    let (to, topic) = (context.query.get("to"), context.query.get("topic"));
     let action = |verb: &str| format!("groups?name={}&do={verb}", escaped(name));
     let preview = match to {
         None => None,
-        Some(to) => Some(preview(ask, (name, to, topic), &action("reset")).await?),
+        Some(to) => Some(preview(context, (name, to, topic), &action("reset")).await?),
     };
     Ok(html! {
         section {
-            h3 { "Set committed offsets" }
+            h3 { "Reset offsets" }
             form {
                 input type="hidden" name="name" value=(name);
                 label {
-                    "To " (WHERE)
+                    "To " (ResetTo::EXAMPLES)
                     input name="to" value=(to.unwrap_or("")) autocomplete="off" required;
                 }
-                (field("topic", "Topic; all, if empty", topic.unwrap_or("")))
+                (field("topic", "Topic (empty for all)", topic.unwrap_or("")))
                 button { "Preview" }
             }
             @if let Some(preview) = preview { (preview) }
         }
         section {
-            h3 { "Delete the group with its offsets" }
+            h3 { "Delete the group and its offsets" }
             form method="post" action=(action("delete")) {
-                (needed("confirm", "Type the group's name"))
+                (required("confirm", "Type the group's name"))
                 button.danger { "Delete" }
             }
         }
@@ -154,16 +154,21 @@ async fn reset(ask: &Ask<'_>, name: &str) -> Result<Markup, String> {
 }
 
 async fn preview(
-    ask: &Ask<'_>,
+    context: &Context<'_>,
     (name, to, topic): (&str, &str, Option<&str>),
     action: &str,
 ) -> Result<Markup, String> {
-    let wanted = To::parse(to).ok_or_else(|| format!("write {WHERE}"))?;
-    let topics: Vec<String> = topic.into_iter().map(String::from).collect();
-    let offsets = new_offsets(&ask.state.client, name, &topics, wanted).await;
-    let offsets = offsets.map_err(|error| said(&error))?;
+    let invalid = || format!("Invalid reset position. Enter {}.", ResetTo::EXAMPLES);
+    let reset = Reset {
+        group: name.into(),
+        topics: topic.into_iter().map(String::from).collect(),
+        to: ResetTo::parse(to).ok_or_else(invalid)?,
+        dry_run: true,
+    };
+    let offsets = groups::reset(&context.state.client, &reset).await;
+    let offsets = offsets.map_err(|error| error.to_string())?;
     if offsets.is_empty() {
-        return Ok(html! { p { "The group has no committed offsets: name a topic." } });
+        return Ok(html! { p { "The group has no committed offsets, so enter a topic." } });
     }
     let rows = html! {
         @for offset in &offsets {
@@ -171,12 +176,12 @@ async fn preview(
         }
     };
     Ok(html! {
-        p { "This would be committed:" }
+        p { "These offsets would be committed:" }
         (table("New offsets", &["Topic", "#Partition", "#Offset"], rows))
         form method="post" action=(action) {
             input type="hidden" name="to" value=(to);
             input type="hidden" name="topic" value=(topic.unwrap_or(""));
-            button { "Set" }
+            button { "Reset" }
         }
     })
 }

@@ -1,12 +1,14 @@
-//! The pages of the console, as a browser shows them without a script. Each is made of parts: those
-//! that change while it is open are sent again by [`super::events`].
+//! The web console. Its pages work without JavaScript; with it, `events` resends the parts of an
+//! open page that have changed.
 //!
-//! Whatever comes from outside is escaped by `maud`. All links are relative, so that the console
-//! works in any folder of a proxy.
+//! Pages only render: their data comes from `admin` and `status`. `maud` escapes all text from
+//! outside. Links are relative, so the console works under any path of a reverse proxy.
 
+mod connectors;
 pub mod curve;
 mod groups;
-mod now;
+mod mirrors;
+mod overview;
 mod parts;
 mod readings;
 mod settings;
@@ -19,24 +21,24 @@ use super::State;
 use super::login::{Access, NO_STATUS};
 use super::request::{Head, Query};
 use super::response::{Response, html};
-use super::status::Look;
+use super::status::Snapshot;
 use crate::text::units::format_age;
 use maud::{DOCTYPE, Markup, html as markup};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 use weir_core::node::Phase;
 
-/// What every browser may have: it says nothing of the gateway.
+/// Static files. They reveal nothing about the gateway, so they need no login.
 const FILES: [(&str, &str, &str); 2] = [
     ("/console.css", "text/css; charset=utf-8", include_str!("console.css")),
     ("/console.js", "text/javascript; charset=utf-8", include_str!("console.js")),
 ];
-/// Nothing from outside, and no script inside a page: text of a device stays text.
+/// Forbids external resources and inline scripts, so a device's payload can never run as code.
 const POLICY: &str = "Content-Security-Policy: default-src 'self'; img-src data:; \
                       frame-ancestors 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 10] = [
-    ("./", "Now"),
+    ("./", "Overview"),
     ("readings", "Readings"),
     ("devices", "Devices"),
     ("topics", "Topics"),
@@ -48,18 +50,18 @@ const PAGES: [(&str, &str); 10] = [
     ("settings", "Settings"),
 ];
 
-/// Who looks at what.
-struct Ask<'a> {
+/// The request that a page is rendered for.
+struct Context<'a> {
     state: &'a State,
     access: &'a Access,
     query: &'a Query,
     memory: &'a mut Memory,
 }
 
-/// What a page remembers from one look to the next.
+/// State that an open page keeps between updates.
 #[derive(Default)]
 pub struct Memory {
-    /// Only what changes is wanted.
+    /// Whether only the live parts are needed.
     is_stream: bool,
     tail: Option<topic::Tail>,
     is_behind: bool,
@@ -70,7 +72,7 @@ impl Memory {
         Memory { is_stream: true, ..Memory::default() }
     }
 
-    /// How long to wait before the next look.
+    /// The delay before the next update.
     pub fn pause(&self) -> Duration {
         match (self.is_behind, &self.tail) {
             (true, _) => Duration::from_millis(50),
@@ -80,13 +82,13 @@ impl Memory {
     }
 }
 
-/// What stands on a page; an error is a sentence.
+/// The content of a page, or an error message to show instead.
 type Parts = Result<Vec<Part>, String>;
 
 enum Part {
     /// Sent again when it changes.
     Live(Markup),
-    /// Stays as it is under somebody's hands, as forms do.
+    /// Never replaced, so that a form keeps what the user has typed.
     Still(Markup),
 }
 
@@ -97,22 +99,22 @@ fn is_forbidden(path: &str, access: &Access) -> bool {
     is_page && !matches!(path, "/readings" | "/topics") && !access.may_see_status()
 }
 
-/// `None`: there is no such page.
-async fn made(path: &str, mut ask: Ask<'_>) -> Option<Parts> {
-    let ask = &mut ask;
+/// Returns `None` if there is no such page.
+async fn content(path: &str, mut context: Context<'_>) -> Option<Parts> {
+    let context = &mut context;
     Some(match path {
-        _ if is_forbidden(path, ask.access) => Err(NO_STATUS.into()),
-        "/" => now::page(ask).await,
-        "/readings" => readings::page(ask).await,
-        "/devices" => readings::devices(ask).await,
-        "/topics" => topics::page(ask).await,
-        "/topic" => topic::page(ask).await,
-        "/groups" => groups::page(ask).await,
-        "/mirrors" => site::mirrors(ask).await,
-        "/connectors" => site::connectors(ask).await,
-        "/site" => site::page(ask).await,
-        "/users" => users::page(ask).await,
-        "/settings" => settings::page(ask).await,
+        _ if is_forbidden(path, context.access) => Err(NO_STATUS.into()),
+        "/" => overview::page(context).await,
+        "/readings" => readings::page(context).await,
+        "/devices" => readings::devices(context).await,
+        "/topics" => topics::page(context).await,
+        "/topic" => topic::page(context).await,
+        "/groups" => groups::page(context).await,
+        "/mirrors" => mirrors::page(context).await,
+        "/connectors" => connectors::page(context).await,
+        "/site" => site::page(context).await,
+        "/users" => users::page(context).await,
+        "/settings" => settings::page(context).await,
         _ => return None,
     })
 }
@@ -123,7 +125,7 @@ pub fn file(path: &str) -> Option<Response> {
     Some(file.with("Cache-Control: max-age=31536000"))
 }
 
-/// Where a file is: browsers keep it until another release has another one.
+/// The URL of a static file. It includes a hash, so browsers cache the file until it changes.
 fn address(at: usize) -> String {
     let (name, _, text) = FILES[at];
     let mut hasher = DefaultHasher::new();
@@ -131,48 +133,48 @@ fn address(at: usize) -> String {
     format!("{}?{:x}", &name[1..], hasher.finish())
 }
 
-/// `None`: there is no such page.
+/// Renders a complete page. Returns `None` if there is no such page.
 pub async fn page(state: &State, access: &Access, path: &str, query: &Query) -> Option<Response> {
-    let said = query.get("done").map_or("", done);
-    whole(state, access, (path, query), (200, said)).await
+    let message = query.get("done").map_or("", done);
+    render(state, access, (path, query), (200, message)).await
 }
 
-/// The page with a form on it, and what came of that.
+/// Renders the page of a submitted form again, with the result as a message.
 pub async fn refused(
     state: &State,
     access: &Access,
     head: &Head,
-    (code, said): &(u16, String),
+    (code, message): &(u16, String),
 ) -> Response {
-    let page = whole(state, access, (&head.path, &head.query), (*code, said)).await;
-    page.unwrap_or_else(|| super::response::text(*code, said))
+    let page = render(state, access, (&head.path, &head.query), (*code, message)).await;
+    page.unwrap_or_else(|| super::response::text(*code, message))
 }
 
-/// Fixed sentences: an address that somebody sends around says nothing of its own.
+/// The confirmation for an action. These are fixed, so a crafted link cannot put text on a page.
 fn done(verb: &str) -> &'static str {
     match verb {
         "create" => "Created.",
         "alter" => "Changed.",
         "delete" => "Deleted.",
-        "produce" => "The record is on flash.",
-        "reset" => "The offsets are committed.",
+        "produce" => "The record was written.",
+        "reset" => "The offsets were reset.",
         "pause" => "Paused.",
         "resume" => "Resumed.",
         "restart" => "Restarted.",
-        "drain" => "Its partitions get other leaders. Stop the gateway when it leads none.",
+        "drain" => "Draining. Stop the gateway once it leads no partitions.",
         "add" => "Added.",
         "remove" => "Removed.",
-        "password" => "The password is changed.",
-        "elect" => "The preferred replicas are leaders.",
+        "password" => "Password changed.",
+        "elect" => "Leaders elected.",
         "reassign" => "The replicas are being moved.",
-        "cancel" => "The move is cancelled.",
-        "add-voter" => "The gateway is a voter now.",
-        "remove-voter" => "The gateway is no voter any more.",
+        "cancel" => "The move was cancelled.",
+        "add-voter" => "The gateway is now a voter.",
+        "remove-voter" => "The gateway is now an observer.",
         _ => "",
     }
 }
 
-/// The parts that change, each with its name: the head of the page, and what the page has.
+/// Renders the live parts of a page, including its header, as pairs of element id and HTML.
 pub async fn parts(
     state: &State,
     access: &Access,
@@ -180,10 +182,10 @@ pub async fn parts(
     query: &Query,
     memory: &mut Memory,
 ) -> Vec<(String, String)> {
-    let look = Look::at(state).await;
-    let mut live = vec![("state".into(), condition(&look).into_string())];
-    let made = made(path, Ask { state, access, query, memory }).await;
-    let parts = made.unwrap_or(Ok(Vec::new())).unwrap_or_else(failed);
+    let snapshot = Snapshot::current(state).await;
+    let mut live = vec![("state".into(), condition(&snapshot).into_string())];
+    let content = content(path, Context { state, access, query, memory }).await;
+    let parts = content.unwrap_or(Ok(Vec::new())).unwrap_or_else(failed);
     let named = parts.into_iter().enumerate().filter_map(|(at, part)| match part {
         Part::Live(markup) => Some((format!("part{at}"), markup.into_string())),
         Part::Still(_) => None,
@@ -192,25 +194,25 @@ pub async fn parts(
     live
 }
 
-fn failed(sentence: String) -> Vec<Part> {
-    vec![Part::Live(markup! { section.problem.bad { (sentence) } })]
+fn failed(message: String) -> Vec<Part> {
+    vec![Part::Live(markup! { section.problem.bad { (message) } })]
 }
 
-async fn whole(
+async fn render(
     state: &State,
     access: &Access,
     (path, query): (&str, &Query),
-    (code, said): (u16, &str),
+    (code, message): (u16, &str),
 ) -> Option<Response> {
     let mut memory = Memory::default();
-    let made = made(path, Ask { state, access, query, memory: &mut memory }).await?;
+    let content = content(path, Context { state, access, query, memory: &mut memory }).await?;
     let code = match code {
         200 if is_forbidden(path, access) => 403,
-        200 if made.is_err() => 404,
+        200 if content.is_err() => 404,
         code => code,
     };
-    let parts = made.unwrap_or_else(failed);
-    let look = Look::at(state).await;
+    let parts = content.unwrap_or_else(failed);
+    let snapshot = Snapshot::current(state).await;
     let page = match path {
         "/" => "./",
         "/topic" => "topics",
@@ -225,7 +227,7 @@ async fn whole(
             body data-events=(format!("events{path}?{}", query.encoded())) {
                 header {
                     (name())
-                    span #state { (condition(&look)) }
+                    span #state { (condition(&snapshot)) }
                     span #away .state.warn { "reconnecting; this page may be out of date" }
                     button #pause type="button" hidden { "Pause" }
                     @if let Some(user) = access.user() {
@@ -241,7 +243,7 @@ async fn whole(
                         }
                     }
                 }
-                p #notice role="status" { (said) }
+                p #notice role="status" { (message) }
                 main {
                     @for (at, part) in parts.iter().enumerate() {
                         @match part {
@@ -284,16 +286,15 @@ fn name() -> Markup {
     }
 }
 
-fn condition(look: &Look) -> Markup {
-    let status = &look.status;
-    let phase = serde_json::to_value(status.node.phase).unwrap_or_default();
+fn condition(snapshot: &Snapshot) -> Markup {
+    let status = &snapshot.status;
     let class = match status.node.phase {
         Phase::Serving => "state",
         Phase::Fenced | Phase::Refused => "state bad",
         _ => "state warn",
     };
     markup! {
-        span class=(class) { (phase.as_str().unwrap_or_default()) }
+        span class=(class) { (status.phase_name()) }
         " " span.soft {
             "node " (status.node.node) ", up "
             (format_age(Duration::from_secs(status.uptime_seconds)))
@@ -301,9 +302,9 @@ fn condition(look: &Look) -> Markup {
     }
 }
 
-/// Asks for a name and a password.
-pub fn login(said: &str) -> String {
-    outside(markup! {
+/// The login form.
+pub fn login(message: &str) -> String {
+    login_page(markup! {
         form method="post" action="login" {
             label { "Name" input name="username" autocomplete="username" required autofocus; }
             label {
@@ -312,26 +313,26 @@ pub fn login(said: &str) -> String {
             }
             button { "Log in" }
         }
-        p role="alert" { (said) }
+        p role="alert" { (message) }
     })
 }
 
-/// The same where everybody on the way could read a password.
+/// Replaces the login form on an unencrypted connection from another host.
 pub fn login_elsewhere(host: &str, tls_port: Option<u16>) -> String {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => host,
     };
-    outside(markup! {
-        p { "Everybody on the network could read a password here." }
+    login_page(markup! {
+        p { "This connection is not encrypted, so others on the network could read your password." }
         @match tls_port {
             Some(port) => p { a href=(format!("https://{host}:{port}/")) { "Log in over TLS" } },
-            None => p { "Set " code { "http.listen_tls" } ", and log in there." },
+            None => p { "Set " code { "http.listen_tls" } " to log in over TLS." },
         }
     })
 }
 
-fn outside(content: Markup) -> String {
+fn login_page(content: Markup) -> String {
     let page = markup! {
         (DOCTYPE)
         html lang="en" { (head("Log in")) body.login { main { (name()) (content) } } }

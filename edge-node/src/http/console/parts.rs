@@ -1,11 +1,11 @@
-//! What pages are made of: tables, facts, forms and curves.
+//! Building blocks of the pages: tables, lists, form fields and charts.
 
 use crate::text::moment::format_time;
 use crate::text::units::{format_age, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
 
-/// `heads`: one that begins with `#` is of numbers. `rows` has a `tr` for each row.
+/// A table. A head that starts with `#` marks a numeric column; `rows` holds the `tr` elements.
 pub fn table(label: &str, heads: &[&str], rows: Markup) -> Markup {
     html! {
         div.scroll tabindex="0" role="region" aria-label=(label) {
@@ -34,12 +34,12 @@ pub fn field(name: &str, label: &str, value: &str) -> Markup {
     html! { label { (label) input name=(name) value=(value) autocomplete="off"; } }
 }
 
-/// One that has to be filled in.
-pub fn needed(name: &str, label: &str) -> Markup {
+/// A text field that must be filled in.
+pub fn required(name: &str, label: &str) -> Markup {
     html! { label { (label) input name=(name) autocomplete="off" required; } }
 }
 
-/// A new password, which a browser neither shows nor fills in.
+/// A field for a new password, which the browser neither shows nor fills in.
 pub fn password(label: &str) -> Markup {
     html! {
         label {
@@ -49,8 +49,7 @@ pub fn password(label: &str) -> Markup {
     }
 }
 
-/// Something that a form may have said about it.
-pub fn tick(name: &str, label: &str) -> Markup {
+pub fn checkbox(name: &str, label: &str) -> Markup {
     html! { label.tick { input name=(name) type="checkbox" value="1"; (label) } }
 }
 
@@ -67,12 +66,12 @@ pub fn choice(name: &str, label: &str, options: &[(&str, &str)], chosen: &str) -
     }
 }
 
-/// A button that does something with one thing: a form of its own, so that it needs no script.
+/// A button that acts on one item. It is a form of its own, so it needs no script.
 pub fn button(page: &str, verb: &str, name: &str, text: &str) -> Markup {
     button_of(page, "", (verb, name), text)
 }
 
-/// The same for something else than the page is about.
+/// A button for another kind of item than the page lists; `of` names the kind.
 pub fn button_of(page: &str, of: &str, (verb, name): (&str, &str), text: &str) -> Markup {
     let of = if of.is_empty() { String::new() } else { format!("&of={of}") };
     html! {
@@ -83,7 +82,7 @@ pub fn button_of(page: &str, of: &str, (verb, name): (&str, &str), text: &str) -
     }
 }
 
-/// In UTC; the script makes it the time where the reader is.
+/// A timestamp in UTC, which the script converts to the browser's time zone.
 pub fn time(ms: i64) -> Markup {
     let text = u64::try_from(ms).map(format_time).unwrap_or_default();
     html! { time datetime=(text) { (text.replace('T', " ").trim_end_matches('Z')) } }
@@ -93,7 +92,7 @@ pub fn ago(ms: i64, now: i64) -> String {
     format_age(Duration::from_millis(now.saturating_sub(ms).max(0) as u64))
 }
 
-/// What is not known is no zero.
+/// Formats a rate. An unknown rate is a dash, not zero.
 pub fn rate(per_second: Option<f64>) -> String {
     match per_second {
         None => "–".into(),
@@ -102,7 +101,7 @@ pub fn rate(per_second: Option<f64>) -> String {
     }
 }
 
-/// The values from left to right, between the least and the largest.
+/// A line chart of the values, scaled between their minimum and maximum.
 pub fn curve(values: &[f64], label: &str) -> Markup {
     let top = values.iter().copied().fold(f64::MIN, f64::max);
     let bottom = values.iter().copied().fold(f64::MAX, f64::min);
@@ -125,16 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_device_says_stays_text() {
+    fn text_from_a_device_is_escaped() {
         let evil = "\"><script>alert(1)</script>";
-        for markup in [field("a", evil, evil), button("topics", "x", evil, "Go"), needed("a", evil)]
+        for markup in
+            [field("a", evil, evil), button("topics", "x", evil, "Go"), required("a", evil)]
         {
             assert!(!markup.into_string().contains("<script"));
         }
     }
 
     #[test]
-    fn what_is_unknown_is_no_zero() {
+    fn an_unknown_rate_is_not_shown_as_zero() {
         assert_eq!([rate(None), rate(Some(0.0)), rate(Some(0.25))], ["–", "0", "0.2"]);
         assert_eq!(rate(Some(12345.6)), "12,346");
         let flat = curve(&[1.0, 1.0], "flat").into_string();

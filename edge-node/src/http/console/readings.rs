@@ -1,11 +1,10 @@
-//! The last value of every sensor, and the devices that are connected.
+//! The pages for the latest value of every sensor and for the connected MQTT devices.
 
-use super::super::browse;
-use super::super::status::Look;
 use super::parts::{ago, choice, field, table};
-use super::{Ask, Part, Parts};
+use super::{Context, Part, Parts};
 use crate::admin::readings::{Reading, Readings, excerpt};
-use crate::cli::said::said;
+use crate::http::browse;
+use crate::http::status::Snapshot;
 use crate::text::counted;
 use crate::text::moment::Moment;
 use crate::text::units::{format_age, format_count};
@@ -13,28 +12,28 @@ use maud::{Markup, html};
 use std::time::Duration;
 use weir_bridge::client::escaped;
 
-/// More rows than that nobody reads; a search finds the others.
+/// The most rows on a page; a search finds the others.
 const ROWS_MAX: usize = 500;
 /// Characters of a name that are shown, and that its link searches for.
 const NAME_CHARS_MAX: usize = 256;
 const ORDERS: [(&str, &str); 3] =
-    [("name", "by name"), ("silent", "silent ones first"), ("new", "newest first")];
+    [("name", "by name"), ("silent", "oldest first"), ("new", "newest first")];
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    let filter = ask.query.get("filter").unwrap_or("");
-    let order = ask.query.get("order").unwrap_or("name");
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    let filter = context.query.get("filter").unwrap_or("");
+    let order = context.query.get("order").unwrap_or("name");
     let show = |readings: &Readings, is_complete: bool| {
-        (!is_complete, shown(ask, readings, is_complete, (&filter.to_lowercase(), order)))
+        (!is_complete, shown(context, readings, is_complete, (&filter.to_lowercase(), order)))
     };
-    let found = browse::readings(ask.state, show).await;
-    let (is_behind, rows) = found.map_err(|error| said(&error))?;
-    ask.memory.is_behind = is_behind;
+    let found = browse::readings(context.state, show).await;
+    let (is_behind, rows) = found.map_err(|error| error.to_string())?;
+    context.memory.is_behind = is_behind;
     Ok(vec![
         Part::Still(html! {
             section {
-                h2 { "The last value of every sensor" }
+                h2 { "Latest value of every sensor" }
                 form {
-                    (field("filter", "Part of its name", filter))
+                    (field("filter", "Search by name", filter))
                     (choice("order", "Order", &ORDERS, order))
                     button { "Show" }
                 }
@@ -45,13 +44,13 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
 }
 
 fn shown(
-    ask: &Ask<'_>,
+    context: &Context<'_>,
     readings: &Readings,
     is_complete: bool,
     (filter, order): (&str, &str),
 ) -> Markup {
     let is_wanted = |(name, reading): &(&String, &Reading)| {
-        ask.access.may_read(&reading.topic) && name.to_lowercase().contains(filter)
+        context.access.may_read(&reading.topic) && name.to_lowercase().contains(filter)
     };
     let mut found: Vec<(&String, &Reading)> = readings.found.iter().filter(is_wanted).collect();
     match order {
@@ -79,26 +78,31 @@ fn shown(
         section {
             p.soft {
                 @if is_complete {
-                    (counted(found.len(), "sensor")) " of the last day"
+                    (counted(found.len(), "sensor")) " in the last 24 hours"
                     @if readings.is_full { "; there are more than can be shown" }
                 } @else {
-                    "reading the last day, " (format_count(readings.records)) " records so far"
+                    "Loading the last 24 hours: " (format_count(readings.records)) " records so far"
                 }
             }
             @if found.is_empty() {
                 p { "No sensors yet." }
             } @else {
-                (table("Sensors", &["Sensor", "Value", "#Ago", "Topic"], rows))
+                (table("Sensors", &["Sensor", "Value", "#Age", "Topic"], rows))
             }
         }
     }
 }
 
-pub async fn devices(ask: &mut Ask<'_>) -> Parts {
-    let filter = ask.query.get("filter").unwrap_or("");
+pub async fn devices(context: &mut Context<'_>) -> Parts {
+    let filter = context.query.get("filter").unwrap_or("");
     let wanted = filter.to_lowercase();
-    let all = Look::at(ask.state).await.status.mqtt.as_ref().map_or(0, |mqtt| mqtt.connections);
-    let mut found = ask.access.devices(ask.state.parts.bridge.mqtt_clients().await);
+    let all = Snapshot::current(context.state)
+        .await
+        .status
+        .mqtt
+        .as_ref()
+        .map_or(0, |mqtt| mqtt.connections);
+    let mut found = context.access.devices(context.state.parts.bridge.mqtt_clients().await);
     found.retain(|one| {
         let user = one.user.as_deref().unwrap_or("");
         format!("{} {user} {}", one.client_id, one.address).to_lowercase().contains(&wanted)
@@ -115,13 +119,13 @@ pub async fn devices(ask: &mut Ask<'_>) -> Parts {
             }
         }
     };
-    let heads = ["Client identifier", "User", "Address", "#Connected for", "#Last heard of"];
+    let heads = ["Client identifier", "User", "Address", "#Connected for", "#Last seen"];
     Ok(vec![
         Part::Still(html! {
             section {
-                h2 { "Devices that are connected over MQTT" }
+                h2 { "Connected MQTT devices" }
                 form {
-                    (field("filter", "Part of its name, user or address", filter))
+                    (field("filter", "Search by client id, user or address", filter))
                     button { "Show" }
                 }
             }

@@ -1,32 +1,31 @@
-//! Settings that change while the gateway runs: defaults of the site, and `weir.toml` read again.
+//! The settings page: reloads `weir.toml` and changes the site-wide topic defaults.
 
-use super::super::status::Look;
 use super::topic::change_config;
-use super::{Ask, Part, Parts};
-use crate::cli::configs;
-use crate::cli::said::said;
+use super::{Context, Part, Parts};
+use crate::admin::configs;
+use crate::http::status::Snapshot;
 use maud::html;
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    if ask.memory.is_stream {
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    if context.memory.is_stream {
         return Ok(Vec::new());
     }
-    let node = Look::at(ask.state).await.status.node.node;
-    let defaults = configs::defaults(&ask.state.client, node).await;
-    let defaults = defaults.map_err(|error| said(&error))?;
+    let node = Snapshot::current(context.state).await.status.node.node;
+    let defaults = configs::site_defaults(&context.state.client, node).await;
+    let defaults = defaults.map_err(|error| error.to_string())?;
     Ok(vec![Part::Still(html! {
         section {
             h2 { "Configuration of this gateway" }
             p {
-                "Applies changes of " code { "weir.toml" } " that need no restart, and names the "
-                "others, as " code { "systemctl reload weir" } " does. A change of "
-                code { "[mqtt]" } " disconnects all devices; they come back to their sessions."
+                "Reloads " code { "weir.toml" } ", like " code { "systemctl reload weir" } ", and "
+                "lists any changes that need a restart. Changing " code { "[mqtt]" } " disconnects "
+                "all devices; they resume their sessions when they reconnect."
             }
             form method="post" action="settings?do=reload" { button { "Reload" } }
         }
         section {
-            h2 { "Defaults of the whole site" }
-            p { "In use at once, for all topics that have no config of their own." }
+            h2 { "Site-wide topic defaults" }
+            p { "Changes apply immediately to every topic that does not override them." }
             (change_config("settings?do=alter", &defaults))
         }
     })])

@@ -1,35 +1,37 @@
-//! A topic: its records as they come, searched and saved; its configs; a record to try something
-//! out; its end.
+//! The page of one topic: live records with search and export, partitions and configs, and forms to
+//! write a test record or delete the topic.
 
-use super::super::look::{Look, Turn};
-use super::parts::{choice, curve, field, needed, table, time};
-use super::{Ask, Part, Parts};
+use super::parts::{choice, curve, field, required, table, time};
+use super::{Context, Part, Parts};
+use crate::admin::configs::{self, Resource, Setting};
 use crate::admin::readings::excerpt;
-use crate::cli::configs::{self, Of, Setting};
-use crate::cli::said::said;
+use crate::admin::records::{PAGE_RECORDS, Scan, Start};
+use crate::admin::topics;
+use crate::http::look::Turn;
+use crate::http::request::Query;
 use crate::text::counted;
 use maud::{Markup, html};
 use std::collections::VecDeque;
 use weir_bridge::client::{OwnedRecord, Topic, escaped};
 
-/// Records that a page keeps for its curve, and those that it shows.
+/// Records that a page keeps for its chart, and records that it lists.
 const KEPT: usize = 500;
 const ROWS: usize = 200;
-/// Characters that are kept of a key or value.
+/// A key or value is truncated to this many characters.
 const TEXT_CHARS: usize = 2_000;
 const BINARY_CHARS: usize = 200;
-const BEGINS: [(&str, &str); 6] = [
+const STARTS: [(&str, &str); 6] = [
     ("", "the newest 50"),
     ("10min", "10 minutes ago"),
     ("1h", "1 hour ago"),
     ("6h", "6 hours ago"),
-    ("1d", "a day ago"),
+    ("1d", "1 day ago"),
     ("earliest", "the beginning"),
 ];
 
-/// The records that a page has found so far, the newest last.
+/// The records that a page has found so far, oldest first.
 pub struct Tail {
-    look: Look,
+    scan: Scan,
     rows: VecDeque<Row>,
     found: u64,
 }
@@ -45,7 +47,7 @@ struct Row {
 impl Row {
     fn of(partition: i32, record: &OwnedRecord) -> Row {
         let short = |bytes: &[u8]| {
-            // Each byte of a picture may become a replacement character of three bytes.
+            // Each byte of binary data may become a replacement character of three bytes.
             let is_text = bytes.utf8_chunks().next().is_none_or(|it| it.invalid().is_empty());
             excerpt(bytes, if is_text { TEXT_CHARS } else { BINARY_CHARS })
         };
@@ -63,26 +65,27 @@ impl Row {
     }
 }
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    let name = ask.query.get("name").ok_or("name a topic")?;
-    if !ask.access.may_read(name) {
-        return Err("you may not read this topic".into());
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    let name = context.query.get("name").ok_or("No topic was specified.")?;
+    if !context.access.may_read(name) {
+        return Err("You are not allowed to read this topic.".into());
     }
-    let mut tail = match ask.memory.tail.take() {
+    let mut tail = match context.memory.tail.take() {
         Some(tail) => tail,
-        None => Tail { look: Look::read(name, ask.query)?, rows: VecDeque::new(), found: 0 },
+        None => Tail { scan: scan(name, context.query)?, rows: VecDeque::new(), found: 0 },
     };
     let mut new = Vec::new();
-    let turn = Turn::wait(ask.state).await.ok_or(Turn::BUSY.trim_end())?;
-    let found = tail.look.go_on(&turn, |it| new.push(Row::of(it.partition, it.record)));
-    let is_complete = found.await.map_err(|error| said(&error))?.is_complete;
+    let turn = Turn::wait(context.state).await.ok_or(Turn::BUSY.trim_end())?;
+    let client = &context.state.client;
+    let found = tail.scan.next_page(client, |it| new.push(Row::of(it.partition, it.record)));
+    let is_complete = found.await.map_err(|error| error.to_string())?.is_complete;
     drop(turn);
     tail.found += new.len() as u64;
-    // Partitions come one after the other.
+    // The scan returns one partition after another.
     new.sort_by_key(|row| row.time);
     tail.rows.extend(new);
     tail.rows.drain(..tail.rows.len().saturating_sub(KEPT));
-    // Older rows are only points of the curve.
+    // Older rows are only needed for the chart.
     for row in tail.rows.iter_mut().rev().skip(ROWS) {
         row.key = None;
         if row.number().is_none() {
@@ -90,25 +93,36 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
         }
     }
     let records = shown(&tail, is_complete);
-    ask.memory.tail = Some(tail);
-    ask.memory.is_behind = !is_complete;
-    let (search, change) = match ask.memory.is_stream {
+    context.memory.tail = Some(tail);
+    context.memory.is_behind = !is_complete;
+    let (search, change) = match context.memory.is_stream {
         true => (html! {}, html! {}),
         false => {
-            let client = &ask.state.client;
-            let configs = configs::settings(client, Of::Topic(name)).await;
-            let configs = configs.map_err(|error| said(&error))?;
-            let topic = client.topic(name).await.map_err(|error| said(&error))?;
-            (searches(ask, name), html! { (partitions(&topic)) (changes(name, &configs)) })
+            let configs = configs::describe(client, Resource::Topic(name)).await;
+            let configs = configs.map_err(|error| error.to_string())?;
+            let topic = topics::metadata(client, name).await.map_err(|error| error.to_string())?;
+            (searches(context, name), html! { (partitions(&topic)) (changes(name, &configs)) })
         }
     };
     Ok(vec![Part::Still(search), Part::Live(records), Part::Still(change)])
 }
 
-fn searches(ask: &Ask<'_>, name: &str) -> Markup {
-    let since = ask.query.get("since").unwrap_or("");
-    let search = ask.query.get("search").unwrap_or("");
-    let at = ask.query.get("at").unwrap_or("");
+fn scan(topic: &str, query: &Query) -> Result<Scan, String> {
+    let start = Start::parse(query.get("at"), query.get("since"), query.get("last"));
+    let partition = query.get("partition").map(str::parse).transpose();
+    Ok(Scan {
+        topic: topic.into(),
+        partition: partition.map_err(|_| "The partition must be a number.")?,
+        start: start.map_err(|error| error.to_string())?,
+        search: query.get("search").map(String::from),
+        records_max: PAGE_RECORDS,
+    })
+}
+
+fn searches(context: &Context<'_>, name: &str) -> Markup {
+    let since = context.query.get("since").unwrap_or("");
+    let search = context.query.get("search").unwrap_or("");
+    let at = context.query.get("at").unwrap_or("");
     let file = |format: &str| {
         let (name, search) = (escaped(name), escaped(search));
         let since = if since.is_empty() { "last=500".into() } else { format!("since={since}") };
@@ -119,9 +133,9 @@ fn searches(ask: &Ask<'_>, name: &str) -> Markup {
             h2 { (name) }
             form {
                 input type="hidden" name="name" value=(name);
-                (field("search", "Search key, value, headers", search))
-                (choice("since", "From", &BEGINS, since))
-                (field("at", "Or from partition:offset, as 0:1200", at))
+                (field("search", "Search keys, values and headers", search))
+                (choice("since", "From", &STARTS, since))
+                (field("at", "Or from partition:offset, such as 0:1200", at))
                 button { "Show" }
                 a href=(file("csv")) download { "Save as CSV" }
                 a href=(file("json")) download { "Save as JSON" }
@@ -147,8 +161,8 @@ fn shown(tail: &Tail, is_complete: bool) -> Markup {
         section {
             p.soft {
                 (counted(tail.found as usize, "record"))
-                @if tail.rows.len() > ROWS { ", the newest " (ROWS) " of them" }
-                @if !is_complete { "; reading on" }
+                @if tail.rows.len() > ROWS { ", showing the newest " (ROWS) }
+                @if !is_complete { "; still loading" }
             }
             @if numbers.len() > 1 && numbers.len() == tail.rows.len() {
                 (curve(&numbers, "Values over time"))
@@ -203,19 +217,19 @@ fn changes(name: &str, configs: &[Setting]) -> Markup {
         }
         section { (change_config(&action("alter"), configs)) }
         section {
-            h3 { "Delete the topic with all records" }
+            h3 { "Delete the topic and all its records" }
             form method="post" action=(action("delete")) {
-                (needed("confirm", "Type the topic's name"))
+                (required("confirm", "Type the topic's name"))
                 button.danger { "Delete" }
             }
         }
     }
 }
 
-/// What is set, a form to change it, and what each config means.
+/// The overridden configs, a form to change one, and a reference of all configs.
 pub fn change_config(action: &str, configs: &[Setting]) -> Markup {
     let set: Vec<&Setting> = configs.iter().filter(|config| config.is_set).collect();
-    // Kafka has more, which mean nothing here.
+    // Some configs are accepted only for compatibility with Kafka.
     let has_effect = |config: &&Setting| !config.documentation.starts_with("No effect");
     let configs: Vec<&Setting> = configs.iter().filter(has_effect).collect();
     let all = html! {
@@ -225,7 +239,7 @@ pub fn change_config(action: &str, configs: &[Setting]) -> Markup {
     };
     html! {
         h3 { "Configs" }
-        @if set.is_empty() { p { "All configs have their defaults." } }
+        @if set.is_empty() { p { "All configs have their default values." } }
         dl { @for config in set { dt { (config.name) } dd { (config.value) } } }
         form method="post" action=(action) {
             label {
@@ -234,12 +248,12 @@ pub fn change_config(action: &str, configs: &[Setting]) -> Markup {
                     @for config in &configs { option { (config.name) } }
                 }
             }
-            (field("value", "Value, as 7d or 1GiB; empty for the default", ""))
+            (field("value", "Value, such as 7d or 1GiB (empty for the default)", ""))
             button { "Change" }
         }
         details {
-            summary { "All configs and their meaning" }
-            (table("All configs", &["Config", "Value", "Meaning"], all))
+            summary { "All configs" }
+            (table("All configs", &["Config", "Value", "Description"], all))
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The topics, fifty at a time: a site may have ten thousand partitions.
+//! The topic list, in pages of fifty because a site may have ten thousand partitions.
 
-use super::super::status::{Look, Status};
-use super::parts::{field, needed, rate, table};
-use super::{Ask, Part, Parts};
+use super::parts::{field, rate, required, table};
+use super::{Context, Part, Parts};
+use crate::http::status::Snapshot;
+use crate::status::{Status, TopicTotals};
 use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
@@ -11,24 +12,24 @@ use weir_core::node::TopicStatus;
 
 const ROWS: usize = 50;
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    let look = Look::at(ask.state).await;
-    let search = ask.query.get("search").unwrap_or("");
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    let snapshot = Snapshot::current(context.state).await;
+    let search = context.query.get("search").unwrap_or("");
     let wanted = search.to_lowercase();
-    let topics = look.status.node.topics.iter().filter(|topic| !topic.internal);
-    let topics = topics.filter(|topic| ask.access.may_describe(&topic.name));
+    let topics = snapshot.status.user_topics();
+    let topics = topics.filter(|topic| context.access.may_describe(&topic.name));
     let found: Vec<&TopicStatus> =
         topics.filter(|topic| topic.name.to_lowercase().contains(&wanted)).collect();
-    let from: usize = ask.query.get("from").and_then(|text| text.parse().ok()).unwrap_or(0);
+    let from: usize = context.query.get("from").and_then(|text| text.parse().ok()).unwrap_or(0);
     let from = from.min(found.len().saturating_sub(1)) / ROWS * ROWS;
     let shown = &found[from..found.len().min(from + ROWS)];
-    let rows = html! { @for topic in shown { (row(&look, topic)) } };
+    let rows = html! { @for topic in shown { (row(&snapshot, topic)) } };
     let heads = ["Topic", "#Partitions", "#Records", "#Bytes", "#Written/s", "#Newest"];
     Ok(vec![
         Part::Still(html! {
             section {
                 h2 { "Topics" }
-                form { (field("search", "Part of its name", search)) button { "Show" } }
+                form { (field("search", "Search by name", search)) button { "Show" } }
             }
         }),
         Part::Live(html! {
@@ -42,7 +43,7 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
             section {
                 h3 { "New topic" }
                 form method="post" action="topics?do=create" {
-                    (needed("name", "Name"))
+                    (required("name", "Name"))
                     label { "Partitions" input name="partitions" type="number" min="1"; }
                     label { "Replicas" input name="replicas" type="number" min="1"; }
                     label { "Keep records for" input name="retention" placeholder="7d"; }
@@ -53,21 +54,18 @@ pub async fn page(ask: &mut Ask<'_>) -> Parts {
     ])
 }
 
-fn row(look: &Look, topic: &TopicStatus) -> Markup {
-    let end = |status: &Status| {
-        let topics = &status.node.topics;
-        let at = topics.binary_search_by(|other| other.name.cmp(&topic.name));
-        at.map_or(0.0, |at| topics[at].partitions.iter().map(|it| it.log_end as f64).sum())
-    };
-    let records = topic.partitions.iter().map(|it| it.log_end - it.log_start).sum::<i64>();
-    let newest = look.status.newest_record_ms.get(&topic.name).copied().map(Duration::from_millis);
+fn row(snapshot: &Snapshot, topic: &TopicStatus) -> Markup {
+    let written = |status: &Status| status.records_written_to(&topic.name) as f64;
+    let totals = TopicTotals::of(topic);
+    let newest =
+        snapshot.status.newest_record_ms.get(&topic.name).copied().map(Duration::from_millis);
     html! {
         tr {
             td { a href=(format!("topic?name={}", escaped(&topic.name))) { (topic.name) } }
             td.n { (topic.partitions.len()) }
-            td.n { (format_count(records.max(0) as u64)) }
-            td.n { (format_bytes(topic.partitions.iter().map(|it| it.bytes).sum())) }
-            td.n { (rate(look.rate(end))) }
+            td.n { (format_count(totals.records)) }
+            td.n { (format_bytes(totals.bytes)) }
+            td.n { (rate(snapshot.rate(written))) }
             td.n { (newest.map_or("–".into(), |age| format!("{} ago", format_age(age)))) }
         }
     }

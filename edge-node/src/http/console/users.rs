@@ -1,17 +1,18 @@
-//! Users and their rights: what `weir user` and `weir acl` do.
+//! The page for users and ACLs: the console's counterpart of `weir user` and `weir acl`.
 
-use super::super::users::{name_resource, question};
-use super::parts::{choice, field, needed, password, table, tick};
-use super::{Ask, Part, Parts};
-use crate::cli::acl::{Acls, acls, kind, right, user, word};
-use crate::cli::said::said;
-use crate::cli::user::{User, users};
+use super::parts::{checkbox, choice, field, password, required, table};
+use super::{Context, Part, Parts};
+use crate::admin;
+use crate::admin::acls::{
+    self, Acls, Check, Resources, Selection, kind, operation_name, permission, user,
+};
+use crate::admin::users::{self, User};
 use maud::{Markup, html};
 use weir_core::auth::{
     ACL_FILE, Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType,
 };
 
-/// Resources by the names that forms have for them.
+/// Resource types: the form value and the label.
 const RESOURCES: [(&str, &str); 5] = [
     ("topic", "Kafka topic"),
     ("mqtt", "MQTT topics (a filter)"),
@@ -20,28 +21,28 @@ const RESOURCES: [(&str, &str); 5] = [
     ("cluster", "The whole site"),
 ];
 
-pub async fn page(ask: &mut Ask<'_>) -> Parts {
-    if !ask.access.is_administrator() {
-        return Err("Only administrators see users and rights: log in as one.".into());
+pub async fn page(context: &mut Context<'_>) -> Parts {
+    if !context.access.is_administrator() {
+        return Err("Only administrators see users and ACLs. Log in as an administrator.".into());
     }
-    if ask.memory.is_stream {
+    if context.memory.is_stream {
         return Ok(Vec::new());
     }
-    let client = &ask.state.client;
-    let users = users(client).await.map_err(|error| said(&error))?;
-    let Acls { site, file } = acls(client).await.map_err(|error| said(&error))?;
-    let answer = match ask.query.get("user") {
-        Some(user) => Some(answer(ask, user).await),
+    let client = &context.state.client;
+    let users = users::list(client).await.map_err(|error| error.to_string())?;
+    let Acls { site, file } = acls::list(client).await.map_err(|error| error.to_string())?;
+    let answer = match context.query.get("user") {
+        Some(user) => Some(verdict(context, user).await.unwrap_or_else(|error| error.to_string())),
         None => None,
     };
     Ok(vec![Part::Still(html! {
-        section { h2 { "Users" } (of_users(ask, &users)) }
-        section { h2 { "Rights" } (of_acls(&site, &file)) }
-        section { (check(ask, answer)) }
+        section { h2 { "Users" } (user_section(context, &users)) }
+        section { h2 { "ACLs" } (acl_section(&site, &file)) }
+        section { (check(context, answer)) }
     })])
 }
 
-fn of_users(ask: &Ask<'_>, users: &[User]) -> Markup {
+fn user_section(context: &Context<'_>, users: &[User]) -> Markup {
     let rows = html! {
         @for one in users {
             tr {
@@ -54,48 +55,48 @@ fn of_users(ask: &Ask<'_>, users: &[User]) -> Markup {
     html! {
         @if users.is_empty() {
             p {
-                "No users yet. The first one becomes the administrator: from then on only \
-                 administrators change anything here, and log in for that."
+                "No users yet. The first user becomes an administrator. From then on, you must \
+                 log in as an administrator to make changes here."
             }
-        } @else { (table("Users", &["User", "Administrator", "From"], rows)) }
-        @if ask.access.is_private {
+        } @else { (table("Users", &["User", "Administrator", "Source"], rows)) }
+        @if context.access.is_private {
             h3 { "New user" }
             form method="post" action="users?do=add" {
-                (needed("name", "Name of the new user"))
+                (required("name", "Name of the new user"))
                 (password("Password"))
-                (tick("administrator", "Administrator"))
+                (checkbox("administrator", "Administrator"))
                 button { "Add" }
             }
             @if !users.is_empty() {
-                h3 { "New password" }
+                h3 { "Change a password" }
                 form method="post" action="users?do=password" {
-                    (needed("name", "User"))
+                    (required("name", "User"))
                     (password("New password"))
                     button { "Change" }
                 }
             }
         } @else {
             p {
-                "Passwords can be set where nobody on the way can read them: over TLS \
-                 (" code { "http.listen_tls" } "), or on the gateway by " code { "weir user" } "."
+                "This connection is not encrypted. Set passwords over TLS \
+                 (" code { "http.listen_tls" } ") or on the gateway with " code { "weir user" } "."
             }
         }
         @if !users.is_empty() {
-            h3 { "Remove a user, with the rights" }
+            h3 { "Remove a user and their ACLs" }
             form method="post" action="users?do=remove" {
-                (needed("name", "Type the user's name"))
+                (required("name", "Type the user's name"))
                 button.danger { "Remove" }
             }
         }
     }
 }
 
-fn of_acls(site: &[Acl], file: &[Acl]) -> Markup {
+fn acl_section(site: &[Acl], file: &[Acl]) -> Markup {
     let rows = html! {
         @for acl in site.iter().chain(file) {
             tr {
                 td { (user(acl)) }
-                td { (right(acl)) }
+                td { (permission(acl)) }
                 td { (kind(acl)) }
                 td { (acl.name) }
                 td { (acl.host) }
@@ -103,6 +104,7 @@ fn of_acls(site: &[Acl], file: &[Acl]) -> Markup {
             }
         }
     };
+    let heads = ["User", "Permission", "Resource type", "Name", "Host", "Change"];
     html! {
         p {
             "An ACL closes its resource to all other users. For a resource without an ACL, "
@@ -110,16 +112,16 @@ fn of_acls(site: &[Acl], file: &[Acl]) -> Markup {
              an ACL for " code { (PLACEHOLDER) } " keeps it closed until you remove that, too."
         }
         @if !(site.is_empty() && file.is_empty()) {
-            (table("ACLs", &["User", "Right", "On", "Name", "From", "Change"], rows))
+            (table("ACLs", &heads, rows))
         }
         h3 { "New ACL" }
         form method="post" action="users?do=add&of=acls" {
-            (needed("name", "User; * for all"))
+            (required("name", "User (* for all)"))
             (choice("permission", "Permission", &[("allow", "allow"), ("deny", "deny")], "allow"))
             (operation("read"))
-            (choice("on", "On", &RESOURCES, "topic"))
-            (field("resource", "Name of the resource; * for all", ""))
-            (tick("prefix", "All names that begin with it"))
+            (choice("on", "Resource type", &RESOURCES, "topic"))
+            (field("resource", "Resource name (* for all)", ""))
+            (checkbox("prefix", "Match as a prefix"))
             (field("host", "Only from this address", ""))
             button { "Add" }
         }
@@ -127,12 +129,14 @@ fn of_acls(site: &[Acl], file: &[Acl]) -> Markup {
 }
 
 fn operation(chosen: &str) -> Markup {
-    let words: Vec<String> = Operation::ALL.iter().map(|operation| word(*operation)).collect();
+    let words: Vec<String> =
+        Operation::ALL.iter().map(|operation| operation_name(*operation)).collect();
     let words: Vec<(&str, &str)> = words.iter().map(|word| (&**word, &**word)).collect();
     choice("operation", "Operation", &words, chosen)
 }
 
-/// Exactly this one. Kafka's tools can make some for resources that forms do not name.
+/// A button that removes exactly this ACL. Kafka's tools can create ACLs for resource types that
+/// the forms do not offer; those get no button.
 fn remove(acl: &Acl) -> Markup {
     let on = match acl.resource {
         ResourceType::Topic => "topic",
@@ -142,48 +146,56 @@ fn remove(acl: &Acl) -> Markup {
         ResourceType::Cluster => "cluster",
         ResourceType::DelegationToken | ResourceType::User => return html! {},
     };
-    let permission = if acl.permission == Permission::Deny { "deny" } else { "allow" };
-    let operation = word(acl.operation);
+    let effect = if acl.permission == Permission::Deny { "deny" } else { "allow" };
+    let operation = operation_name(acl.operation);
     let hidden = [
         ("name", user(acl)),
-        ("permission", permission),
+        ("permission", effect),
         ("operation", &operation),
         ("on", on),
         ("resource", &acl.name),
         ("prefix", if acl.pattern == PatternType::Prefixed { "1" } else { "" }),
         ("host", &acl.host),
     ];
+    let label = format!("Remove {} on {} for {}", permission(acl), acl.name, user(acl));
     html! {
         form.small method="post" action="users?do=remove&of=acls" {
             @for (name, value) in hidden { input type="hidden" name=(name) value=(value); }
-            button aria-label=(format!("Remove {} on {} for {}", right(acl), acl.name, user(acl))) {
-                "Remove"
-            }
+            button aria-label=(label) { "Remove" }
         }
     }
 }
 
-async fn answer(ask: &Ask<'_>, user: &str) -> String {
-    let mut query = ask.query.clone();
-    name_resource(&mut query);
-    let answer = match question(user, &query) {
-        Ok(asked) => asked.answer(&ask.state.client).await,
-        Err(refusal) => Err(refusal),
-    };
-    answer.map_or_else(|refusal| refusal.said(), |answer| answer.to_string())
+/// Evaluates the form for checking a permission.
+async fn verdict(context: &Context<'_>, user: &str) -> admin::Result<String> {
+    let value = |name: &str| context.query.get(name).map(String::from);
+    let mut resources = Resources::default();
+    let names = Vec::from_iter(value("resource"));
+    match context.query.get("on") {
+        Some("topic") => resources.topic = names,
+        Some("mqtt") => resources.mqtt = names,
+        Some("group") => resources.group = names,
+        Some("transactional_id") => resources.transactional_id = names,
+        Some("cluster") => resources.cluster = true,
+        _ => {}
+    }
+    let mut selection = Selection::parse(user, value("operation").as_slice(), &resources)?;
+    selection.host = value("host");
+    let check = Check { selection, client_id: value("client_id").unwrap_or_default() };
+    Ok(acls::check(&context.state.client, &check).await?.to_string())
 }
 
-fn check(ask: &Ask<'_>, answer: Option<String>) -> Markup {
-    let said = |name| ask.query.get(name).unwrap_or("");
+fn check(context: &Context<'_>, answer: Option<String>) -> Markup {
+    let value = |name| context.query.get(name).unwrap_or("");
     html! {
-        h3 { "Check a right" }
+        h3 { "Check a permission" }
         form {
-            (field("user", "User", said("user")))
-            (operation(ask.query.get("operation").unwrap_or("read")))
-            (choice("on", "On", &RESOURCES, said("on")))
-            (field("resource", "Name of the resource", said("resource")))
+            (field("user", "User", value("user")))
+            (operation(context.query.get("operation").unwrap_or("read")))
+            (choice("on", "Resource type", &RESOURCES, value("on")))
+            (field("resource", "Resource name", value("resource")))
             button { "Check" }
         }
-        @if let Some(answer) = answer { p { strong { (said("user")) ": " (answer) } } }
+        @if let Some(answer) = answer { p { strong { (value("user")) ": " (answer) } } }
     }
 }

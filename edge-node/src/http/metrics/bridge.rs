@@ -1,27 +1,27 @@
-//! The bridge's share of the metrics: MQTT, and mirrors.
+//! Metrics for MQTT and mirrors.
 
 use super::Page;
-use crate::http::status::Status;
+use crate::status::Status;
 use weir_bridge::mqtt;
 
 pub fn mqtt(page: &mut Page, status: &Status) {
     let Some(mqtt) = &status.mqtt else { return };
     page.gauge("weir_mqtt_connections", "MQTT connections.").is(mqtt.connections);
     // In OpenMetrics these two would be one family. Both names are released; new ones are checked.
-    page.counter("weir_mqtt_connections_total", "MQTT connections since the start.")
+    page.counter("weir_mqtt_connections_total", "MQTT connections since startup.")
         .is(mqtt.connected);
     page.counter("weir_mqtt_refused_total", "MQTT connections refused, or closed for an error.")
         .is(mqtt.refused);
-    page.gauge("weir_mqtt_sessions", "Sessions that outlive their connection.").is(mqtt.sessions);
+    page.gauge("weir_mqtt_sessions", "Persistent sessions.").is(mqtt.sessions);
     let mut publishes =
         page.counter("weir_mqtt_publishes_total", "PUBLISH packets accepted, by QoS.");
     for (qos, count) in mqtt.publishes.iter().enumerate() {
         publishes.with(&[("qos", &qos)], count);
     }
     page.counter("weir_mqtt_acks_total", "PUBACK, PUBREC and PUBCOMP packets sent.").is(mqtt.acks);
-    page.counter("weir_mqtt_publishes_refused_total", "Publishes answered with a failure.")
+    page.counter("weir_mqtt_publishes_refused_total", "Publishes rejected with an error.")
         .is(mqtt.publishes_refused);
-    let help = "Messages not published or not delivered for want of a right.";
+    let help = "Messages not published or not delivered for lack of permission.";
     let mut denied = page.counter("weir_mqtt_denied_total", help);
     denied.with(&[("action", &"publish")], mqtt.publishes_denied);
     denied.with(&[("action", &"receive")], mqtt.withheld);
@@ -31,15 +31,15 @@ pub fn mqtt(page: &mut Page, status: &Status) {
     let mut diverted = page.counter("weir_mqtt_diverted_total", help);
     diverted.with(&[("reason", &"topics_max")], mqtt.diverted_topics_max);
     diverted.with(&[("reason", &"unusable")], mqtt.diverted_unusable);
-    let help = "Messages that were too large: their headers are stored without the payload.";
+    let help = "Oversized messages that were stored without their payload.";
     page.counter("weir_mqtt_left_out_total", help).is(mqtt.left_out);
-    let help = "Records that subscribers do not get, because they have no valid MQTT topic.";
+    let help = "Downlink records not delivered because they have no valid MQTT topic.";
     page.counter("weir_mqtt_downlink_nameless_total", help).is(mqtt.downlink_nameless);
     subscribers(page, mqtt);
     page.gauge("weir_mqtt_queued_bytes", "Bytes waiting to be written to the log.")
         .is(mqtt.queued_bytes);
     let name = "weir_mqtt_durable_seconds";
-    let help = "From the arrival of a publish until it was on flash.";
+    let help = "Time from the arrival of a publish until it is durable.";
     let mut durable = page.metric(name, help, "histogram");
     let mut total = 0;
     for (at, count) in mqtt.durable.counts.iter().enumerate() {
@@ -54,7 +54,7 @@ pub fn mqtt(page: &mut Page, status: &Status) {
 }
 
 fn sources(page: &mut Page, sources: &[mqtt::SourceStatus]) {
-    let help = "1 while a source is connected. Absent on gateways that stand by.";
+    let help = "1 while a source is connected. Absent on standby gateways.";
     let mut connected = page.gauge("weir_mqtt_source_connected", help);
     for source in sources.iter().filter(|source| !source.standby) {
         connected.with(&[("source", &source.name)], u8::from(source.connected));
@@ -65,31 +65,31 @@ fn sources(page: &mut Page, sources: &[mqtt::SourceStatus]) {
             counter.with(&[("source", &source.name)], value(source));
         }
     };
-    count("weir_mqtt_source_messages_total", "Messages of a source.", |it| it.messages);
+    count("weir_mqtt_source_messages_total", "Messages received from a source.", |it| it.messages);
     let help = "Messages forwarded to a source's broker.";
     count("weir_mqtt_source_published_total", help, |it| it.published);
     let help = "Messages that a source's broker rejected, or that exceeded its limits.";
     count("weir_mqtt_source_dropped_total", help, |it| it.dropped);
-    let help = "Messages to be sent again because a source's broker was over its quota.";
+    let help = "Messages resent because a source's broker was over its quota.";
     count("weir_mqtt_source_retried_total", help, |it| it.retried);
-    let help = "Times that a source's broker had lost its session.";
+    let help = "Times that a source's broker lost its session.";
     count("weir_mqtt_source_sessions_lost_total", help, |it| it.sessions_lost);
 }
 
-/// Those to whom messages go, and what becomes of these.
+/// Subscribers, and the messages delivered to them or dropped.
 fn subscribers(page: &mut Page, mqtt: &mqtt::Status) {
-    page.gauge("weir_mqtt_subscribers", "Clients that have subscribed, connected or not.")
+    page.gauge("weir_mqtt_subscribers", "Clients with subscriptions, online or offline.")
         .is(mqtt.subscribers);
     page.gauge("weir_mqtt_retained_topics", "MQTT topics with a retained message.")
         .is(mqtt.retained);
     page.counter("weir_mqtt_delivered_total", "Messages sent to subscribers.").is(mqtt.delivered);
-    page.counter("weir_mqtt_dropped_total", "Messages with QoS 0 that slow subscribers missed.")
+    page.counter("weir_mqtt_dropped_total", "QoS 0 messages dropped for slow subscribers.")
         .is(mqtt.dropped);
-    page.counter("weir_mqtt_too_large_total", "Messages larger than a subscriber takes.")
+    page.counter("weir_mqtt_too_large_total", "Messages over a subscriber's size limit.")
         .is(mqtt.too_large);
-    let help = "Messages that were dropped while they waited for a session.";
+    let help = "Messages dropped from session queues.";
     page.counter("weir_mqtt_overtaken_total", help).is(mqtt.overtaken);
-    let help = "The same of the ten sessions that lost most messages.";
+    let help = "Messages dropped from the queues of the ten sessions that lost the most.";
     let mut missed = page.counter("weir_mqtt_session_overtaken_total", help);
     for session in &mqtt.missed {
         missed.with(&[("client_id", &session.client_id)], session.records);
@@ -110,7 +110,7 @@ pub fn mirror(page: &mut Page, status: &Status) {
             metric.with(&[("mirror", &route.name)], value(route));
         }
     };
-    each("weir_mirror_streaming", "1 while a mirror streams.", "gauge", |route| {
+    each("weir_mirror_streaming", "1 while a mirror is streaming.", "gauge", |route| {
         i64::from(route.state == State::Streaming)
     });
     each("weir_mirror_lag", "Records not mirrored yet.", "gauge", |route| route.lag);
@@ -129,5 +129,5 @@ pub fn mirror(page: &mut Page, status: &Status) {
     each("weir_mirror_records_total", "Records mirrored.", "counter", |r| r.records as i64);
     each("weir_mirror_bytes_total", "Bytes sent over the link.", "counter", |r| r.bytes as i64);
     each("weir_mirror_gaps_total", "Gap markers written.", "counter", |r| r.gaps as i64);
-    each("weir_mirror_failures_total", "Times the link failed.", "counter", |r| r.failures as i64);
+    each("weir_mirror_failures_total", "Link failures.", "counter", |r| r.failures as i64);
 }

@@ -1,8 +1,9 @@
-//! The status as Prometheus reads it (text format 0.0.4). Names are `weir_*`, units go last.
+//! Renders the status as Prometheus metrics (text format 0.0.4). Names start with `weir_` and end
+//! with the unit.
 
 mod bridge;
 
-use super::status::Status;
+use crate::status::Status;
 use std::fmt::{Display, Write};
 use weir_core::log::{Pressure, Stats};
 use weir_core::node::{OffsetStatus, Phase};
@@ -15,8 +16,7 @@ pub fn render(status: &Status) -> String {
     groups(&mut page, status);
     flash(&mut page, &status.node.log);
     if let Some(seconds) = status.log_full_in_seconds {
-        let help =
-            "Time until records expire early for want of space, at the rate of the last hour.";
+        let help = "Time until records expire early for lack of space, at the last hour's rate.";
         page.gauge("weir_flash_full_in_seconds", help).is(seconds);
     }
     bridge::mqtt(&mut page, status);
@@ -27,7 +27,7 @@ pub fn render(status: &Status) -> String {
 #[derive(Default)]
 struct Page(String);
 
-/// One metric: its values follow its head, as the format wants it.
+/// One metric family. The format requires its samples to follow its HELP and TYPE lines.
 struct Metric<'p> {
     page: &'p mut String,
     name: &'static str,
@@ -86,7 +86,7 @@ fn seconds(nanos: u64) -> f64 {
 }
 
 fn process(page: &mut Page, status: &Status) {
-    page.gauge("weir_info", "Always 1; the labels say what runs.").with(
+    page.gauge("weir_info", "Always 1; the labels identify the gateway and its version.").with(
         &[
             ("version", &status.version),
             ("node", &status.node.node),
@@ -95,30 +95,31 @@ fn process(page: &mut Page, status: &Status) {
         1,
     );
     page.gauge("weir_serving", "1 while clients are accepted.").is(u8::from(status.serving));
-    page.gauge("weir_fenced", "1 when the medium takes no more writes.")
+    page.gauge("weir_fenced", "1 if the storage device no longer accepts writes.")
         .is(u8::from(status.node.phase == Phase::Fenced));
-    page.gauge("weir_uptime_seconds", "Time since the start.").is(status.uptime_seconds);
+    page.gauge("weir_uptime_seconds", "Time since startup.").is(status.uptime_seconds);
     page.gauge("weir_controller_reachable", "0 while the controller is unreachable.")
         .is(u8::from(status.node.controller_reachable));
-    let help = "Partitions held here that have no leader.";
+    let help = "Partitions on this gateway that have no leader.";
     page.gauge("weir_partitions_without_leader", help).is(status.node.partitions_without_leader);
-    let help = "Under-replicated partitions held here.";
+    let help = "Under-replicated partitions on this gateway.";
     page.gauge("weir_partitions_out_of_sync", help).is(status.node.partitions_out_of_sync);
     page.gauge("weir_clock_trusted", "1 while the wall clock is trusted.")
         .is(u8::from(status.node.clock_trusted));
     page.gauge("weir_process_resident_memory_bytes", "Resident memory.")
         .is(status.process.resident_bytes);
     page.counter("weir_process_cpu_seconds_total", "CPU time used.").is(status.process.cpu_seconds);
-    page.gauge("weir_process_threads", "Threads.").is(status.process.threads);
-    // The names that other programs have, for dashboards that know no Weir.
+    page.gauge("weir_process_threads", "Number of threads.").is(status.process.threads);
+    // The standard process metrics, for generic dashboards.
     page.gauge("process_resident_memory_bytes", "Resident memory.")
         .is(status.process.resident_bytes);
     page.counter("process_cpu_seconds_total", "CPU time used.").is(status.process.cpu_seconds);
-    page.gauge("process_max_fds", "Files that may be open.").is(status.process.open_files_max);
-    page.gauge("process_open_fds", "Files that are open.").is(status.process.open_files);
-    page.gauge("process_start_time_seconds", "Time of the start since 1970.")
+    page.gauge("process_max_fds", "Maximum number of open file descriptors.")
+        .is(status.process.open_files_max);
+    page.gauge("process_open_fds", "Open file descriptors.").is(status.process.open_files);
+    page.gauge("process_start_time_seconds", "Start time in seconds since the Unix epoch.")
         .is(status.process.started_seconds);
-    page.gauge("weir_process_open_files_max", "Files that may be open.")
+    page.gauge("weir_process_open_files_max", "Maximum number of open file descriptors.")
         .is(status.process.open_files_max);
 }
 
@@ -128,24 +129,27 @@ fn kafka(page: &mut Page, status: &Status) {
     page.gauge("weir_request_bytes", "Bytes of requests being received or handled.")
         .is(status.request_bytes);
     let mut requests =
-        page.counter("weir_requests_total", "Kafka requests, the bridge's included.");
+        page.counter("weir_requests_total", "Kafka requests, including those of MQTT and mirrors.");
     for api in &status.node.requests {
         requests.with(&[("api", &api.api)], api.requests);
     }
-    let mut errors = page.counter("weir_request_errors_total", "Kafka answers with an error.");
+    let mut errors = page.counter("weir_request_errors_total", "Error codes in Kafka responses.");
     for api in &status.node.requests {
         for (code, count) in &api.errors {
             errors.with(&[("api", &api.api), ("error", code)], count);
         }
     }
-    page.gauge("weir_produces_waiting", "Produce requests that wait for the flash.")
+    page.gauge("weir_produces_waiting", "Produce requests waiting for a flush.")
         .is(status.node.produces_waiting);
-    page.gauge("weir_fetches_waiting", "Fetch requests that wait for records or the disk.")
+    page.gauge("weir_fetches_waiting", "Fetch requests waiting for records or a disk read.")
         .is(status.node.fetches_waiting);
     page.counter("weir_replica_repairs_total", "Damaged ranges restored from other gateways.")
         .is(status.node.repairs);
-    page.counter("weir_replica_refills_total", "Damaged partitions copied again as a whole.")
-        .is(status.node.refills);
+    page.counter(
+        "weir_replica_refills_total",
+        "Damaged partitions copied in full from other gateways.",
+    )
+    .is(status.node.refills);
     page.gauge("weir_fetch_sessions", "Incremental fetch sessions.").is(status.node.fetch_sessions);
 }
 
@@ -160,10 +164,12 @@ fn topics(page: &mut Page, status: &Status) {
             }
         }
     };
-    each("weir_partition_log_start_offset", "First offset that is kept.", |p| p.log_start);
+    each("weir_partition_log_start_offset", "Oldest retained offset.", |p| p.log_start);
     each("weir_partition_log_end_offset", "Offset of the next record.", |p| p.log_end);
-    each("weir_partition_high_watermark", "Offset below which all is on flash.", |p| p.durable_end);
-    each("weir_partition_bytes", "Bytes of record batches that are kept.", |p| p.bytes as i64);
+    each("weir_partition_high_watermark", "Offset below which all records are durable.", |p| {
+        p.durable_end
+    });
+    each("weir_partition_bytes", "Bytes of retained record batches.", |p| p.bytes as i64);
     let help = "Age of the newest record of a topic.";
     let mut newest = page.gauge("weir_topic_newest_record_seconds", help);
     for (topic, age_ms) in &status.newest_record_ms {
@@ -204,12 +210,16 @@ fn flash(page: &mut Page, log: &Stats) {
     page.gauge("weir_flash_bytes", "Size of the flash log.").is(slot_bytes * u64::from(log.slots));
     page.gauge("weir_flash_free_bytes", "Bytes in free slots of the flash log.")
         .is(slot_bytes * u64::from(log.slots_free));
-    page.counter("weir_flash_payload_bytes_total", "Bytes of record batches since the start.")
+    page.counter("weir_flash_payload_bytes_total", "Bytes of record batches since startup.")
         .is(log.payload_bytes);
-    page.counter("weir_flash_written_bytes_total", "Bytes written since the start, not zeroing.")
-        .is(log.written_bytes);
-    page.counter("weir_flash_zeroed_bytes_total", "Bytes of slots zeroed.").is(log.zeroed_bytes);
-    page.gauge("weir_flash_pending_bytes", "Bytes in memory that wait for the next commits.")
+    page.counter(
+        "weir_flash_written_bytes_total",
+        "Bytes written since startup, excluding zeroing.",
+    )
+    .is(log.written_bytes);
+    page.counter("weir_flash_zeroed_bytes_total", "Bytes written to zero out slots.")
+        .is(log.zeroed_bytes);
+    page.gauge("weir_flash_pending_bytes", "Bytes in memory waiting to be committed.")
         .is(log.pending_bytes);
     page.counter("weir_flash_groups_total", "Commit groups written.").is(log.groups);
     page.counter("weir_flash_flushes_total", "Flushes (fdatasync).").is(log.flushes);
@@ -219,7 +229,7 @@ fn flash(page: &mut Page, log: &Stats) {
         .is(log.write_failures);
     wear(page, log);
     pressure(page, log);
-    page.gauge("weir_flash_damaged_ranges", "Ranges of offsets that are lost to damage now.")
+    page.gauge("weir_flash_damaged_ranges", "Offset ranges currently lost to damage.")
         .is(log.damaged_ranges);
     scrub(page, log);
     cleaning(page, log);
@@ -227,19 +237,22 @@ fn flash(page: &mut Page, log: &Stats) {
     compaction(page, log);
     page.counter(
         "weir_clock_jumps_total",
-        "Times that the wall clock jumped by over 10 minutes, ahead or back.",
+        "Wall clock jumps of more than 10 minutes, forwards or backwards.",
     )
     .is(log.clock_jumps);
-    page.counter("weir_flash_torn_groups_total", "Unacknowledged groups that a cut tore.")
-        .is(log.torn_groups_dropped);
+    page.counter(
+        "weir_flash_torn_groups_total",
+        "Unacknowledged commit groups discarded after a power cut.",
+    )
+    .is(log.torn_groups_dropped);
 }
 
-/// What the medium has cost so far, and what keeps it from costing more.
+/// Lifetime wear of the card, and the flush cap that limits it.
 fn wear(page: &mut Page, log: &Stats) {
     let life = &log.life;
     page.counter(
         "weir_flash_life_programmed_bytes_total",
-        "Flash pages programmed over the card's life.",
+        "Bytes of flash pages programmed over the card's life.",
     )
     .is(life.programmed_bytes);
     page.counter(
@@ -250,14 +263,15 @@ fn wear(page: &mut Page, log: &Stats) {
     page.counter("weir_flash_life_written_bytes_total", "Bytes written over the card's life.")
         .is(life.written_bytes);
     page.counter("weir_flash_life_flushes_total", "Flushes over the card's life.").is(life.flushes);
-    page.counter("weir_flash_life_seconds_total", "Time that the log was open.").is(life.seconds);
+    page.counter("weir_flash_life_seconds_total", "Total time that the log has been open.")
+        .is(life.seconds);
     page.gauge(
         "weir_flash_write_amplification",
-        "Bytes written for each byte of record batches, over the card's life.",
+        "Bytes written per byte of record batches, over the card's life.",
     )
     .is(log.write_amplification);
     if let Some(cap) = log.cap_per_second {
-        page.gauge("weir_flash_flush_cap", "Flushes a second that are allowed at present.").is(cap);
+        page.gauge("weir_flash_flush_cap", "Current limit on flushes per second.").is(cap);
     }
     page.counter("weir_flash_cap_waits_total", "Commits that waited for the flush cap.")
         .is(log.cap_waits);
@@ -267,19 +281,19 @@ fn wear(page: &mut Page, log: &Stats) {
     )
     .is(seconds(log.cap_wait_ns_total));
     if let Some(days) = log.forecast_days {
-        page.gauge("weir_flash_forecast_years", "How long the card lasts from its first day.")
+        page.gauge("weir_flash_forecast_years", "Expected total life of the card.")
             .is(days as f64 / 365.25);
     }
 }
 
-/// What reading everything now and then has found.
+/// Progress and findings of the background scrub.
 fn scrub(page: &mut Page, log: &Stats) {
     let scrub = &log.scrub;
-    page.counter("weir_flash_scrub_passes_total", "Times that the scrub has read everything.")
+    page.counter("weir_flash_scrub_passes_total", "Completed scrub passes over the log.")
         .is(scrub.passes);
     page.counter("weir_flash_scrub_bytes_total", "Bytes that the scrub has read.").is(scrub.bytes);
     page.gauge("weir_flash_scrub_slot", "The slot that the scrub reads next.").is(scrub.slot);
-    page.counter("weir_flash_scrub_damages_total", "Damaged places that the scrub has found.")
+    page.counter("weir_flash_scrub_damages_total", "Damaged areas that the scrub has found.")
         .is(scrub.damages);
     page.counter(
         "weir_flash_scrub_lost_offsets_total",
@@ -290,7 +304,7 @@ fn scrub(page: &mut Page, log: &Stats) {
         .is(scrub.unreadable);
 }
 
-/// What was copied to make slots free.
+/// Data copied to free slots or to repair damage.
 fn cleaning(page: &mut Page, log: &Stats) {
     page.counter("weir_flash_cleaned_slots_total", "Slots freed by copying their live records.")
         .is(log.slots_cleaned);
@@ -303,15 +317,18 @@ fn cleaning(page: &mut Page, log: &Stats) {
     .is(log.repaired_bytes);
 }
 
-/// What the index takes in memory.
+/// Memory used by the index.
 fn index(page: &mut Page, log: &Stats) {
     let index = &log.index;
     page.gauge("weir_flash_index_runs", "Entries of the index from partitions to slots.")
         .is(index.runs);
     page.gauge("weir_flash_index_runs_bytes", "Memory for the index from partitions to slots.")
         .is(index.runs_bytes);
-    page.gauge("weir_flash_index_runs_max", "Most entries allowed; produce is refused then.")
-        .is(index.runs_max);
+    page.gauge(
+        "weir_flash_index_runs_max",
+        "Limit on index entries, at which producers are refused.",
+    )
+    .is(index.runs_max);
     page.counter(
         "weir_flash_index_runs_gathered_total",
         "Index entries merged by rewriting records.",
@@ -320,48 +337,49 @@ fn index(page: &mut Page, log: &Stats) {
     page.gauge("weir_flash_index_extents", "Cached entries of slot footers.").is(index.extents);
     page.gauge("weir_flash_index_extents_bytes", "Memory for cached slot footers.")
         .is(index.extents_bytes);
-    page.gauge(
-        "weir_flash_index_extents_bytes_max",
-        "Limit of the memory for cached slot footers.",
-    )
-    .is(index.extents_bytes_max);
+    page.gauge("weir_flash_index_extents_bytes_max", "Memory limit for cached slot footers.")
+        .is(index.extents_bytes_max);
 }
 
-/// What key compaction has done.
+/// Work done by key compaction.
 fn compaction(page: &mut Page, log: &Stats) {
     let compaction = &log.compaction;
-    page.counter("weir_compaction_jobs_total", "Compactions of a partition that are done.")
+    page.counter("weir_compaction_jobs_total", "Completed partition compactions.")
         .is(compaction.jobs);
-    page.counter("weir_compaction_read_bytes_total", "Bytes of batches read to compact.")
+    page.counter("weir_compaction_read_bytes_total", "Bytes read by compaction.")
         .is(compaction.read_bytes);
     page.counter("weir_compaction_written_bytes_total", "Bytes written by compaction.")
         .is(log.rewritten_bytes);
     page.counter("weir_compaction_removed_records_total", "Records that compaction removed.")
         .is(compaction.removed_records);
     let used = f64::from(compaction.map_keys) / f64::from(compaction.map_keys_max.max(1));
-    page.gauge("weir_compaction_map_ratio", "How full the map of the last compaction was.")
+    page.gauge("weir_compaction_map_ratio", "Fill ratio of the last compaction's key map.")
         .is(used);
 }
 
-/// How short the disk budget is.
+/// Free space in the log, and the thresholds that apply to it.
 fn pressure(page: &mut Page, log: &Stats) {
     let share = |slots: u32| f64::from(slots) / f64::from(log.slots.max(1));
-    page.gauge("weir_flash_free_ratio", "Share of the disk budget that is free.")
+    page.gauge("weir_flash_free_ratio", "Fraction of the log that is free.")
         .is(share(log.slots_free));
-    page.gauge("weir_flash_expire_ratio", "Below this share records expire before their time.")
+    page.gauge("weir_flash_expire_ratio", "Free fraction below which records expire early.")
         .is(share(log.slots_expire_below));
-    page.gauge("weir_flash_refuse_ratio", "Below this share produce is refused.")
+    page.gauge("weir_flash_refuse_ratio", "Free fraction below which producers are refused.")
         .is(share(log.slots_refuse_below));
-    let mut pressure = page.gauge("weir_flash_pressure", "1 for the state of the disk budget.");
+    let mut pressure =
+        page.gauge("weir_flash_pressure", "1 for the log's current level of space pressure.");
     for state in Pressure::ALL {
         pressure.with(&[("state", &state.name())], u8::from(state == log.pressure));
     }
-    page.gauge("weir_flash_disk_full", "1 while the disk under the log is full.")
+    page.gauge("weir_flash_disk_full", "1 while the disk that holds the log is full.")
         .is(u8::from(log.disk_full));
-    page.counter("weir_flash_refused_total", "Batches refused for want of space.")
+    page.counter("weir_flash_refused_total", "Batches refused for lack of space.")
         .is(log.full_refusals);
-    page.counter("weir_flash_expired_early_records_total", "Offsets expired before their time.")
-        .is(log.expired_early_records);
+    page.counter(
+        "weir_flash_expired_early_records_total",
+        "Records expired early for lack of space.",
+    )
+    .is(log.expired_early_records);
 }
 
 #[cfg(test)]
@@ -402,9 +420,9 @@ mod tests {
                     "histogram" => suffix.is_some_and(|suffix| suffixes.contains(&suffix)),
                     _ => suffix == Some(""),
                 };
-                assert!(of_family, "{line} stands below {}", family.0);
+                assert!(of_family, "{line} appears under {}", family.0);
                 assert!(value.parse::<f64>().is_ok(), "{line}");
-                assert!(samples.insert(sample), "{sample} is there twice");
+                assert!(samples.insert(sample), "{sample} appears twice");
             }
         }
         assert!(families.len() > 90, "{}", families.len());
@@ -424,17 +442,16 @@ mod tests {
             ..Default::default()
         };
         lint(&render(&Status {
-            version: "1",
+            version: "1".into(),
             serving: true,
             uptime_seconds: 1,
-            process: Default::default(),
             kafka_connections: 1,
             request_bytes: 1,
             newest_record_ms: [("sensors".to_string(), 1_500)].into(),
             log_full_in_seconds: Some(9),
             node,
             mqtt: Some(mqtt),
-            mirror: Default::default(),
+            ..Status::default()
         }));
     }
 
@@ -452,7 +469,7 @@ mod tests {
             "# TYPE weir_clock_jumps_total counter",
             "weir_clock_jumps_total 2",
         ] {
-            assert!(page.0.lines().any(|said| said == line), "{line}: {}", page.0);
+            assert!(page.0.lines().any(|rendered| rendered == line), "{line}: {}", page.0);
         }
     }
 }

@@ -1,0 +1,99 @@
+//! `weir status`, `weir top` and `weir mirror`, which read a gateway's status over HTTP.
+
+mod report;
+
+use super::acls::acls;
+use super::args::{HttpTarget, Mirror, TopArgs};
+use super::output::{folded, print, print_folded, print_json, screen};
+use super::{Failure, Outcome};
+use crate::status::Status;
+use report::{Earlier, Report};
+use serde::Deserialize;
+use serde_json::Value;
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+/// Requests the status of a gateway.
+pub fn fetch(target: &HttpTarget) -> Result<Status, Failure> {
+    Status::from_json(target.status()?).map_err(|error| {
+        Failure::Failed(format!(
+            "cannot read the gateway's status: {error}. Use --json to see it as it was sent"
+        ))
+    })
+}
+
+/// With `--json`, prints the response as it is, including fields that this release does not know.
+pub fn status(target: &HttpTarget, verbose: bool) -> Outcome {
+    if target.json {
+        return print_json(&target.status()?);
+    }
+    print_folded(&Report { status: &fetch(target)?, earlier: None, verbose }.overview())
+}
+
+pub fn top(args: &TopArgs, verbose: bool) -> Outcome {
+    let interval = Duration::from_secs_f64(args.interval.clamp(0.1, 3_600.0));
+    let is_terminal = std::io::stdout().is_terminal();
+    let mut previous: Option<(Status, Instant)> = None;
+    loop {
+        if args.target.json {
+            print(&format!("{}\n", args.target.status()?))?;
+        } else {
+            let (status, now) = (fetch(&args.target)?, Instant::now());
+            let earlier = previous
+                .as_ref()
+                .map(|(status, at)| Earlier { status, seconds: (now - *at).as_secs_f64() });
+            let text = Report { status: &status, earlier, verbose }.overview();
+            print(&if is_terminal { fit_to_screen(&text) } else { text })?;
+            previous = Some((status, now));
+        }
+        std::thread::sleep(interval);
+    }
+}
+
+/// Clears the screen and truncates the text, so that its first lines do not scroll away.
+fn fit_to_screen(text: &str) -> String {
+    let (rows, columns) = screen().unwrap_or((24, 80));
+    let text = folded(text, columns);
+    let lines: Vec<&str> = text.lines().collect();
+    let mut out = String::from("\x1b[H\x1b[2J");
+    if lines.len() < rows {
+        return out + &text;
+    }
+    let shown = rows.saturating_sub(2);
+    lines[..shown].iter().for_each(|line| out += &format!("{line}\n"));
+    out + &format!("({} more lines; weir status shows them all)\n", lines.len() - shown)
+}
+
+pub fn mirror(command: &Mirror) -> Outcome {
+    let (name, verb, target) = match command {
+        Mirror::Status(target) => return mirror_status(target),
+        Mirror::Acls { name, principal, target } => {
+            return acls(name, principal.as_deref(), target);
+        }
+        Mirror::Pause { name, target } => (name, "pause", target),
+        Mirror::Resume { name, target } => (name, "resume", target),
+    };
+    target.request("POST", &format!("/api/v1/mirror/{name}/{verb}"))?;
+    if target.json {
+        print_json(&serde_json::json!({ "mirror": name, "done": verb }))
+    } else {
+        print(&format!("{name}: {verb}d\n"))
+    }
+}
+
+fn mirror_status(target: &HttpTarget) -> Outcome {
+    /// The mirrors' part of the status, with any fields that this release does not know.
+    #[derive(Deserialize)]
+    struct Raw {
+        #[serde(default)]
+        mirror: Value,
+    }
+    if target.json {
+        return print_json(&target.get::<Raw>("/api/v1/status")?.mirror);
+    }
+    let status = fetch(target)?;
+    if status.mirror.routes.is_empty() {
+        return print("there is no [[mirror]] in the configuration\n");
+    }
+    print_folded(&Report { status: &status, earlier: None, verbose: false }.mirrors_only())
+}

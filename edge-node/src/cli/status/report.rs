@@ -1,0 +1,367 @@
+//! Renders a gateway's status as text for the terminal.
+
+use crate::cli::output::{Table, plain};
+use crate::status::health::{self, Problem};
+use crate::status::{GroupLag, Status, TopicTotals, log_bytes, log_free_bytes};
+use crate::text::units::{format_age, format_bytes, format_count, format_time_lag};
+use std::time::Duration;
+use weir_bridge::mqtt;
+use weir_core::log::{Stats, YEAR_SECONDS};
+
+/// Beyond this many years, something other than wear ends a card's life.
+const LIFETIME_YEARS_MAX: f64 = 100.0;
+
+pub struct Report<'a> {
+    pub status: &'a Status,
+    /// Adds rates.
+    pub earlier: Option<Earlier<'a>>,
+    /// Adds the internal figures of the flash log.
+    pub verbose: bool,
+}
+
+/// A previous status of the same gateway, and how long ago it was taken.
+#[derive(Clone, Copy)]
+pub struct Earlier<'a> {
+    pub status: &'a Status,
+    pub seconds: f64,
+}
+
+impl Earlier<'_> {
+    /// The increase of a counter per second.
+    fn rate(&self, now: &Status, counter: impl Fn(&Status) -> u64) -> f64 {
+        counter(now).saturating_sub(counter(self.status)) as f64 / self.seconds
+    }
+}
+
+/// Text under construction. Names and errors come from outside, so every line is stripped of
+/// control characters.
+#[derive(Default)]
+struct Lines(String);
+
+impl Lines {
+    fn push(&mut self, line: String) {
+        self.0 += &plain(&line);
+        self.0.push('\n');
+    }
+
+    fn table(&mut self, table: &Table) {
+        if !self.0.is_empty() {
+            self.0.push('\n');
+        }
+        self.0 += &table.render(false);
+    }
+
+    fn problems(&mut self, problems: &[Problem]) {
+        for Problem { label, summary, advice, .. } in problems {
+            self.push(format!("{label}: {summary} {advice}").trim_end().into());
+        }
+    }
+}
+
+impl Report<'_> {
+    /// The output of `weir status`. Problems come first, because `weir top` cuts off the end.
+    pub fn overview(&self) -> String {
+        let status = self.status;
+        let mut out = Lines::default();
+        let seconds = status.uptime_seconds;
+        out.push(format!(
+            "weir {}, node {}: {}, up {}:{:02}:{:02}, {} resident",
+            status.version,
+            status.node.node,
+            status.phase_name(),
+            seconds / 3600,
+            seconds / 60 % 60,
+            seconds % 60,
+            format_bytes(status.process.resident_bytes),
+        ));
+        let problems = health::problems(status);
+        out.problems(&problems);
+        flash(&mut out, status);
+        if self.verbose {
+            log_details(&mut out, &status.node.log);
+        }
+        let (kafka, mqtt) = (status.kafka_connections, status.mqtt_connections());
+        out.push(format!("clients: {kafka} Kafka, {mqtt} MQTT"));
+        if let Some(mqtt) = &status.mqtt {
+            subscribers(&mut out, mqtt);
+            sources(&mut out, mqtt);
+        }
+        self.rates(&mut out);
+        self.topics(&mut out);
+        groups(&mut out, status);
+        mirrors(&mut out, status, &problems);
+        out.0
+    }
+
+    /// The output of `weir mirror status`.
+    pub fn mirrors_only(&self) -> String {
+        let mut out = Lines::default();
+        let problems = health::mirror_problems(self.status);
+        mirrors(&mut out, self.status, &problems);
+        out.problems(&problems);
+        out.0
+    }
+
+    fn rates(&self, out: &mut Lines) {
+        let (now, Some(earlier)) = (self.status, self.earlier) else { return };
+        let cpu_seconds = (now.process.cpu_seconds - earlier.status.process.cpu_seconds).max(0.0);
+        out.push(format!(
+            "per second: {:.0} records, {:.0} MQTT publishes, {:.1} flushes; {:.0} % CPU",
+            earlier.rate(now, Status::records_written),
+            earlier.rate(now, Status::mqtt_publishes),
+            earlier.rate(now, |status| status.node.log.flushes),
+            cpu_seconds / earlier.seconds * 100.0,
+        ));
+    }
+
+    fn topics(&self, out: &mut Lines) {
+        let head = ["TOPIC", "PARTITIONS", "RECORDS", "BYTES", "RECORDS/S"];
+        let mut table = Table::new(&head[..if self.earlier.is_some() { 5 } else { 4 }]);
+        let rate = |name: &str| {
+            Some(self.earlier?.rate(self.status, |status| status.records_written_to(name)))
+        };
+        let mut topics: Vec<_> =
+            self.status.user_topics().map(|topic| (topic, rate(&topic.name))).collect();
+        // The busiest come first, because they may not all fit on the screen.
+        topics.sort_by(|(_, a), (_, b)| b.unwrap_or(0.0).total_cmp(&a.unwrap_or(0.0)));
+        for (topic, rate) in topics {
+            let totals = TopicTotals::of(topic);
+            let cells = [
+                topic.name.clone(),
+                topic.partitions.len().to_string(),
+                format_count(totals.records),
+                format_bytes(totals.bytes),
+            ];
+            table.row(cells.into_iter().chain(rate.map(|rate| format!("{rate:.0}"))));
+        }
+        out.table(&table);
+    }
+}
+
+fn flash(out: &mut Lines, status: &Status) {
+    let log = &status.node.log;
+    out.push(format!(
+        "flash: {} of {} free; {} written in {} flushes since startup, last flush {:.1} ms",
+        format_bytes(log_free_bytes(log)),
+        format_bytes(log_bytes(log)),
+        format_bytes(log.written_bytes),
+        format_count(log.flushes),
+        log.flush_ns_last as f64 / 1e6,
+    ));
+    if let Some(seconds) = status.log_full_in_seconds {
+        let left = format_age(Duration::from_secs(seconds));
+        out.push(format!("log: full in {left} at the last hour's rate"));
+    }
+    if let Some(days) = log.forecast_days {
+        let years = (days as f64 / 365.25).min(LIFETIME_YEARS_MAX);
+        let over = if years == LIFETIME_YEARS_MAX { "over " } else { "" };
+        let target = log.card.map(|card| card.wanted_seconds as f64 / YEAR_SECONDS as f64);
+        let target = target.map(|years| format!(" (target: {years:.1})")).unwrap_or_default();
+        out.push(format!("card: expected to last {over}{years:.1} years{target}"));
+    }
+    if let Some(cap) = log.cap_per_second {
+        let wait_ms = log.cap_wait_ns_total as f64 / log.cap_waits.max(1) as f64 / 1e6;
+        let share = 100.0 * log.cap_waits as f64 / log.flushes.max(1) as f64;
+        out.push(format!(
+            "flush cap: {cap} a second; it delayed {share:.0} % of commits, by {wait_ms:.0} ms on \
+             average"
+        ));
+    }
+}
+
+/// Lifetime wear, the memory used by the index, and the cost of cleaning since startup.
+fn log_details(out: &mut Lines, log: &Stats) {
+    let (life, index) = (&log.life, &log.index);
+    let mut wear = format!(
+        "card lifetime: {} programmed, {} written for {} of records in {} flushes",
+        format_bytes(life.programmed_bytes),
+        format_bytes(life.written_bytes),
+        format_bytes(life.payload_bytes),
+        format_count(life.flushes),
+    );
+    // The ratio means little for less than a MiB of records.
+    if life.payload_bytes >= 1 << 20 {
+        wear += &format!(", write amplification {:.2}", log.write_amplification);
+    }
+    out.push(wear);
+    out.push(format!(
+        "index: {} of at most {} entries ({}); {} cached footer entries ({} of at most {})",
+        format_count(index.runs),
+        format_count(index.runs_max),
+        format_bytes(index.runs_bytes),
+        format_count(index.extents),
+        format_bytes(index.extents_bytes),
+        format_bytes(index.extents_bytes_max),
+    ));
+    if index.runs_gathered > 0 {
+        let merged = format_count(index.runs_gathered);
+        out.push(format!("index: {merged} entries were merged by rewriting records"));
+    }
+    if log.slots_cleaned > 0 {
+        let (slots, copied) = (format_count(log.slots_cleaned), format_bytes(log.cleaned_bytes));
+        out.push(format!("cleaning: {slots} slots freed, {copied} copied"));
+    }
+}
+
+/// MQTT delivery and the subscribers that lag; nothing if MQTT delivery is unused.
+fn subscribers(out: &mut Lines, mqtt: &mqtt::Status) {
+    if [mqtt.subscribers, mqtt.delivered, mqtt.retained] == [0; 3] {
+        return;
+    }
+    out.push(format!(
+        "subscribers: {}, {} messages delivered, {} topics retained",
+        format_count(mqtt.subscribers),
+        format_count(mqtt.delivered),
+        format_count(mqtt.retained),
+    ));
+    if [mqtt.dropped, mqtt.too_large, mqtt.overtaken] != [0; 3] {
+        out.push(format!(
+            "not delivered: {} QoS 0 messages to slow subscribers, {} too large for the \
+             subscriber, {} dropped from session queues",
+            format_count(mqtt.dropped),
+            format_count(mqtt.too_large),
+            format_count(mqtt.overtaken),
+        ));
+    }
+    for missed in &mqtt.missed {
+        let messages = format_count(missed.records);
+        out.push(format!("dropped from the queue of {}: {messages} messages", missed.client_id));
+    }
+    for behind in &mqtt.behind {
+        let lag = format_count(behind.lag);
+        let offline = if behind.connected { "" } else { ", not connected" };
+        out.push(format!("lag of {}: {lag} records{offline}", behind.client_id));
+    }
+}
+
+fn sources(out: &mut Lines, mqtt: &mqtt::Status) {
+    for source in &mqtt.sources {
+        let state = match (source.standby, source.connected) {
+            (true, _) => "standby",
+            (false, true) => "connected",
+            (false, false) => "not connected",
+        };
+        let messages = format_count(source.messages);
+        out.push(format!("source {}: {state}, {messages} messages", source.name));
+    }
+}
+
+fn groups(out: &mut Lines, status: &Status) {
+    if status.node.groups.is_empty() {
+        return;
+    }
+    let mut table = Table::new(&["GROUP", "STATE", "MEMBERS", "LAG", "TIME LAG"]);
+    for group in &status.node.groups {
+        let (lag, time) = GroupLag::of(group).map_or(("-".into(), "-".into()), |lag| {
+            (format_count(lag.records as u64), format_time_lag(lag.records, lag.oldest_waiting_ms))
+        });
+        let members = group.members.len().to_string();
+        table.row([group.id.clone(), group.state.clone(), members, lag, time]);
+    }
+    out.table(&table);
+}
+
+/// The table of mirrors, with each one's backlog and its last error unless `problems` names it.
+fn mirrors(out: &mut Lines, status: &Status, problems: &[Problem]) {
+    let routes = &status.mirror.routes;
+    if routes.is_empty() {
+        return;
+    }
+    let mut table =
+        Table::new(&["MIRROR", "STATE", "LAG", "RECORDS", "RECORDS/S", "GAPS", "TARGET"]);
+    for route in routes {
+        // The lag is unknown until the mirror has found its partitions.
+        let lag = (!route.partitions.is_empty()).then(|| format_count(route.lag.max(0) as u64));
+        table.row([
+            route.name.clone(),
+            status.mirror_state_name(route).into(),
+            lag.unwrap_or("-".into()),
+            format_count(route.records),
+            format!("{:.0}", route.records_per_second),
+            route.gaps.to_string(),
+            route.target.join(","),
+        ]);
+    }
+    out.table(&table);
+    for route in routes {
+        let name = &route.name;
+        if let Some(age_ms) = route.oldest_waiting_ms {
+            let bytes = format_bytes(route.bytes_waiting);
+            let age = format_age(Duration::from_millis(age_ms));
+            out.push(format!("{name}: {bytes} waiting, the oldest record for {age}"));
+        }
+        let is_new = |error: &&String| !problems.iter().any(|it| it.summary.contains(*error));
+        if let Some(error) = route.last_error.as_ref().filter(is_new) {
+            out.push(format!("{name}: last error: {error}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn parsed(json: Value) -> Status {
+        Status::from_json(json).expect("the status parses")
+    }
+
+    #[test]
+    fn problems_follow_the_first_line() {
+        let log = json!({ "disk_full": true });
+        let status =
+            parsed(json!({ "phase": "serving", "controller_reachable": false, "log": log }));
+        let text = Report { status: &status, earlier: None, verbose: false }.overview();
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[1].starts_with("DISK FULL: The disk is full"), "{text}");
+        assert!(lines[2].starts_with("NO CONTROLLER: The controller is unreachable"), "{text}");
+        assert!(lines[3].starts_with("flash: "), "{text}");
+        assert!(!text.contains("subscribers") && !text.contains("index"), "{text}");
+    }
+
+    #[test]
+    fn verbose_output_separates_writes_since_startup_from_lifetime_writes() {
+        let mut status = Status::default();
+        let log = &mut status.node.log;
+        (log.written_bytes, log.payload_bytes, log.flushes) = (9 << 20, 1 << 20, 7);
+        (log.life.written_bytes, log.life.payload_bytes) = (30 << 20, 20 << 20);
+        log.life.programmed_bytes = 1 << 30;
+        log.write_amplification = log.life.write_amplification();
+        let render = |status: &Status| Report { status, earlier: None, verbose: true }.overview();
+        let text = render(&status);
+        for words in [
+            "9 MiB written in 7 flushes since startup",
+            "lifetime: 1 GiB programmed, 30 MiB written for 20 MiB of records",
+            "write amplification 1.50",
+        ] {
+            assert!(text.contains(words), "{words}: {text}");
+        }
+        status.node.log.life.payload_bytes = 0;
+        assert!(!render(&status).contains("amplification"));
+    }
+
+    #[test]
+    fn the_busiest_topic_comes_first() {
+        let topic = |name, end: i64| json!({ "name": name, "partitions": [{ "log_end": end }] });
+        let before = parsed(json!({ "topics": [topic("a", 100), topic("b", 0)] }));
+        let now = parsed(json!({ "topics": [topic("a", 102), topic("b", 20)] }));
+        let earlier = Some(Earlier { status: &before, seconds: 2.0 });
+        let text = Report { status: &now, earlier, verbose: false }.overview();
+        assert!(text.contains("per second: 11 records"), "{text}");
+        let rows: Vec<&str> = text.lines().skip_while(|line| !line.starts_with("TOPIC")).collect();
+        assert!(rows[1].starts_with("b ") && rows[1].ends_with(" 10"), "{text}");
+    }
+
+    #[test]
+    fn a_mirror_error_appears_once_and_without_control_characters() {
+        let error = "denied\x1b[2J";
+        let state = json!({ "state": "backing_off", "reason": error, "retry_ms": 1 });
+        let route = json!({ "name": "central", "state": state, "last_error": error });
+        let status = parsed(json!({ "mirror": { "routes": [route] } }));
+        let report = Report { status: &status, earlier: None, verbose: false };
+        for text in [report.overview(), report.mirrors_only()] {
+            assert_eq!(text.matches("denied").count(), 1, "{text}");
+            assert!(text.contains("retrying") && !text.contains('\x1b'), "{text}");
+        }
+    }
+}

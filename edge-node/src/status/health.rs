@@ -1,0 +1,301 @@
+//! The health rules. `weir status`, `weir top`, the fleet table and the console all report the
+//! problems found here, in the same words.
+//!
+//! `monitoring/alerts.yml` expresses the urgent ones as Prometheus alerts.
+
+use super::Status;
+use crate::text::counted;
+use crate::text::units::{format_age, format_count};
+use std::time::Duration;
+use weir_bridge::mirror::{RouteStatus, State};
+use weir_bridge::mqtt::SourceStatus;
+use weir_core::log::{Pressure, Stats};
+use weir_core::node::Phase;
+
+/// A log that will be full sooner than this is reported.
+const FULL_WITHIN_SECONDS: u64 = 86_400;
+/// A card with a shorter expected lifetime is reported.
+const LIFETIME_DAYS_MIN: u64 = 365;
+
+const UPGRADE: &str = "The gateway runs a newer release; upgrade this command to see more.";
+
+/// Ordered from most to least urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Clients are being rejected, or records are being lost.
+    Critical,
+    /// The gateway works, but needs attention.
+    Warning,
+    /// Something happened since startup that needs no action by itself.
+    Notice,
+}
+
+/// A condition that an operator should know about. The texts may contain names and errors that
+/// came from outside, so escape them for display.
+#[derive(Debug)]
+pub struct Problem {
+    pub severity: Severity,
+    /// A fixed name for the condition, which scripts can search for.
+    pub label: &'static str,
+    /// One sentence that describes the condition.
+    pub summary: String,
+    /// The remedy, in full sentences; empty if there is nothing to do.
+    pub advice: &'static str,
+}
+
+/// Applies all rules and returns the problems, most urgent first.
+pub fn problems(status: &Status) -> Vec<Problem> {
+    let mut found = Findings::default();
+    found.phase(status);
+    found.space(status);
+    found.card(status);
+    found.replication(status);
+    found.clock(status);
+    found.0.extend(mirror_problems(status));
+    found.mqtt(status);
+    found.0.sort_by_key(|problem| problem.severity);
+    found.0
+}
+
+/// Applies only the rules for mirrors.
+pub fn mirror_problems(status: &Status) -> Vec<Problem> {
+    let mut found = Findings::default();
+    for route in &status.mirror.routes {
+        found.mirror(route, status.unknown.mirrors.get(&route.name));
+    }
+    found.0
+}
+
+/// Whether none of the problems needs attention.
+pub fn is_healthy(problems: &[Problem]) -> bool {
+    problems.iter().all(|problem| problem.severity == Severity::Notice)
+}
+
+#[derive(Default)]
+struct Findings(Vec<Problem>);
+
+impl Findings {
+    fn phase(&mut self, status: &Status) {
+        let name = status.phase_name();
+        let advice = match (&status.unknown.phase, status.node.phase) {
+            (Some(_), _) if status.serving => {
+                let summary = format!("The gateway is in an unknown phase: {name}.");
+                return self.warning("UNKNOWN STATE", summary, UPGRADE);
+            }
+            (Some(_), _) => UPGRADE,
+            (None, Phase::Serving) => return,
+            (None, Phase::Fenced) => {
+                let advice = "Copy the data directory and replace the card.";
+                return self.critical("READ-ONLY", "The card no longer accepts writes.", advice);
+            }
+            (None, Phase::Opening | Phase::Replaying) => {
+                "It is starting. In a site, it waits for a majority of the voters."
+            }
+            (None, Phase::Stopping | Phase::Stopped) => "It is shutting down.",
+            (None, Phase::Refused) => "Its storage is unusable; the journal has the reason.",
+        };
+        let summary = format!("The gateway is not serving clients ({name}).");
+        self.critical("NOT SERVING", summary, advice);
+    }
+
+    fn space(&mut self, status: &Status) {
+        const ENLARGE: &str = "Lower retention.ms or increase flash.bytes.";
+        let log = &status.node.log;
+        if log.disk_full {
+            let summary = "The disk is full of other files, so producers are refused.";
+            self.critical("DISK FULL", summary, "Free up space on the data directory's disk.");
+        }
+        let percent = |slots: u32| u64::from(slots) * 100 / u64::from(log.slots.max(1));
+        let free = percent(log.slots_free);
+        match log.pressure {
+            Pressure::Roomy => {}
+            Pressure::Low => {
+                let summary = format!(
+                    "The log is getting full ({free} % free); records expire early below {} %.",
+                    percent(log.slots_expire_below)
+                );
+                self.warning("DISK BUDGET LOW", summary, ENLARGE);
+            }
+            Pressure::Expiring => {
+                let summary = format!(
+                    "The log is almost full ({free} % free), so the oldest records expire early; \
+                     producers are refused below {} %.",
+                    percent(log.slots_refuse_below)
+                );
+                self.critical("DISK BUDGET SHORT", summary, ENLARGE);
+            }
+            Pressure::Refusing => {
+                let summary = format!("The log is full ({free} % free), so producers are refused.");
+                let advice = "Lower retention.ms or delete a topic.";
+                self.critical("DISK BUDGET USED UP", summary, advice);
+            }
+        }
+        if let Some(state) = &status.unknown.pressure {
+            let summary = format!("The log is in an unknown state: {state} ({free} % free).");
+            self.warning("UNKNOWN STATE", summary, UPGRADE);
+        }
+        if let Some(seconds) = status.log_full_in_seconds.filter(|it| *it < FULL_WITHIN_SECONDS) {
+            let left = format_age(Duration::from_secs(seconds));
+            let summary = format!("At the last hour's rate, the log will be full in {left}.");
+            self.warning("FILLING UP", summary, ENLARGE);
+        }
+        if log.expired_early_records > 0 || log.full_refusals > 0 {
+            let summary = format!(
+                "The log has run short of space since startup (records expired early: {}, batches \
+                 refused: {}).",
+                format_count(log.expired_early_records),
+                format_count(log.full_refusals)
+            );
+            self.notice("OUT OF SPACE", summary, "");
+        }
+    }
+
+    fn card(&mut self, status: &Status) {
+        let Stats { damaged_ranges, write_failures, scrub, forecast_days, .. } = &status.node.log;
+        if *damaged_ranges > 0 {
+            let ranges = count(u64::from(*damaged_ranges), "offset range");
+            let summary = format!("Records are damaged and lost in {ranges}.");
+            let advice = "weir log check lists them. The card may be failing.";
+            self.critical("DAMAGED", summary, advice);
+        }
+        if *write_failures > 0 {
+            let summary = format!("{} to the card failed.", count(*write_failures, "write"));
+            self.critical("WRITE ERRORS", summary, "Replace the card soon.");
+        }
+        if scrub.damages > 0 || scrub.unreadable > 0 {
+            let summary = format!(
+                "The scrub has found {} and {}.",
+                count(scrub.damages, "damaged area"),
+                count(scrub.unreadable, "unreadable slot")
+            );
+            self.warning("SCRUB", summary, "The journal lists them. The card may be failing.");
+        }
+        if let Some(days) = forecast_days.filter(|days| *days < LIFETIME_DAYS_MIN) {
+            let summary = format!("At this write rate, the card will last {}.", count(days, "day"));
+            self.warning("CARD WEAR", summary, "Set flash.card_tbw or plan to replace the card.");
+        }
+    }
+
+    fn replication(&mut self, status: &Status) {
+        const FIND_OFFLINE: &str = "weir cluster status shows which gateways are offline.";
+        let node = &status.node;
+        if !node.controller_reachable {
+            let summary = "The controller is unreachable, so this gateway leads no partitions.";
+            let advice = "Check the other gateways of the site and the network between them.";
+            self.critical("NO CONTROLLER", summary, advice);
+        }
+        if node.partitions_without_leader > 0 {
+            let partitions = count(node.partitions_without_leader, "partition");
+            let summary = format!("There is no leader for {partitions}.");
+            self.critical("NO LEADER", summary, FIND_OFFLINE);
+        }
+        if node.partitions_out_of_sync > 0 {
+            let partitions = count(node.partitions_out_of_sync, "under-replicated partition");
+            let summary = format!("This gateway has {partitions}.");
+            self.warning("UNDER-REPLICATED", summary, FIND_OFFLINE);
+        }
+        if node.repairs > 0 || node.refills > 0 {
+            let summary = format!(
+                "Damage was repaired from other gateways: {} ranges restored, {} partitions \
+                 copied.",
+                format_count(node.repairs),
+                format_count(node.refills)
+            );
+            self.notice("REPAIRED", summary, "");
+        }
+    }
+
+    fn clock(&mut self, status: &Status) {
+        if !status.node.clock_trusted {
+            let summary = "The wall clock is not trusted, so new records may get wrong timestamps.";
+            self.warning("CLOCK", summary, "Set up a time server (NTP) or a battery-backed clock.");
+        }
+        let jumps = status.node.log.clock_jumps;
+        if jumps > 0 {
+            let jumps = count(jumps, "time");
+            let summary = format!("The wall clock has jumped {jumps} since startup.");
+            let advice = "No records expired because of that. The journal has the details.";
+            self.notice("CLOCK JUMPS", summary, advice);
+        }
+    }
+
+    fn mirror(&mut self, route: &RouteStatus, unknown_state: Option<&String>) {
+        let name = &route.name;
+        if let Some(state) = unknown_state {
+            let summary = format!("Mirror {name} is in an unknown state: {state}.");
+            self.warning("UNKNOWN STATE", summary, UPGRADE);
+        }
+        if let State::BackingOff { reason, .. } = &route.state {
+            let summary = format!("Mirror {name} cannot send: {}.", clause(reason));
+            self.warning("MIRROR DOWN", summary, "It retries automatically.");
+        }
+        for refused in &route.refused {
+            let (topic, reason) = (&refused.topic, clause(&refused.reason));
+            let summary = format!("Mirror {name} cannot send topic {topic}: {reason}.");
+            self.warning("MIRROR BLOCKED", summary, "Its other topics are not affected.");
+        }
+        for other in &route.overlaps {
+            let summary = format!("Mirror {name} sends some of the same topics as {other}.");
+            let advice = "Their records arrive twice. Give each topic to one mirror only.";
+            self.warning("MIRROR OVERLAP", summary, advice);
+        }
+        if route.gaps > 0 {
+            let markers = count(route.gaps, "gap marker");
+            let summary = format!("Mirror {name} has written {markers} for records it never sent.");
+            let advice = "The markers list the offsets. Raise retention.ms or flash.bytes.";
+            self.warning("MIRROR GAPS", summary, advice);
+        }
+    }
+
+    fn mqtt(&mut self, status: &Status) {
+        let Some(mqtt) = &status.mqtt else { return };
+        mqtt.sources.iter().for_each(|source| self.source(source));
+        if mqtt.overtaken > 0 {
+            let messages = count(mqtt.overtaken, "queued message");
+            let advice =
+                "Raise mqtt.session_queue_bytes or mqtt.session_queue_seconds, or enlarge the log.";
+            self.warning("QUEUE LOSS", format!("MQTT sessions have lost {messages}."), advice);
+        }
+    }
+
+    fn source(&mut self, source: &SourceStatus) {
+        let name = &source.name;
+        if !source.connected && !source.standby {
+            let reason = source.error.as_deref().map(|error| format!(": {}", clause(error)));
+            let reason = reason.unwrap_or_default();
+            let summary = format!("MQTT source {name} is not connected{reason}.");
+            self.warning("SOURCE DOWN", summary, "It reconnects automatically.");
+        }
+        if source.dropped > 0 || source.sessions_lost > 0 {
+            let summary = format!(
+                "The broker of MQTT source {name} has rejected {} and lost {}.",
+                count(source.dropped, "message"),
+                count(source.sessions_lost, "session")
+            );
+            self.warning("SOURCE LOSS", summary, "The journal has the reason.");
+        }
+    }
+
+    fn critical(&mut self, label: &'static str, summary: impl Into<String>, advice: &'static str) {
+        let summary = summary.into();
+        self.0.push(Problem { severity: Severity::Critical, label, summary, advice });
+    }
+
+    fn warning(&mut self, label: &'static str, summary: impl Into<String>, advice: &'static str) {
+        let summary = summary.into();
+        self.0.push(Problem { severity: Severity::Warning, label, summary, advice });
+    }
+
+    fn notice(&mut self, label: &'static str, summary: String, advice: &'static str) {
+        self.0.push(Problem { severity: Severity::Notice, label, summary, advice });
+    }
+}
+
+fn count(number: u64, noun: &str) -> String {
+    counted(usize::try_from(number).unwrap_or(usize::MAX), noun)
+}
+
+/// Prepares an error message for the end of a sentence.
+fn clause(error: &str) -> &str {
+    error.trim_end().trim_end_matches('.')
+}

@@ -1,0 +1,190 @@
+//! Tests of the health rules, and of parsing the status of other releases.
+
+use super::health::{Severity, is_healthy, problems};
+use super::*;
+use serde_json::{Value, json};
+
+/// The status of a healthy gateway with a mirror and an MQTT source.
+fn healthy() -> Value {
+    let mut status = Status { version: "1".into(), serving: true, ..Status::default() };
+    status.node.phase = Phase::Serving;
+    (status.node.clock_trusted, status.node.controller_reachable) = (true, true);
+    (status.node.log.slots, status.node.log.slots_free) = (100, 60);
+    let route =
+        RouteStatus { name: "central".into(), state: State::Streaming, ..Default::default() };
+    status.mirror.routes.push(route);
+    let sources = vec![weir_bridge::mqtt::SourceStatus {
+        name: "plant".into(),
+        connected: true,
+        ..Default::default()
+    }];
+    status.mqtt = Some(weir_bridge::mqtt::Status { sources, ..Default::default() });
+    serde_json::to_value(status).expect("a status serializes")
+}
+
+/// Parses the healthy status with some fields replaced, each named by its JSON pointer.
+fn changed(changes: &[(&str, Value)]) -> Status {
+    let mut json = healthy();
+    for (pointer, value) in changes {
+        *json.pointer_mut(pointer).expect("the field exists") = value.clone();
+    }
+    Status::from_json(json).expect("the status parses")
+}
+
+fn labels(status: &Status) -> Vec<&'static str> {
+    problems(status).iter().map(|problem| problem.label).collect()
+}
+
+/// Checks that one changed field causes exactly one problem, whose summary contains `words`.
+fn check(pointer: &str, value: Value, severity: Severity, label: &str, words: &str) {
+    let found = problems(&changed(&[(pointer, value)]));
+    let [problem] = &found[..] else { panic!("{pointer}: {found:?}") };
+    assert_eq!((problem.severity, problem.label), (severity, label), "{pointer}");
+    assert!(problem.summary.contains(words), "{problem:?}");
+    assert_eq!(is_healthy(&found), severity == Severity::Notice, "{pointer}");
+}
+
+#[test]
+fn a_status_survives_a_round_trip() {
+    let status = changed(&[]);
+    assert_eq!(serde_json::to_value(&status).expect("a status serializes"), healthy());
+    assert_eq!(status.unknown, UnknownStates::default());
+}
+
+#[test]
+fn each_critical_condition_is_reported() {
+    for (pointer, value, label, words) in [
+        ("/phase", json!("fenced"), "READ-ONLY", "no longer accepts writes"),
+        ("/phase", json!("opening"), "NOT SERVING", "(opening)"),
+        ("/phase", json!("replaying"), "NOT SERVING", "(replaying)"),
+        ("/phase", json!("stopping"), "NOT SERVING", "(stopping)"),
+        ("/phase", json!("stopped"), "NOT SERVING", "(stopped)"),
+        ("/phase", json!("refused"), "NOT SERVING", "(refused)"),
+        ("/log/disk_full", json!(true), "DISK FULL", "disk is full"),
+        ("/log/pressure", json!("refusing"), "DISK BUDGET USED UP", "producers are refused"),
+        ("/log/pressure", json!("expiring"), "DISK BUDGET SHORT", "expire early"),
+        ("/log/damaged_ranges", json!(2), "DAMAGED", "2 offset ranges"),
+        ("/log/write_failures", json!(1), "WRITE ERRORS", "1 write to"),
+        ("/controller_reachable", json!(false), "NO CONTROLLER", "controller is unreachable"),
+        ("/partitions_without_leader", json!(3), "NO LEADER", "3 partitions"),
+    ] {
+        check(pointer, value, Severity::Critical, label, words);
+    }
+}
+
+#[test]
+fn each_warning_is_reported() {
+    let backing_off = json!({ "state": "backing_off", "reason": "no route.", "retry_ms": 5 });
+    let refused = json!([{ "topic": "t", "reason": "denied" }]);
+    for (pointer, value, label, words) in [
+        ("/log/pressure", json!("low"), "DISK BUDGET LOW", "60 % free"),
+        ("/log_full_in_seconds", json!(600), "FILLING UP", "10 min"),
+        ("/log/scrub/damages", json!(1), "SCRUB", "1 damaged area"),
+        ("/log/scrub/unreadable", json!(2), "SCRUB", "2 unreadable slots"),
+        ("/log/forecast_days", json!(364), "CARD WEAR", "364 days"),
+        ("/partitions_out_of_sync", json!(1), "UNDER-REPLICATED", "1 under-replicated"),
+        ("/clock_trusted", json!(false), "CLOCK", "not trusted"),
+        ("/mirror/routes/0/state", backing_off, "MIRROR DOWN", "central cannot send: no route."),
+        ("/mirror/routes/0/refused", refused, "MIRROR BLOCKED", "topic t: denied"),
+        ("/mirror/routes/0/overlaps", json!(["spare"]), "MIRROR OVERLAP", "as spare"),
+        ("/mirror/routes/0/gaps", json!(1), "MIRROR GAPS", "1 gap marker"),
+        ("/mqtt/sources/0/connected", json!(false), "SOURCE DOWN", "plant is not connected"),
+        ("/mqtt/sources/0/dropped", json!(2), "SOURCE LOSS", "2 messages"),
+        ("/mqtt/sources/0/sessions_lost", json!(1), "SOURCE LOSS", "1 session"),
+        ("/mqtt/overtaken", json!(1_500), "QUEUE LOSS", "1,500 queued messages"),
+    ] {
+        check(pointer, value, Severity::Warning, label, words);
+    }
+}
+
+#[test]
+fn past_events_are_reported_but_leave_the_gateway_healthy() {
+    for (pointer, label, words) in [
+        ("/log/clock_jumps", "CLOCK JUMPS", "2 times"),
+        ("/log/expired_early_records", "OUT OF SPACE", "expired early: 2"),
+        ("/log/full_refusals", "OUT OF SPACE", "refused: 2"),
+        ("/repairs", "REPAIRED", "2 ranges restored"),
+        ("/refills", "REPAIRED", "2 partitions copied"),
+    ] {
+        check(pointer, json!(2), Severity::Notice, label, words);
+    }
+}
+
+#[test]
+fn normal_states_are_not_problems() {
+    let status = changed(&[
+        ("/log_full_in_seconds", json!(86_400)),
+        ("/log/forecast_days", json!(365)),
+        ("/mirror/routes/0/state", json!({ "state": "standby" })),
+        ("/mqtt/sources/0/connected", json!(false)),
+        ("/mqtt/sources/0/standby", json!(true)),
+    ]);
+    assert_eq!(labels(&status), [""; 0]);
+    assert_eq!(labels(&changed(&[("/mqtt", Value::Null)])), [""; 0]);
+}
+
+#[test]
+fn the_most_urgent_problem_comes_first() {
+    let status = changed(&[
+        ("/log/full_refusals", json!(1)),
+        ("/log/pressure", json!("low")),
+        ("/controller_reachable", json!(false)),
+    ]);
+    assert_eq!(labels(&status), ["NO CONTROLLER", "DISK BUDGET LOW", "OUT OF SPACE"]);
+}
+
+/// The first release has no `controller_reachable`, no `disk_full` and no subscriber counters.
+#[test]
+fn fields_that_an_older_gateway_lacks_raise_no_alarm() {
+    let status = Status::from_json(json!({
+        "version": "0.1.0", "serving": true, "node": 7, "phase": "serving", "clock_trusted": true,
+        "process": { "resident_bytes": 4096 },
+        "topics": [{ "name": "t", "partitions": [{ "log_start": 2, "log_end": 9 }] }],
+        "groups": [{ "id": "g", "offsets": [{ "topic": "t", "committed": 4, "lag": 5 }] }],
+        "log": { "slots": 8, "slots_free": 6, "slot_bytes": 1024, "pressure": "roomy" },
+        "mqtt": { "publishes": [1, 2, 3], "sources": [{ "name": "plant", "connected": true }] },
+        "mirror": { "routes": [{ "name": "central", "state": { "state": "streaming" } }] },
+    }))
+    .expect("the status parses");
+    assert_eq!(labels(&status), [""; 0]);
+    assert_eq!((status.node.node, status.records_written_to("t")), (7, 9));
+    assert_eq!((status.mqtt_publishes(), log_free_bytes(&status.node.log)), (6, 6144));
+    let lag = GroupLag::of(&status.node.groups[0]).expect("the group has offsets");
+    assert_eq!((lag.records, lag.oldest_waiting_ms), (5, None));
+}
+
+#[test]
+fn unknown_fields_of_a_newer_gateway_are_ignored() {
+    let mut json = healthy();
+    for pointer in ["", "/process", "/log", "/mqtt", "/mirror/routes/0", "/mirror/routes/0/state"] {
+        json.pointer_mut(pointer).expect("the field exists")["added_later"] = json!({ "a": [1] });
+    }
+    assert_eq!(labels(&Status::from_json(json).expect("the status parses")), [""; 0]);
+}
+
+#[test]
+fn unknown_states_of_a_newer_gateway_are_reported_by_name() {
+    let throttled = json!({ "state": "throttled", "until_ms": 5 });
+    for (pointer, value, words) in [
+        ("/phase", json!("draining"), "draining"),
+        ("/log/pressure", json!("tiering"), "tiering"),
+        ("/mirror/routes/0/state", throttled.clone(), "throttled"),
+    ] {
+        check(pointer, value, Severity::Warning, "UNKNOWN STATE", words);
+    }
+    let status = changed(&[
+        ("/phase", json!("upgrading")),
+        ("/serving", json!(false)),
+        ("/mirror/routes/0/state", throttled),
+    ]);
+    assert_eq!(labels(&status), ["NOT SERVING", "UNKNOWN STATE"]);
+    assert_eq!(status.phase_name(), "upgrading");
+    assert_eq!(status.mirror_state_name(&status.mirror.routes[0]), "throttled");
+}
+
+#[test]
+fn json_that_is_not_a_status_is_an_error() {
+    for json in [json!("hello"), json!([1]), json!({ "log": 3 }), json!({ "mirror": "none" })] {
+        assert!(Status::from_json(json.clone()).is_err(), "{json}");
+    }
+}
