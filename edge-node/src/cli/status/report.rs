@@ -3,6 +3,7 @@
 use crate::cli::output::{Table, plain};
 use crate::status::health::{self, Problem};
 use crate::status::{GroupLag, Status, TopicTotals, log_bytes, log_free_bytes};
+use crate::text::counted;
 use crate::text::units::{format_age, format_bytes, format_count, format_time_lag};
 use std::time::Duration;
 use weir_bridge::mqtt;
@@ -209,10 +210,10 @@ fn subscribers(out: &mut Lines, mqtt: &mqtt::Status) {
         return;
     }
     out.push(format!(
-        "subscribers: {}, {} messages delivered, {} topics retained",
+        "subscribers: {}, {} delivered, {} retained",
         format_count(mqtt.subscribers),
-        format_count(mqtt.delivered),
-        format_count(mqtt.retained),
+        counted(mqtt.delivered as usize, "message"),
+        counted(mqtt.retained as usize, "topic"),
     ));
     if [mqtt.dropped, mqtt.too_large, mqtt.overtaken] != [0; 3] {
         out.push(format!(
