@@ -1,7 +1,7 @@
-//! `weir backup`: copies the log of a running gateway, and checks the copy as a start would.
+//! `weir backup`: copies the log of a running gateway, and verifies the copy.
 //!
-//! The gateway does not wait for it. Where it has reused a slot before that was copied, the copy
-//! starts again with what the gateway holds then: all but that is there already.
+//! The gateway does not pause for a backup. If it reuses a slot before that slot is copied, the
+//! backup starts another round with the gateway's new state, and copies only what is missing.
 
 use super::args::backup::BackupArgs;
 use super::log::check::Findings;
@@ -17,8 +17,8 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// How often the copy starts again at most. Each time less is left, unless the gateway writes its
-/// whole log faster than it can be copied.
+/// The maximum number of rounds. Each one has less to copy, unless the gateway overwrites its
+/// entire log faster than it can be copied.
 const ROUNDS_MAX: u32 = 50;
 
 /// The end of a slot, with the trailer of its footer.
@@ -31,8 +31,8 @@ pub fn command(args: &BackupArgs) -> Outcome {
         let mut manifest: Manifest = args.target.get(PATH)?;
         if before.as_ref().is_some_and(|before| before.store != manifest.store) {
             return Err(Failure::Failed(format!(
-                "{} holds the backup of another gateway, or of one that began with an empty log \
-                 since: name a folder of its own",
+                "{} holds the backup of another gateway, or of a log that has since been \
+                 replaced: use a separate directory",
                 args.folder.display()
             )));
         }
@@ -46,11 +46,13 @@ pub fn command(args: &BackupArgs) -> Outcome {
         let findings =
             Findings::of(backup.manifest.medium_bytes, &mut |at, len| backup.read(at, len));
         let findings = findings.map_err(|error| {
-            Failure::Failed(format!("no gateway could start with the copy: {error:?}"))
+            Failure::Failed(format!(
+                "the backup is unusable, because its log cannot be opened: {error:?}"
+            ))
         })?;
         let old = backup.manifest.uses.iter().filter(|one| !copied.uses.contains(&one.seg_seq));
         if findings.is_damaged() && old.clone().count() > 0 {
-            // What an earlier backup has copied may have rotted since: all of it is copied again.
+            // Files from an earlier backup may have been corrupted since, so copy them again.
             old.for_each(|one| drop(fs::remove_file(backup.path(one))));
             continue;
         }
@@ -58,13 +60,13 @@ pub fn command(args: &BackupArgs) -> Outcome {
         return tell(args, &backup, copied.bytes, &findings);
     }
     Err(Failure::Failed(
-        "the gateway writes its whole log faster than it can be copied: run weir backup nearer to \
-         it, or when there is less to do"
+        "the gateway overwrites its log faster than it can be copied: run `weir backup` over a \
+         faster link, or when the load is lower"
             .into(),
     ))
 }
 
-/// What was copied by this run.
+/// The data copied by this run.
 #[derive(Default)]
 struct Copied {
     bytes: u64,
@@ -73,20 +75,20 @@ struct Copied {
 
 const PATH: &str = "/api/v1/backup";
 
-/// What a folder holds already; fails if that is something else than a backup.
+/// Returns the backup that a directory already holds. Fails if it holds anything else.
 fn may_hold(folder: &Path) -> Result<Option<Manifest>, Failure> {
     let before = Backup::manifest(folder)?;
     let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
     let is_foreign = before.is_none() && files.any(|file| file.file_name() != "slots");
     if is_foreign {
         let folder = folder.display();
-        return Err(Failure::Failed(format!("{folder} holds other files: name an empty folder")));
+        return Err(Failure::Failed(format!("{folder} holds other files: use an empty directory")));
     }
     Ok(before)
 }
 
 /// Picks a file for each slot: an existing one only if it matches the slot, and never one that the
-/// backup before still needs for other contents. False when the gateway has reused a slot.
+/// previous backup still needs for other contents. Returns false if the gateway has reused a slot.
 fn choose_files(
     args: &BackupArgs,
     before: Option<&Manifest>,
@@ -115,9 +117,9 @@ fn choose_files(
     Ok(true)
 }
 
-/// Whether a file has the contents of a slot; `None` when the gateway has reused the slot. Of a
-/// full slot only the last block is compared: it holds the checksum of the last commit group, which
-/// covers all earlier ones.
+/// Whether a file has the contents of a slot; `None` when the gateway has reused the slot. For a
+/// full slot, only the last block is compared: it holds the checksum of the last commit group,
+/// which covers all earlier ones.
 fn matches(
     args: &BackupArgs,
     one: &Use,
@@ -147,7 +149,7 @@ fn piece(args: &BackupArgs, one: &Use, at: u32) -> Result<Option<Vec<u8>>, Failu
     }
 }
 
-/// Copies what is missing; false when the gateway has reused something of it.
+/// Copies the missing slots. Returns false if the gateway has reused one of them.
 fn copy(args: &BackupArgs, backup: &Backup, copied: &mut Copied) -> Result<bool, Failure> {
     let cannot = |error: std::io::Error| {
         Failure::Failed(format!("cannot write to {}: {error}", backup.folder.display()))
@@ -189,7 +191,7 @@ fn tell(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) ->
     }
     let folder = args.folder.display();
     print(&format!(
-        "backup of gateway {node}: {} in {}, {} of it copied now\n",
+        "backup of gateway {node}: {} in {}, {} copied in this run\n",
         format_bytes(backup.manifest.bytes()),
         counted(uses.len(), "slot"),
         format_bytes(copied),
@@ -201,7 +203,7 @@ fn tell(args: &BackupArgs, backup: &Backup, copied: u64, findings: &Findings) ->
         )),
         false => print_folded(&format!(
             "all checksums are valid. To restore it: weir restore {folder} --data NEW\nweir.toml \
-             and certificates are not in the backup: copy them, too\n"
+             and certificates are not in the backup: copy them separately\n"
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! `weir config check`: what `weir serve` would say of a configuration, without a start.
+//! `weir config check`: validates a configuration without starting a gateway.
 
 use super::args::Config;
 use super::output::print;

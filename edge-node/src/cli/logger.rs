@@ -1,6 +1,6 @@
-//! Log lines on standard error, one each.
+//! Writes log messages to standard error, one line each.
 //!
-//! Under systemd the journal stamps time and wants the level as a number in front (sd-daemon(3)).
+//! Under systemd, the journal adds the time and expects the level as a prefix (sd-daemon(3)).
 
 use crate::text::moment::format_time;
 use log::{Level, LevelFilter, Log, Metadata, Record};
@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use weir_core::limits::LOG_TARGET;
 
-/// How often the same limit is logged at most.
+/// The minimum time between two messages about the same limit.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(60);
 
 struct Logger {
@@ -23,12 +23,13 @@ struct Logger {
     limits: Mutex<Repeats>,
 }
 
-/// For each source line that reports a limit: when it was last logged, and how often it was not.
+/// For each source line that reports a limit: when it was last logged, and how many messages have
+/// been suppressed since.
 #[derive(Default)]
 struct Repeats(BTreeMap<(&'static str, u32), (Instant, u64)>);
 
 impl Repeats {
-    /// Returns `None` if the line is to be left out, else how many were left out before it.
+    /// Returns `None` to suppress the message, or else the number suppressed before it.
     fn admit(&mut self, source: (&'static str, u32), now: Instant) -> Option<u64> {
         match self.0.get_mut(&source) {
             Some((logged, skipped)) if now < *logged + LIMIT_INTERVAL => {
@@ -48,7 +49,7 @@ enum Style {
 }
 
 /// Starts logging. `verbosity` counts `-v`; `filter` is `WEIR_LOG`, such as
-/// `debug,weir_core::log=trace`. An error is a sentence about the filter.
+/// `debug,weir_core::log=trace`. Fails if the filter is invalid.
 pub fn start(verbosity: u8, filter: Option<&str>) -> Result<(), String> {
     let default = match verbosity {
         0 => LevelFilter::Info,
@@ -66,15 +67,15 @@ pub fn start(verbosity: u8, filter: Option<&str>) -> Result<(), String> {
     };
     let max = targets.iter().map(|(_, level)| *level).fold(default, Ord::max);
     log::set_max_level(max);
-    // A second call has no effect, which only tests make.
+    // Only tests call this twice; the second call has no effect.
     let logger = Logger { default, targets, style, limits: Mutex::default() };
     let _ = log::set_logger(Box::leak(Box::new(logger)));
     Ok(())
 }
 
 /// Whether a descriptor is the connection to the journal that `JOURNAL_STREAM` names by device and
-/// inode (systemd.exec(5)). The variable is inherited by whatever a service starts, also where that
-/// writes to a file.
+/// inode (systemd.exec(5)). A service's child processes inherit the variable even if they write to
+/// a file.
 fn is_journal(stream: &str, descriptor: &impl AsFd) -> bool {
     let Some((device, inode)) = stream.split_once(':') else { return false };
     let numbers = device.parse::<u64>().ok().zip(inode.parse::<u64>().ok());
@@ -89,8 +90,8 @@ fn parse(mut default: LevelFilter, filter: &str) -> Result<Filters, String> {
         let (target, level) = part.split_once('=').map_or(("", part), |(t, l)| (t.trim(), l));
         let level = level.trim().parse::<LevelFilter>().map_err(|_| {
             format!(
-                "WEIR_LOG: \"{}\" is no level; there are off, error, warn, info, debug and trace, \
-                 as in WEIR_LOG=info,weir_core::log=debug",
+                "WEIR_LOG: unknown level \"{}\"; expected off, error, warn, info, debug or trace, \
+                 for example WEIR_LOG=info,weir_core::log=debug",
                 level.trim()
             )
         })?;
@@ -120,7 +121,7 @@ impl Log for Logger {
             let Some(count) = limits.admit(source, Instant::now()) else { return };
             skipped = count;
         }
-        // What comes from clients must not forge lines or drive a terminal.
+        // Text from clients must not be able to forge lines or control a terminal.
         let mut message: String = record
             .args()
             .to_string()
@@ -141,7 +142,7 @@ impl Log for Logger {
                 record.level(),
             ),
         };
-        // There is nobody to tell that standard error is gone.
+        // A failure to write to standard error cannot be reported anywhere.
         let _ = std::io::stderr().write_all(line.as_bytes());
     }
 

@@ -1,4 +1,4 @@
-//! The login of commands, and the CA that they trust: the same for Kafka's protocol and HTTP.
+//! The credentials and the CA that commands use, for Kafka, HTTP and MQTT alike.
 
 use super::Failure;
 use super::args::Login;
@@ -13,7 +13,7 @@ use weir_bridge::tls::client::ClientTls;
 use weir_core::auth::scram::Mechanism;
 
 impl Login {
-    /// Nobody, whatever the environment says.
+    /// No user and no CA, regardless of the environment.
     pub fn none() -> Login {
         Login { user: Some(String::new()), ca: Some(PathBuf::new()) }
     }
@@ -23,15 +23,14 @@ impl Login {
         user.filter(|user| !user.is_empty())
     }
 
-    /// TLS, if a CA is named or the address wants it; then the system's CAs are trusted.
+    /// Enables TLS if a CA is given or the address requires it. The default is the system's CAs.
     pub fn tls(&self, is_wanted: bool) -> Option<ClientTls> {
         let ca = self.ca.clone().or_else(|| var_os("WEIR_CA").map(PathBuf::from));
         let ca = ca.filter(|path| !path.as_os_str().is_empty());
         (is_wanted || ca.is_some()).then(|| ClientTls { ca, ..ClientTls::default() })
     }
 
-    /// The password's file, or the password, which is asked for once however often a command needs
-    /// it.
+    /// Returns the password file, or prompts for the password, at most once per command.
     pub fn secret(&self, user: &str) -> Result<Secret, Failure> {
         static TYPED: OnceLock<Arc<str>> = OnceLock::new();
         if let Some(path) = var_os("WEIR_PASSWORD_FILE").filter(|path| !path.is_empty()) {
@@ -44,7 +43,8 @@ impl Login {
         Ok(Secret::Text(TYPED.get_or_init(|| typed).clone()))
     }
 
-    /// Name and password, for protocols that tell them to the gateway. `listener`: that speaks TLS.
+    /// Returns the name and password for a protocol that sends them as they are. Without TLS, this
+    /// is allowed only over loopback. `listener` is the key of the TLS listener to suggest.
     pub fn told(
         &self,
         address: &Address,
@@ -56,8 +56,8 @@ impl Login {
         let is_here = address.host == "localhost" || host.is_ok_and(|host| host.is_loopback());
         if !is_secure && !is_here {
             return Err(Failure::Failed(format!(
-                "everybody on the way to {address} could read the password: speak TLS, by --ca \
-                 FILE and the port of {listener}"
+                "the password would be sent to {address} unencrypted: connect with TLS, using \
+                 --ca FILE and the port of {listener}"
             )));
         }
         let password = self.secret(&user)?.read();
@@ -65,8 +65,8 @@ impl Login {
         Ok(Some((user, password)))
     }
 
-    /// Over TLS the gateway may hear the password: it can check that against every form in which a
-    /// password file keeps one, and SCRAM only against some.
+    /// Uses PLAIN over TLS and SCRAM otherwise. The gateway can check PLAIN against every hash
+    /// format of a password file, but SCRAM only against some.
     pub fn sasl(&self, is_encrypted: bool) -> Result<Option<Sasl>, Failure> {
         let Some(username) = self.user() else { return Ok(None) };
         let password = self.secret(&username)?;

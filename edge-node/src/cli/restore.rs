@@ -1,4 +1,4 @@
-//! `weir restore`: a data folder from a backup.
+//! `weir restore`: creates a data directory from a backup.
 
 use super::args::backup::RestoreArgs;
 use super::log::Medium;
@@ -18,9 +18,9 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     let manifest = &backup.manifest;
     if manifest.gateways > 1 && !args.site_is_lost {
         return Err(Failure::Failed(format!(
-            "this is gateway {} of a site of {}: start it with an empty data folder, and the \
-             others refill it. An old copy beside them could take back what the site has \
-             promised. Only if all of them are lost, restore them with --site-is-lost",
+            "this is gateway {} of a site of {}: start it with an empty data directory, and the \
+             others refill it. Restoring an old copy next to them could lose records that the \
+             site has acknowledged. If all gateways are lost, restore them with --site-is-lost",
             manifest.node, manifest.gateways
         )));
     }
@@ -39,7 +39,7 @@ pub fn command(args: &RestoreArgs) -> Outcome {
         Ok(findings)
     });
     let findings = renumbered.map_err(|error| {
-        // It has no name that a gateway would look for.
+        // The file still has a temporary name, so no gateway would ever use it.
         drop(fs::remove_file(&medium.path));
         storage::refusal(&error, &backup.folder)
     })?;
@@ -55,9 +55,9 @@ pub fn command(args: &RestoreArgs) -> Outcome {
     }
     let set = if node == 1 { String::new() } else { format!(" --set node.id={node}") };
     print(&format!(
-        "gateway {node} is as it was on {}, {}; start it:\n  weir serve --data {}{set}\nIts open \
-         transactions will be aborted, and consumers and mirrors told that later records are \
-         gone.\n",
+        "restored gateway {node} as of {}, {}. To start it:\n  weir serve --data {}{set}\nOpen \
+         transactions will be aborted. Consumers and mirrors will be notified that later records \
+         are lost.\n",
         format_time(manifest.made_ms.max(0) as u64),
         format_bytes(manifest.bytes()),
         args.data.display()

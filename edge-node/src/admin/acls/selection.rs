@@ -131,7 +131,8 @@ impl Resources {
                 if name.len() > 1 && name.ends_with('*') {
                     let start = name.trim_end_matches('*');
                     return Err(Error::Invalid(format!(
-                        "{name}: to match all names that start with {start}, use {start} with --prefix"
+                        "{name}: to match all names that start with {start}, use {start} with \
+                         --prefix"
                     )));
                 }
                 resources.push((resource, pattern, name.clone()));

@@ -1,4 +1,4 @@
-//! Encodes records in the export formats: JSON lines, and CSV that is safe to open in a spreadsheet.
+//! Encodes records for export: JSON lines, and CSV that is safe to open in a spreadsheet.
 
 use crate::text::lossy;
 use crate::text::moment::format_time;

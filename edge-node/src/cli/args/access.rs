@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Add a user, who logs in by this password over MQTT, Kafka and HTTP
-    #[command(after_help = "The password is asked for twice, or read as a line from standard \
+    /// Add a user who can log in over MQTT, Kafka and HTTP
+    #[command(after_help = "Prompts for the password twice, or reads one line from standard \
 input. The first user becomes the administrator.
 
 Examples:
@@ -15,7 +15,7 @@ Examples:
     Add {
         /// The user's name
         name: String,
-        /// Make the user an administrator; the first user is one anyway
+        /// Make the user an administrator; the first user always is
         #[arg(long)]
         administrator: bool,
         #[command(flatten)]
@@ -26,7 +26,7 @@ Examples:
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Remove users, and the ACLs that allow them something
+    /// Remove users and the ACLs that grant them permissions
     Remove {
         /// The users
         #[arg(required = true)]
@@ -59,7 +59,7 @@ decides.")]
         /// The user; * for all
         #[arg(value_name = "USER")]
         who: String,
-        /// Kafka's word, such as read, write or all; for MQTT also publish and subscribe
+        /// A Kafka operation such as read, write or all; for MQTT, also publish and subscribe
         #[arg(required = true, value_delimiter = ',')]
         operation: Vec<String>,
         #[command(flatten)]
@@ -67,21 +67,21 @@ decides.")]
         /// Deny instead of allow; denials take precedence
         #[arg(long)]
         deny: bool,
-        /// Only from this address
+        /// Apply only to clients that connect from this address
         #[arg(long, value_name = "ADDRESS", default_value = "*")]
         host: String,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// List ACLs, those of MQTT topics and those of Kafka's resources
+    /// List the ACLs for Kafka resources and MQTT topics
     List {
-        /// Only those of this user
+        /// List only this user's ACLs
         #[arg(value_name = "USER")]
         who: Option<String>,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Remove the ACLs of a user, or some of them
+    /// Remove some or all of a user's ACLs
     #[command(after_help = "Examples:
   weir acl remove device-7 write --mqtt 'devices/%u/#'
   weir acl remove ann --topic sensors
@@ -89,12 +89,12 @@ decides.")]
   weir acl remove Weir:closed --topic sensors
 
 A resource stays closed when its last permission is removed: an ACL for Weir:closed takes its \
-place. Remove that one to let auth.default decide again.")]
+place. Remove that ACL to let auth.default decide again.")]
     Remove {
-        /// The user, as `weir acl list` shows it
+        /// The user, as shown by `weir acl list`
         #[arg(value_name = "USER")]
         who: String,
-        /// Only for these operations
+        /// Remove only the ACLs for these operations
         #[arg(value_delimiter = ',')]
         operation: Vec<String>,
         #[command(flatten)]
@@ -102,7 +102,7 @@ place. Remove that one to let auth.default decide again.")]
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Check whether a user has a right, and which ACL decides it
+    /// Check whether a user has a permission, and show which ACL decides
     #[command(after_help = "Examples:
   weir acl check ann read --topic sensors
   weir acl check device-7 publish --mqtt devices/device-7/state")]
@@ -110,7 +110,7 @@ place. Remove that one to let auth.default decide again.")]
         /// The user
         #[arg(value_name = "USER")]
         who: String,
-        /// Kafka's word, such as read or write; for MQTT also publish and subscribe
+        /// A Kafka operation such as read or write; for MQTT, also publish and subscribe
         operation: String,
         #[command(flatten)]
         resources: Resources,
@@ -125,13 +125,13 @@ place. Remove that one to let auth.default decide again.")]
     },
 }
 
-/// What ACLs are about.
+/// The resources that an ACL applies to.
 #[derive(Args, Debug, Default)]
 pub struct Resources {
     /// A Kafka topic; * for all
     #[arg(long, value_name = "NAME")]
     pub topic: Vec<String>,
-    /// MQTT topics: a filter, in which %u is the user's name and %c the client identifier
+    /// An MQTT topic filter; %u stands for the user name and %c for the client identifier
     #[arg(long, value_name = "FILTER")]
     pub mqtt: Vec<String>,
     /// A consumer group; * for all
@@ -140,7 +140,7 @@ pub struct Resources {
     /// A transactional id; * for all
     #[arg(long, value_name = "ID")]
     pub transactional_id: Vec<String>,
-    /// Users, rights and settings; `all` makes an administrator
+    /// The cluster: users, ACLs and settings; allowing `all` makes the user an administrator
     #[arg(long)]
     pub cluster: bool,
     /// Treat the names as prefixes

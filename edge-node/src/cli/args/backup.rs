@@ -1,4 +1,4 @@
-//! What can be said after `weir backup` and `weir restore`.
+//! Arguments of `weir backup` and `weir restore`.
 
 use super::HttpTarget;
 use clap::Args;
@@ -9,11 +9,11 @@ use std::path::PathBuf;
   weir backup /media/stick/gw1
   weir backup gw1 --http gw1.local:8080
 
-The gateway goes on meanwhile. Into the same folder again, only what is new is
-copied. Users and rights are in a backup; weir.toml and the certificates of the
-data folder are not.")]
+The gateway keeps running during the backup. A repeated backup to the same
+directory copies only new data. A backup includes users and ACLs, but not
+weir.toml or the certificates in the data directory.")]
 pub struct BackupArgs {
-    /// The folder of the backup; each gateway needs one of its own
+    /// The backup directory; use a separate one for each gateway
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
     #[command(flatten)]
@@ -24,20 +24,20 @@ pub struct BackupArgs {
 #[command(after_help = "Example:
   weir restore /media/stick/gw1 --data /var/lib/weir
 
-The gateway that the backup is of must not run any more. A larger flash.bytes
-makes the log larger at its start.")]
+The gateway that was backed up must no longer be running. To enlarge the log,
+raise flash.bytes before you start the restored gateway.")]
 pub struct RestoreArgs {
-    /// The folder of the backup
+    /// The backup directory
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
-    /// The new data folder
+    /// The data directory to create
     #[arg(long, short, value_name = "NEW")]
     pub data: PathBuf,
-    /// A new node id for the gateway [default: the one that it had]
+    /// A new node id for the gateway [default: its previous id]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     pub node: Option<i32>,
-    /// Restore a gateway of a site: only if all gateways of the site are lost. Otherwise start it
-    /// with an empty folder, and the others refill it
+    /// Confirm that all gateways of the site are lost. If any is left, do not restore: start this
+    /// gateway with an empty data directory, and the others refill it
     #[arg(long)]
     pub site_is_lost: bool,
     /// Print JSON

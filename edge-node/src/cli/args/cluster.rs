@@ -7,25 +7,25 @@ use clap::{ArgGroup, Subcommand};
 pub enum Cluster {
     /// Show gateways, the metadata quorum and the state of partitions
     Status(KafkaTarget),
-    /// Move all leadership off a gateway before maintenance, and wait until that is done
+    /// Move all leadership off a gateway before maintenance, and wait for it to finish
     #[command(
-        after_help = "The gateway stays a follower and gets no new leaderships. --cancel ends the
-maintenance, and so does a restart of the gateway."
+        after_help = "The gateway remains a follower but is not elected leader. Draining
+ends with --cancel, or when the gateway restarts."
     )]
     Drain {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         node: i32,
-        /// End maintenance: the gateway may lead partitions again
+        /// Stop draining, so that the gateway can lead partitions again
         #[arg(long)]
         cancel: bool,
-        /// Seconds to wait at most
+        /// Maximum time to wait, in seconds
         #[arg(long, default_value_t = 30)]
         timeout: u64,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Remove a gateway that will not come back
+    /// Permanently remove a stopped gateway from the site
     Remove {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
@@ -35,13 +35,13 @@ maintenance, and so does a restart of the gateway."
     },
     /// Make the preferred replicas leaders again
     #[command(after_help = "Examples:
-  weir cluster elect                       all preferred leaders in sync
+  weir cluster elect                       every partition
   weir cluster elect sensors sensors-raw:2
   weir cluster elect sensors:0 --unclean   may lose acknowledged records")]
     Elect {
-        /// Topics, or one partition as TOPIC:PARTITION; all, if none is named
+        /// Topics, or single partitions as TOPIC:PARTITION [default: all]
         partitions: Vec<String>,
-        /// Unclean election: if no replica is in sync, take a live one and lose what it lacks
+        /// If no replica is in sync, elect one that is not; records that it lacks are lost
         #[arg(long, requires = "partitions")]
         unclean: bool,
         #[command(flatten)]
@@ -51,13 +51,13 @@ maintenance, and so does a restart of the gateway."
     #[command(
         group = ArgGroup::new("change").args(["to", "cancel"]),
         after_help = "Examples:
-  weir cluster reassign                       moves in progress
-  weir cluster reassign sensors:0 --to 2,3    the first is the preferred leader
-  weir cluster reassign sensors --to 1,2,3    preferred leaders take turns
+  weir cluster reassign                       list the moves in progress
+  weir cluster reassign sensors:0 --to 2,3    2 becomes the preferred leader
+  weir cluster reassign sensors --to 1,2,3    spreads the preferred leaders
   weir cluster reassign sensors --cancel"
     )]
     Reassign {
-        /// Topics, or one partition as TOPIC:PARTITION
+        /// Topics, or single partitions as TOPIC:PARTITION
         partitions: Vec<String>,
         /// Node ids of the new replicas
         #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "partitions")]
@@ -68,7 +68,7 @@ maintenance, and so does a restart of the gateway."
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// The gateways that vote on the cluster's metadata
+    /// Show or change the voters of the metadata quorum
     #[command(subcommand)]
     Quorum(Quorum),
 }
@@ -77,18 +77,18 @@ maintenance, and so does a restart of the gateway."
 pub enum Quorum {
     /// Show voters and observers, and how far each has replicated the metadata
     Status(KafkaTarget),
-    /// Make an observer a voter
+    /// Promote an observer to a voter
     Add {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         node: i32,
-        /// Seconds that it may take to catch up
+        /// Maximum time to wait for the observer to catch up, in seconds
         #[arg(long, default_value_t = 30)]
         timeout: u64,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Make a voter an observer
+    /// Demote a voter to an observer
     Remove {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]

@@ -1,4 +1,4 @@
-//! What can be said on the command line, with the help that people read.
+//! The command-line arguments. The doc comments in this directory are the text of `--help`.
 
 pub mod access;
 pub mod backup;
@@ -16,26 +16,29 @@ use std::path::PathBuf;
 
 /// An MQTT and Kafka broker for gateways, with a power-cut-safe log on flash
 ///
-/// Sensors publish over MQTT; weir keeps what they say in a log on flash, serves it as Kafka topics
-/// to consumer groups on the spot, and mirrors it to a central Apache Kafka, exactly once.
+/// Sensors publish over MQTT. Weir stores their messages in a log on flash, serves them to local
+/// consumers as Kafka topics, and mirrors them to a central Kafka cluster exactly once.
 #[derive(Debug, Parser)]
 #[command(
     name = "weir",
     version = env!("WEIR_VERSION"),
     after_long_help = "Examples:
-  weir                                     a gateway, data in ./weir-data
-  weir serve --config /etc/weir/weir.toml  the same, configured
-  weir demo                                simulated sensors, and a reader
-  weir topic list                          the topics of a running gateway
-  weir consume sensors --from-beginning    what the sensors said
+  weir                                     run a gateway in ./weir-data
+  weir serve --config /etc/weir/weir.toml  run it with a configuration file
+  weir demo                                simulate sensors and consumers
+  weir topic list                          list the topics of a running gateway
+  weir consume sensors --from-beginning    print the stored readings
 
-Exit codes: 0 done, 1 failed, 2 wrong usage.
-In the environment, WEIR_BOOTSTRAP and WEIR_HTTP say where the gateway is,
-WEIR_USER, WEIR_PASSWORD_FILE and WEIR_CA how to log in, and WEIR_LOG sets log
-levels, as in WEIR_LOG=info,weir_core::log=debug."
+Environment:
+  WEIR_BOOTSTRAP, WEIR_HTTP      the gateway's Kafka and HTTP addresses
+  WEIR_USER, WEIR_PASSWORD_FILE  the user to log in as, and its password
+  WEIR_CA                        the CA certificate to trust for TLS
+  WEIR_LOG                       log levels, such as info,weir_core::log=debug
+
+Exit codes: 0 success, 1 failure, 2 invalid usage."
 )]
 pub struct Cli {
-    /// Log more; repeat it for still more
+    /// Log debug messages; -vv also logs trace messages
     #[arg(short, long, global = true, action = ArgAction::Count, display_order = 900)]
     pub verbose: u8,
     #[command(subcommand)]
@@ -46,33 +49,33 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a gateway (what plain `weir` does, too)
+    /// Run a gateway (the default command)
     Serve(ServeArgs),
-    /// Show simulated sensors, a consumer group, and what is on flash, live
+    /// Run a live demo with simulated sensors and a consumer group
     Demo(DemoArgs),
     /// Create, list, describe, alter and delete topics
     #[command(subcommand)]
     Topic(Topic),
-    /// List and describe consumer groups and share groups, set their offsets, delete them
+    /// List, describe, reset and delete consumer groups and share groups
     #[command(subcommand)]
     Group(Group),
-    /// Write records: a line of standard input each
+    /// Write one record per line of input
     Produce(ProduceArgs),
-    /// Read records
+    /// Read records and print them
     Consume(ConsumeArgs),
-    /// Show the newest value of every sensor, and which sensors are silent
+    /// Show the latest value of every sensor, or find silent sensors
     Last(LastArgs),
-    /// Show the status of a gateway, or of several
+    /// Show the status of one or more gateways
     Status(StatusArgs),
-    /// Show the status of a gateway, live
+    /// Show the status of a gateway and refresh it continuously
     Top(TopArgs),
     /// Manage a site of gateways: status, maintenance, leaders, replicas, quorum
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Users who log in with a password: over MQTT, Kafka and HTTP, on every gateway of the site
+    /// Manage the site's users and their passwords for MQTT, Kafka and HTTP
     #[command(subcommand)]
     User(User),
-    /// Rights on Kafka's resources and on MQTT topics
+    /// Manage ACLs for Kafka resources and MQTT topics
     #[command(subcommand)]
     Acl(Acl),
     /// Show, pause and resume the mirrors to central clusters
@@ -84,47 +87,47 @@ pub enum Command {
     /// Check a configuration without starting a gateway
     #[command(subcommand)]
     Config(Config),
-    /// Copy everything that a running gateway holds into a folder
+    /// Back up a running gateway to a directory
     Backup(BackupArgs),
-    /// Make a data folder from a backup
+    /// Create a data directory from a backup
     Restore(RestoreArgs),
     /// Inspect, check and repair the flash log of a stopped gateway
     #[command(subcommand)]
     Log(Log),
-    /// Benchmark a gateway: produce or consume at full speed
+    /// Benchmark a gateway by producing or consuming at full speed
     #[command(subcommand)]
     Bench(Bench),
 }
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServeArgs {
-    /// Configuration file (TOML); without it, everything has a default
+    /// Configuration file (TOML); optional, because every setting has a default
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Data folder [default: ./weir-data]
+    /// Data directory [default: ./weir-data]
     #[arg(long, short, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Set any key of the configuration, as in --set kafka.listen=0.0.0.0:9092
+    /// Override a configuration key, for example --set kafka.listen=0.0.0.0:9092
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
 }
 
-/// Who logs in, and whom that is told.
+/// The login and TLS options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Login {
-    /// Log in as this user; the password is asked for, or in the file WEIR_PASSWORD_FILE [env:
+    /// Log in as this user; prompts for the password unless WEIR_PASSWORD_FILE is set [env:
     /// WEIR_USER]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Speak TLS, and trust gateways with a certificate from this CA [env: WEIR_CA]
+    /// Connect with TLS, and trust certificates issued by this CA [env: WEIR_CA]
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
 }
 
-/// Where Kafka's protocol is spoken.
+/// The options of commands that use the Kafka protocol.
 #[derive(Args, Clone, Debug)]
 pub struct KafkaTarget {
-    /// The gateway, or any Kafka [env: WEIR_BOOTSTRAP] [default: 127.0.0.1:9092]
+    /// The gateway or any Kafka broker [env: WEIR_BOOTSTRAP] [default: 127.0.0.1:9092]
     #[arg(long, short, value_name = "HOST:PORT")]
     pub bootstrap: Option<String>,
     #[command(flatten)]
@@ -134,10 +137,10 @@ pub struct KafkaTarget {
     pub json: bool,
 }
 
-/// Where a gateway's HTTP is.
+/// The options of commands that use a gateway's HTTP API.
 #[derive(Args, Clone, Debug)]
 pub struct HttpTarget {
-    /// The gateway's console [env: WEIR_HTTP] [default: 127.0.0.1:8080]
+    /// HTTP address or URL of the gateway [env: WEIR_HTTP] [default: 127.0.0.1:8080]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<String>,
     #[command(flatten)]
@@ -158,13 +161,13 @@ pub enum Topic {
         /// Number of partitions [default: kafka.num_partitions of the gateway]
         #[arg(long, short, value_parser = clap::value_parser!(i32).range(1..))]
         partitions: Option<i32>,
-        /// Gateways that hold each partition [default: kafka.default_replication_factor]
+        /// Number of replicas of each partition [default: kafka.default_replication_factor]
         #[arg(long, short, value_parser = clap::value_parser!(i16).range(1..))]
         replication_factor: Option<i16>,
-        /// Set one of Kafka's topic configs, as in retention.ms=7d
+        /// Set a Kafka topic config, such as retention.ms=7d
         #[arg(long, value_name = "NAME=VALUE")]
         config: Vec<String>,
-        /// Succeed if the topic exists already
+        /// Succeed if the topic already exists
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
@@ -172,7 +175,7 @@ pub enum Topic {
     },
     /// List topics
     List {
-        /// Internal topics, too
+        /// Include internal topics
         #[arg(long, short)]
         all: bool,
         #[command(flatten)]
@@ -180,12 +183,12 @@ pub enum Topic {
     },
     /// Show partitions, offsets and configs
     Describe {
-        /// Topics; all, if none is named
+        /// Topics to describe [default: all]
         names: Vec<String>,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Add partitions, or change configs
+    /// Add partitions or change configs
     #[command(group = ArgGroup::new("change").required(true).multiple(true)
         .args(["partitions", "config", "delete_config"]))]
     Alter {
@@ -194,7 +197,7 @@ pub enum Topic {
         /// The new number of partitions
         #[arg(long, short, value_parser = clap::value_parser!(i32).range(1..))]
         partitions: Option<i32>,
-        /// Set one of Kafka's topic configs
+        /// Set a Kafka topic config
         #[arg(long, value_name = "NAME=VALUE")]
         config: Vec<String>,
         /// Reset a topic config to its default
@@ -203,7 +206,7 @@ pub enum Topic {
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Delete topics with everything in them
+    /// Delete topics and all their records
     Delete {
         /// The topics
         #[arg(required = true)]
@@ -222,12 +225,12 @@ pub enum Group {
     },
     /// Show members, committed offsets, and lag in records and in time
     Describe {
-        /// Groups; all, if none is named
+        /// Groups to describe [default: all]
         names: Vec<String>,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Set the committed offsets of a group without active members
+    /// Reset the committed offsets of a group that has no active members
     #[command(after_help = "Examples:
   weir group reset dashboards --topic sensors --to earliest
   weir group reset dashboards --topic sensors:2 --to 1000
@@ -235,21 +238,21 @@ pub enum Group {
     Reset {
         /// The group
         group: String,
-        /// Topics, or one partition as TOPIC:PARTITION; all that the group has offsets of, if none
-        /// is named
+        /// A topic, or one partition as TOPIC:PARTITION [default: all partitions with a committed
+        /// offset]
         #[arg(long, short)]
         topic: Vec<String>,
-        /// earliest, latest, an offset, +N or -N records from where the group is, or time:6h and
-        /// time:2026-12-23T06:00, the first record since then (UTC)
+        /// The new position: earliest, latest, an offset, +N or -N records from the committed
+        /// offset, or the first record since a time, such as time:6h or time:2026-12-23T06:00 (UTC)
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: String,
-        /// Only show what would be committed
+        /// Show the new offsets without committing them
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         target: KafkaTarget,
     },
-    /// Delete groups with their committed offsets
+    /// Delete groups and their committed offsets
     Delete {
         /// The groups
         #[arg(required = true)]
@@ -261,23 +264,23 @@ pub enum Group {
 
 #[derive(Debug, Subcommand)]
 pub enum Config {
-    /// Print every error with its line; exit code 2 if there are any
+    /// Report every error with its line number; exits with code 2 if there are any
     #[command(after_help = "Example: weir config check --config /etc/weir/weir.toml")]
     Check(ServeArgs),
 }
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  weir status                              all about one gateway
-  weir status --site                       a line for each gateway of its site
-  weir status pump-07.local pump-08.local  the same for those that are named
+  weir status                              full status of one gateway
+  weir status --site                       one line per gateway of the site
+  weir status pump-07.local pump-08.local  one line per named gateway
 
-The exit code is 1 when one of them does not answer.")]
+The exit code is 1 if any gateway does not respond.")]
 pub struct StatusArgs {
-    /// Gateways, each as HOST or HOST:PORT of its console
+    /// HTTP addresses of gateways, each as HOST or HOST:PORT
     #[arg(value_name = "HOST")]
     pub gateways: Vec<String>,
-    /// All gateways of the site
+    /// Show all gateways of the site
     #[arg(long, conflicts_with = "gateways")]
     pub site: bool,
     #[command(flatten)]
@@ -286,7 +289,7 @@ pub struct StatusArgs {
 
 #[derive(Args, Debug)]
 pub struct TopArgs {
-    /// Seconds between two looks
+    /// Seconds between refreshes
     #[arg(long, short, default_value_t = 1.0)]
     pub interval: f64,
     #[command(flatten)]
@@ -295,28 +298,28 @@ pub struct TopArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum Mirror {
-    /// Show state, lag and errors of the mirrors
+    /// Show the state, lag and errors of each mirror
     Status(HttpTarget),
-    /// Stop a mirror after its transaction; its position stays
+    /// Pause a mirror after its current transaction, keeping its position
     Pause {
-        /// The mirror, as `weir mirror status` shows it
+        /// The mirror's name, as shown by `weir mirror status`
         name: String,
         #[command(flatten)]
         target: HttpTarget,
     },
     /// List the ACLs that a mirror needs at its central cluster, as kafka-acls commands
     Acls {
-        /// The mirror, as `weir mirror status` shows it
+        /// The mirror's name, as shown by `weir mirror status`
         name: String,
-        /// The mirror's principal at the central cluster, as User:gw1
+        /// The mirror's principal at the central cluster, such as User:gw1
         #[arg(long)]
         principal: Option<String>,
         #[command(flatten)]
         target: HttpTarget,
     },
-    /// Resume a paused mirror, or retry at once after a failure
+    /// Resume a paused mirror, or retry immediately after a failure
     Resume {
-        /// The mirror, as `weir mirror status` shows it
+        /// The mirror's name, as shown by `weir mirror status`
         name: String,
         #[command(flatten)]
         target: HttpTarget,
@@ -325,38 +328,37 @@ pub enum Mirror {
 
 #[derive(Debug, Subcommand)]
 pub enum Log {
-    /// Verify every checksum; exit code 1 if something acknowledged is damaged
-    #[command(after_help = "Each damage is named by slot, place, partition and offsets.
-With --repair it is quarantined: readers are given the next offset that can be
-read, what can be rebuilt is, and the next check finds nothing.")]
+    /// Verify every checksum; exits with code 1 if acknowledged data is damaged
+    #[command(after_help = "Damage is reported with its slot, position, partition and offsets.
+--repair rebuilds what it can and quarantines the rest: consumers skip to the
+next readable offset, and later checks pass.")]
     Check {
-        /// Quarantine what is damaged, rebuild slot headers and footers
+        /// Quarantine damaged data, and rebuild slot headers and footers
         #[arg(long)]
         repair: bool,
         #[command(flatten)]
         args: LogArgs,
     },
-    /// List slots, groups and frames
+    /// List slots, commit groups and frames
     Dump(LogArgs),
-    /// Show how full the log is, and which data takes the space
+    /// Show how full the log is, and how much space each partition uses
     Stat(LogArgs),
-    /// Make a block device or a file a flash log, for flash.path
+    /// Format a block device or a file as a flash log, for use as flash.path
     #[command(after_help = "Examples:
   weir log format /dev/mmcblk0p3
   weir log format /mnt/card/flash.log --bytes 8GiB
 
-A device that holds a file system, a partition table, a swap area or another
-log, or that is mounted, is refused unless --yes is given twice; one that holds
-anything else, unless once.")]
+Overwriting existing data requires --yes. Give it twice if the device is mounted
+or holds a file system, a partition table, a swap area or another log.")]
     Format(FormatArgs),
 }
 
 #[derive(Args, Debug)]
 pub struct LogArgs {
-    /// The data folder, or the log itself [default: ./weir-data]
+    /// The data directory, or the log file or device [default: ./weir-data]
     #[arg(value_name = "DIR", conflicts_with = "data")]
     pub place: Option<PathBuf>,
-    /// The same, as `weir serve` has it
+    /// The same as DIR, in the form that `weir serve` uses
     #[arg(long, short, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Print JSON
@@ -368,13 +370,13 @@ pub struct LogArgs {
 pub struct FormatArgs {
     /// The block device or file
     pub path: PathBuf,
-    /// How large the log may grow, such as 8GiB [default: the whole device]
+    /// Maximum size of the log, such as 8GiB [default: the whole device]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub bytes: Option<u64>,
-    /// The node that the log belongs to: its [node] id
+    /// The node.id of the gateway that will use the log
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..))]
     pub node: i32,
-    /// Overwrite what the device holds; twice for a file system, a partition table, a swap area or
+    /// Overwrite existing data; give it twice for a file system, a partition table, a swap area or
     /// another log
     #[arg(long, short, action = ArgAction::Count)]
     pub yes: u8,
@@ -384,32 +386,32 @@ pub struct FormatArgs {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    crate::text::units::parse_bytes(text).ok_or_else(|| "write a size as in 8GiB".to_string())
+    crate::text::units::parse_bytes(text).ok_or_else(|| "expected a size such as 8GiB".to_string())
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Bench {
-    /// Write records and measure rate and latency of acknowledgements
+    /// Write records and measure throughput and acknowledgement latency
     Produce(BenchArgs),
-    /// Read what is there and measure the rate
+    /// Read existing records and measure throughput
     Consume(BenchArgs),
 }
 
 #[derive(Args, Debug)]
 pub struct BenchArgs {
-    /// The topic; created with 4 partitions if need be
+    /// The topic; `bench produce` creates it with 4 partitions if it does not exist
     #[arg(default_value = "bench")]
     pub topic: String,
-    /// How many records
+    /// Number of records
     #[arg(long, short = 'n', default_value_t = 1_000_000)]
     pub records: u64,
-    /// Bytes of each value
+    /// Size of each value in bytes
     #[arg(long, short, default_value_t = 100)]
     pub size: usize,
-    /// Records of one batch
+    /// Records per batch
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub batch: u32,
-    /// Batches without an answer at a time
+    /// Maximum number of unacknowledged batches
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub in_flight: u32,
     #[command(flatten)]
@@ -418,17 +420,17 @@ pub struct BenchArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Without --bootstrap and --mqtt, a gateway is started in a temporary folder.
-The exit code is 0 only if every acknowledged reading was read."
+    after_help = "Without --bootstrap and --mqtt, the demo starts its own gateway in a temporary
+directory. The exit code is 0 only if every acknowledged reading was read."
 )]
 pub struct DemoArgs {
-    /// End after so many seconds; without it, Ctrl-C ends
+    /// Stop after this many seconds [default: run until Ctrl-C]
     #[arg(long)]
     pub seconds: Option<u64>,
-    /// Simulated sensors, an MQTT connection each
+    /// Number of simulated sensors, each with its own MQTT connection
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub sensors: u32,
-    /// Readings a second of each sensor
+    /// Readings per second from each sensor
     #[arg(long, default_value_t = 5.0)]
     pub rate: f64,
     /// Kafka address of a running gateway
@@ -437,7 +439,7 @@ pub struct DemoArgs {
     /// MQTT address of a running gateway
     #[arg(long, value_name = "HOST:PORT", requires = "bootstrap")]
     pub mqtt: Option<String>,
-    /// Console of a running gateway, for what is on flash
+    /// HTTP address of a running gateway, for flash statistics
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<String>,
     #[command(flatten)]

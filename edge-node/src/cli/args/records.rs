@@ -1,4 +1,4 @@
-//! What can be said after `weir produce`, `weir consume` and `weir last`.
+//! Arguments of `weir produce`, `weir consume` and `weir last`.
 
 use super::KafkaTarget;
 use crate::text::moment::Moment;
@@ -8,10 +8,10 @@ use weir_bridge::filter_is_valid;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// The value of a record on each line, as it is
+    /// The raw value of each record, one per line
     #[default]
     Value,
-    /// An object on each line, what `--json` prints, too
+    /// One JSON object per line, the same as `--json`
     Json,
     /// A table for spreadsheets: time, topic, partition, offset, key, value
     Csv,
@@ -25,10 +25,10 @@ pub enum Format {
 pub struct ProduceArgs {
     /// The topic; created if it does not exist
     pub topic: String,
-    /// The key of every record
+    /// Use this key for every record
     #[arg(long, short, allow_hyphen_values = true)]
     pub key: Option<String>,
-    /// Each line is a key, this, and a value
+    /// Split each line into key and value at this separator
     #[arg(
         long,
         short = 'K',
@@ -37,13 +37,13 @@ pub struct ProduceArgs {
         allow_hyphen_values = true
     )]
     pub key_separator: Option<String>,
-    /// One record with this value instead of standard input
+    /// Write a single record with this value instead of reading standard input
     #[arg(long, allow_hyphen_values = true)]
     pub value: Option<String>,
-    /// A header of every record
+    /// Add a header to every record
     #[arg(long, short = 'H', value_name = "NAME=VALUE", allow_hyphen_values = true)]
     pub header: Vec<String>,
-    /// The partition; without it, the key chooses, as in Kafka's clients
+    /// Write to this partition [default: chosen by the key, as in Kafka's Java client]
     #[arg(long, short)]
     pub partition: Option<i32>,
     #[command(flatten)]
@@ -58,40 +58,40 @@ pub struct ProduceArgs {
   weir consume --since 1h --format csv > hour.csv
   weir consume sensors --since 2026-12-23T06:00 --until 2026-12-23T07:00")]
 pub struct ConsumeArgs {
-    /// Topics; all, if none is named
+    /// Topics to read [default: all]
     pub topics: Vec<String>,
-    /// Share the topics with the other members of a consumer group, and commit what was printed
+    /// Join this consumer group, and commit the offsets of the printed records
     #[arg(long, short)]
     pub group: Option<String>,
-    /// Begin with the oldest record, where no offset is committed
+    /// Start at the oldest record, unless the group has a committed offset
     #[arg(long)]
     pub from_beginning: bool,
-    /// Begin at this offset; -N is N records before the end of each partition
+    /// Start at this offset; -N means N records before the end of each partition
     #[arg(long, short, conflicts_with_all = ["group", "from_beginning"])]
     pub offset: Option<i64>,
-    /// Begin so long ago, as in 1h, or at a time in UTC, as in 06:00; end with the newest record
+    /// Read from this time to the newest record: a duration such as 1h, or a UTC time such as 06:00
     #[arg(long, value_name = "TIME", value_parser = Moment::parse,
         conflicts_with_all = ["group", "from_beginning", "offset"])]
     pub since: Option<Moment>,
-    /// End at this time: later records are not printed
+    /// Stop at this time; later records are not printed
     #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "group")]
     pub until: Option<Moment>,
-    /// With --since: continue with new records
+    /// With --since, keep waiting for new records
     #[arg(long, short, requires = "since", conflicts_with_all = ["until", "exit"])]
     pub follow: bool,
-    /// Only this partition
+    /// Read only this partition
     #[arg(long, short, conflicts_with = "group")]
     pub partition: Option<i32>,
-    /// End after so many records
+    /// Stop after this many records
     #[arg(long, short = 'n')]
     pub count: Option<u64>,
-    /// End when all records that exist now have been read
+    /// Exit after reading the records that exist now
     #[arg(long, short)]
     pub exit: bool,
     /// Print the key and a tab before the value
     #[arg(long, short)]
     pub key: bool,
-    /// How records are printed
+    /// Output format
     #[arg(long, value_enum, default_value_t, conflicts_with = "json")]
     pub format: Format,
     #[command(flatten)]
@@ -100,20 +100,20 @@ pub struct ConsumeArgs {
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  weir last                          every sensor of the last day
-  weir last 'plant/+/temp'           those that match an MQTT topic filter
-  weir last --silent 10min           those without a value for so long")]
+  weir last                          all sensors seen in the last day
+  weir last 'plant/+/temp'           sensors that match an MQTT topic filter
+  weir last --silent 10min           sensors with no value for 10 minutes")]
 pub struct LastArgs {
-    /// MQTT topic filters; records that came by Kafka go by their key, or else their topic
+    /// MQTT topic filters; records from Kafka producers are matched by key, or else by topic
     #[arg(value_name = "FILTER", value_parser = filter)]
     pub filters: Vec<String>,
-    /// How far back to look: 7d, or a time in UTC, as in 06:00
+    /// How far back to look: a duration such as 7d, or a UTC time such as 06:00
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = Moment::parse)]
     pub since: Moment,
-    /// Only sensors that have been silent for this long, as in 10min
+    /// Show only sensors that have been silent for this long, such as 10min
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub silent: Option<Duration>,
-    /// Only this Kafka topic
+    /// Read only this Kafka topic
     #[arg(long, short)]
     pub topic: Vec<String>,
     #[command(flatten)]
@@ -121,14 +121,14 @@ pub struct LastArgs {
 }
 
 fn filter(text: &str) -> Result<String, String> {
-    // An empty one matches what has no name.
+    // An empty filter matches records with an empty name.
     match text.is_empty() || filter_is_valid(text) {
         true => Ok(text.into()),
-        false => Err("# stands alone at the end, + alone between two slashes".into()),
+        false => Err("+ and # must each fill a whole topic level, and # must come last".into()),
     }
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
     crate::text::units::parse_duration(text)
-        .ok_or_else(|| "write a duration as in 10min".to_string())
+        .ok_or_else(|| "expected a duration such as 10min".to_string())
 }

@@ -1,4 +1,4 @@
-//! The gateway of the demo: this same program, started in a temporary folder.
+//! Runs the demo's gateway as a child process, in a temporary directory.
 
 use crate::cli::{Failure, Login};
 use std::fs;
@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-/// Where a gateway is, and who logs in there.
+/// The addresses of a gateway, and the login to use.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     pub kafka: String,
@@ -15,7 +15,7 @@ pub struct Addresses {
     pub login: Login,
 }
 
-/// A child that ends, and whose folder is removed, when this is dropped.
+/// A child process. Dropping this stops it and removes its directory.
 #[derive(Debug)]
 pub struct Gateway {
     child: Child,
@@ -23,7 +23,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Starts and waits until it serves.
+    /// Starts a gateway and waits until it is ready.
     pub fn start() -> Result<(Gateway, Addresses), Failure> {
         let folder = std::env::temp_dir().join(format!("weir-demo-{}", std::process::id()));
         let program = std::env::current_exe()
@@ -38,7 +38,7 @@ impl Gateway {
         ] {
             command.arg("--set").arg(setting);
         }
-        // The settings of a gateway for real are none of this one.
+        // Settings in the environment are meant for a real gateway, not for this one.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("WEIR_") {
                 command.env_remove(name);
@@ -51,7 +51,7 @@ impl Gateway {
         Ok((gateway, addresses))
     }
 
-    /// Reads what it says when it serves.
+    /// Reads the addresses from the gateway's start-up banner.
     fn read_addresses(&mut self) -> Result<Addresses, Failure> {
         let output = self.child.stdout.take().expect("its output is piped");
         let (mut kafka, mut mqtt, mut http) = (None, None, None);
@@ -70,7 +70,9 @@ impl Gateway {
         }
         match (kafka, mqtt) {
             (Some(kafka), Some(mqtt)) => Ok(Addresses { kafka, mqtt, http, login: Login::none() }),
-            _ => Err(Failure::Failed("the gateway did not start; its lines above say why".into())),
+            _ => {
+                Err(Failure::Failed("the gateway did not start; see its log messages above".into()))
+            }
         }
     }
 
@@ -81,7 +83,7 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        // Its data goes away, so there is no reason to let it stop cleanly.
+        // Its data is about to be deleted, so there is no reason to let it stop cleanly.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = fs::remove_dir_all(&self.folder);

@@ -1,9 +1,9 @@
-//! What was published, acknowledged and read: the demo's proof.
+//! Tracks which readings were published, acknowledged and read, to verify that none is lost.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Latencies that are kept for the percentiles.
+/// The number of latency samples kept for the percentiles.
 const LATENCIES_KEPT: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub struct Ledger {
     pub acked: u64,
     /// Readings that were read at least once.
     pub read: u64,
-    /// Readings that were read once more: QoS 1 allows it after a reconnect.
+    /// Readings that were read again, which QoS 1 allows after a reconnect.
     pub repeated: u64,
     pub ack_latency: Latencies,
     pub read_latency: Latencies,
@@ -25,7 +25,7 @@ pub struct Ledger {
 struct Sensor {
     acked: Vec<u64>,
     read: Vec<u64>,
-    /// When readings were published that were not read yet.
+    /// The publish times of readings that have not been read yet.
     open: HashMap<u64, Instant>,
 }
 
@@ -48,7 +48,7 @@ impl Ledger {
         }
     }
 
-    /// A reading came out of the gateway; it may be one of another demo.
+    /// Records a consumed reading, which may come from another demo.
     pub fn read(&mut self, sensor: usize, number: u64, now: Instant) {
         let Some(state) = self.sensors.get_mut(sensor) else { return };
         if let Some(at) = state.open.remove(&number) {
@@ -71,7 +71,7 @@ impl Ledger {
     }
 }
 
-/// Adds a number to a set of bits; whether it is new.
+/// Adds a number to a bit set, and returns whether it is new.
 fn insert(set: &mut Vec<u64>, number: u64) -> bool {
     let (word, bit) = ((number / 64) as usize, 1 << (number % 64));
     if set.len() <= word {
@@ -82,7 +82,7 @@ fn insert(set: &mut Vec<u64>, number: u64) -> bool {
     new
 }
 
-/// The latencies of late.
+/// The most recent latency samples.
 #[derive(Debug, Default)]
 pub struct Latencies {
     kept: Vec<Duration>,
@@ -99,7 +99,7 @@ impl Latencies {
         }
     }
 
-    /// The median and the 99th of a hundred; `None` before the first.
+    /// The median and the 99th percentile; `None` without samples.
     pub fn percentiles(&self) -> Option<(Duration, Duration)> {
         let mut sorted = self.kept.clone();
         sorted.sort_unstable();

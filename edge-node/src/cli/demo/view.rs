@@ -1,4 +1,4 @@
-//! What the demo shows: a screen on a terminal, a line each second elsewhere.
+//! Displays the demo: a live screen on a terminal, or one line per second otherwise.
 
 use super::World;
 use crate::text::units::{format_bytes, format_count};
@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// How many looks the little chart shows.
+/// The number of samples in the rate chart.
 const CHART: usize = 60;
 
 pub struct View {
@@ -42,8 +42,7 @@ impl View {
         }
         let text =
             if self.live { self.screen(world, acked, read) } else { line(world, acked, read) };
-        // Nobody looks any more when standard output is closed; the demo's end still says its
-        // piece.
+        // The demo continues if standard output is closed, so that its exit code is still valid.
         let _ = io::stdout().write_all(text.as_bytes());
         let _ = io::stdout().flush();
     }
@@ -56,7 +55,7 @@ impl View {
         let ledger = &world.ledger;
         let mut lines = vec![format!(
             "{BOLD}{WATER}weir demo{END}  {} sensors → MQTT → log → group of {}   \
-             {SOFT}{} s, Ctrl-C ends{END}",
+             {SOFT}{} s, Ctrl-C to stop{END}",
             world.sensors,
             world.members.len(),
             world.started.elapsed().as_secs(),
@@ -113,7 +112,7 @@ impl View {
         text
     }
 
-    /// The last word: whether everything was read.
+    /// Prints the summary, including whether every reading was read.
     pub fn end(&self, world: &World, data: Option<&str>) {
         let ledger = &world.ledger;
         let (missing, good) = (ledger.missing(), ledger.missing() == 0 && ledger.acked > 0);
@@ -135,7 +134,7 @@ impl View {
             let _ = writeln!(text, "{}", latency(what, latencies));
         }
         if let Some(folder) = data {
-            let _ = writeln!(text, "the gateway of the demo is stopped, and {folder} is removed");
+            let _ = writeln!(text, "stopped the demo gateway and removed {folder}");
         }
         let _ = io::stdout().write_all(text.as_bytes());
     }

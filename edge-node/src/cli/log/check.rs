@@ -11,20 +11,20 @@ use std::os::unix::fs::FileExt;
 use weir_core::log::inspect::{Checked, Overview, check, repair};
 use weir_core::log::{Damage, Io, IoResult, OpenError};
 
-/// What a check found.
+/// The result of a check.
 #[derive(Serialize)]
 pub struct Findings {
     slots: u64,
     groups: u64,
     bytes: u64,
-    /// Groups that a power cut tore: nothing in them was acknowledged.
+    /// Commit groups torn by a power cut. Nothing in them was acknowledged.
     torn: u64,
     /// Acknowledged groups that recovery would not find intact.
     damaged_groups: u64,
     pub damages: Vec<Damage>,
     /// By partition number: offsets that are lost, or were quarantined before.
     lost: Vec<(u32, i64, i64)>,
-    /// Whether all of that was known before.
+    /// Whether all of the damage was already quarantined.
     known: bool,
     repaired: bool,
 }
@@ -74,7 +74,7 @@ impl Findings {
             format_bytes(self.bytes),
         );
         if self.torn > 0 {
-            out += &format!("{} torn groups, of which nothing was acknowledged\n", self.torn);
+            out += &format!("{} torn groups; nothing in them was acknowledged\n", self.torn);
         }
         if self.damaged_groups > 0 {
             out += &format!("damaged: {} groups that were acknowledged\n", self.damaged_groups);
@@ -88,8 +88,8 @@ impl Findings {
         }
         let names_partitions = self.damages.iter().any(|damage| !damage.lost.is_empty());
         if names_partitions || !self.lost.is_empty() {
-            out += "which topic has a partition of that number, the running gateway says under \
-                    /api/v1/status: topics, partitions, number\n";
+            out += "to find the topic of a partition number, start the gateway and see \
+                    topics[].partitions[].number in /api/v1/status\n";
         }
         out
     }
@@ -122,12 +122,12 @@ pub(super) fn command(medium: &Medium, repairs: bool, json: bool) -> Outcome {
     match findings.is_damaged() {
         true if repairs && json => Ok(()),
         true if repairs => print(
-            "quarantined: consumers are given the next offset that can be read; what is lost stays \
-             lost\n",
+            "quarantined: consumers are given the next offset that can be read; the lost records \
+             are not recovered\n",
         ),
         true => Err(Failure::Failed(format!(
-            "{} is damaged. weir starts all the same and serves the rest; weir log check --repair \
-             quarantines it, so that the next check finds nothing",
+            "{} is damaged. The gateway can still start and serve the intact records. Run \
+             `weir log check --repair` to quarantine the damage, so that later checks pass",
             medium.path.display()
         ))),
         false if json => Ok(()),

@@ -37,7 +37,7 @@ fn format(args: &FormatArgs) -> Outcome {
         }));
     }
     print(&format!(
-        "{} is flash log {name} of node {} now: {} slots of {}, {} in all. Use it:\n  \
+        "{} is now flash log {name} of node {}: {} slots of {}, {} in total. To use it:\n  \
          weir serve --set flash.path={}\n",
         args.path.display(),
         args.node,
@@ -68,13 +68,16 @@ impl Medium {
             Ok((file, bytes))
         };
         let (file, bytes) = open().map_err(|error: std::io::Error| {
-            format!("cannot read {}: {error}. Name a data folder, or a flash log", path.display())
+            format!(
+                "cannot read {}: {error}. Specify a data directory or a flash log",
+                path.display()
+            )
         })?;
         storage::claim(&file, &path)?;
         Ok(Medium { path, file, bytes })
     }
 
-    /// Beyond the end there are zeros: the log expects that of a medium that grows.
+    /// Reads zeros beyond the end, as the log expects from a file that grows.
     pub fn read(&self, at: u64, len: u32) -> Option<Bytes> {
         let mut bytes = vec![0; len as usize];
         match storage::read_up_to(&self.file, &mut bytes, at) {
@@ -141,8 +144,10 @@ fn describe(item: &Item) -> String {
                  {bytes} bytes{records}"
             )
         }
-        Item::Damage { at, bytes, .. } => format!("  {at:>8}  DAMAGED: {bytes} bytes are no group"),
-        Item::Torn { at, .. } => format!("  {at:>8}  torn by a cut; nothing acknowledged"),
+        Item::Damage { at, bytes, .. } => {
+            format!("  {at:>8}  DAMAGED: {bytes} bytes are not a valid group")
+        }
+        Item::Torn { at, .. } => format!("  {at:>8}  torn by a power cut; nothing acknowledged"),
         Item::NoHeader { slot } => format!("slot {slot}: DAMAGED: its header cannot be read"),
     }
 }
