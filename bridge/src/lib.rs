@@ -1,16 +1,16 @@
-//! Weir's bridge: MQTT in, and the mirror to a central Apache Kafka. A Kafka client on both sides.
+//! Weir's bridge: the MQTT broker, the mirror to a central Apache Kafka, and the clients they use.
 //!
-//! It needs nothing of the node's inside: it speaks Kafka frames to the local node over an
-//! in-memory connection, or over TCP to any Kafka-compatible cluster.
+//! The bridge has no access to the node's internals. It is an ordinary Kafka client, which reaches
+//! the local node over an in-memory connection and any Kafka-compatible cluster over TCP.
 
 pub mod auth;
-pub mod calendar;
 #[cfg(test)]
 mod centre;
 pub mod client;
 pub mod compress;
 mod filter;
 mod headers;
+pub mod http;
 mod ingest;
 pub mod listen;
 pub mod mirror;

@@ -1,18 +1,18 @@
-//! AWS_MSK_IAM: logs in to Amazon MSK with an access key of AWS.
+//! AWS_MSK_IAM: authenticates to Amazon MSK with an AWS access key.
 //!
-//! On the wire this is OAUTHBEARER. The token is a link that is signed as AWS wants it (Signature
-//! Version 4), and good for 15 minutes; nobody has to be asked for it, but the clock has to be
-//! right. Access keys come from a file or the environment, and never from an address on the
-//! network, as programs on AWS's own machines do it.
+//! On the wire this is OAUTHBEARER. The token is a URL signed with Signature Version 4 and is valid
+//! for 15 minutes. It is made locally, so the clock must be correct. Access keys come from a file
+//! or the environment, never from the instance metadata service.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64ct::{Base64UrlUnpadded, Encoding};
+use jiff::Timestamp;
 use ring::{digest, hmac};
 
-use super::oauth::escaped;
-use crate::{calendar, text};
+use crate::http::escaped;
+use crate::text;
 
 const SERVICE: &str = "kafka-cluster";
 
@@ -65,12 +65,14 @@ impl Aws {
         {
             return Ok(AccessKey { id, secret, session_token: variable("AWS_SESSION_TOKEN") });
         }
-        let path = self.file().ok_or("aws_credentials has to name a file with an access key")?;
+        let path = self
+            .file()
+            .ok_or("no AWS access key was found: set aws_credentials to a file that has one")?;
         let named = |why: String| format!("aws_credentials {}: {why}", path.display());
         let bytes = std::fs::read(&path).map_err(|error| named(error.to_string()))?;
         read(&text::decode(&bytes).map_err(named)?, &self.profile).ok_or_else(|| {
             named(format!(
-                "[{}] has no aws_access_key_id with its aws_secret_access_key",
+                "the profile [{}] needs aws_access_key_id and aws_secret_access_key",
                 self.profile
             ))
         })
@@ -140,11 +142,10 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// `20261223T201530Z`.
+/// Formats seconds since 1970 as `20261223T201530Z`.
 fn time(seconds: u64) -> String {
-    let ((year, month, day), rest) = (calendar::date(seconds / 86_400), seconds % 86_400);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    let time = i64::try_from(seconds).ok().and_then(|it| Timestamp::from_second(it).ok());
+    time.unwrap_or(Timestamp::MAX).strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
 #[cfg(test)]

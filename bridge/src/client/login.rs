@@ -1,11 +1,11 @@
-//! Logs in to a broker by SASL (KIP-152), and again before the broker ends the session (KIP-368).
+//! SASL authentication to a broker (KIP-152), repeated before the session expires (KIP-368).
 //!
 //! ```text
-//! mechanism                      the client says       the broker says
+//! mechanism                      the client sends      the broker responds
 //! PLAIN                          user and password     (nothing)
 //! SCRAM-SHA-256, SCRAM-SHA-512   user and nonce        salt, iterations, nonce
 //!                                proof                 its own proof, which is checked
-//! OAUTHBEARER                    a token               (nothing), or what is wrong with it
+//! OAUTHBEARER                    a token               (nothing), or an error description
 //! ```
 
 use std::time::{Duration, SystemTime};
@@ -86,7 +86,11 @@ pub(super) async fn log_in(
             login.scram(*mechanism, username, password).await?;
         }
         Sasl::OAuth(oauth) => {
-            let token = tokens.token(oauth).await.map_err(|why| login.refused(why))?;
+            let token = tokens.token(oauth).await.map_err(|error| {
+                // An outage at the provider is retried like a network failure.
+                let kind = if error.is_transient { ErrorKind::Network } else { ErrorKind::Login };
+                Error { kind, ..login.refused(error.message) }
+            })?;
             let said = login.bearer(&token, &oauth.extensions).await;
             said.inspect_err(|_| tokens.forget())?;
         }
@@ -108,7 +112,7 @@ struct Login<'a> {
 impl Login<'_> {
     fn refused(&self, why: impl std::fmt::Display) -> Error {
         let Login { broker, mechanism, .. } = self;
-        Error::new(ErrorKind::Login, format!("login to {broker} by {mechanism}: {why}"))
+        Error::new(ErrorKind::Login, format!("login to {broker} with {mechanism} failed: {why}"))
     }
 
     fn secret(&self, secret: &Secret) -> Result<String> {
@@ -122,10 +126,10 @@ impl Login<'_> {
             ErrorCode::NONE => Ok(()),
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
                 let taken = answer.mechanisms.join(", ");
-                Err(self.refused(format!("the broker takes {taken} only: see sasl")))
+                Err(self.refused(format!("the broker supports only {taken}: see sasl")))
             }
             ErrorCode::ILLEGAL_SASL_STATE => {
-                Err(self.refused("the broker wants no login at this port: see sasl"))
+                Err(self.refused("the broker does not use SASL on this port: see sasl"))
             }
             code => Err(self.refused(code)),
         }
@@ -150,7 +154,10 @@ impl Login<'_> {
         }
         // What is wrong with the token. The broker ends the login when it hears that we know.
         self.say(vec![1]).await.ok();
-        Err(self.refused(format!("the broker says {}", String::from_utf8_lossy(&answer))))
+        Err(self.refused(format!(
+            "the broker rejected the token: {}",
+            String::from_utf8_lossy(&answer)
+        )))
     }
 
     async fn scram(&mut self, mechanism: Mechanism, user: &str, password: String) -> Result<()> {
@@ -163,12 +170,12 @@ impl Login<'_> {
         });
         let proof = proof.await;
         let (message, expected) =
-            proof.map_err(|_| self.refused("the broker's answer is no SCRAM"))?;
+            proof.map_err(|_| self.refused("the broker's response is not valid SCRAM"))?;
         let answer = self.say(message).await?;
         // Extensions may follow.
         let signature = answer.split(|byte| *byte == b',').next().unwrap_or_default();
         if !scram::is_same(signature, &expected) {
-            return Err(self.refused("the broker does not know the password: it is another one"));
+            return Err(self.refused("the broker's SCRAM signature does not match the password"));
         }
         Ok(())
     }

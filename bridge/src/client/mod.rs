@@ -1,14 +1,14 @@
-//! Our Kafka client: what the bridge and the command line speak to the local node or to any Kafka.
+//! The Kafka client that the bridge and the command line use, for the local node or any cluster.
 //!
 //! ```text
 //! Client         brokers, metadata, leader routing, retries     request, produce, fetch, topics, …
-//! Connection     one broker: pipelined requests, time-outs     TCP, or in memory to the local node
+//! Connection     one broker: pipelined requests, timeouts      TCP, or in memory to the local node
 //! Transaction    a transactional producer on top of a client
 //! Consumer       a member of a consumer group on top of a client
 //! ```
 //!
-//! Everything has a time-out and a bound: a broker that does not answer is given up with its
-//! connection, and no more is read into memory than has really arrived.
+//! Every request has a timeout, after which its connection is closed. Buffers grow only as data
+//! arrives, never to a size that the broker merely announces.
 
 mod admin;
 mod assignor;
@@ -20,8 +20,6 @@ mod error;
 mod fetch;
 mod group;
 mod handling;
-mod http;
-mod json;
 mod login;
 #[cfg(test)]
 mod login_tests;
@@ -39,6 +37,7 @@ mod throttle;
 mod transaction;
 mod versions;
 
+pub use crate::http::escaped;
 pub use admin::NewTopic;
 pub use aws::{Aws, region_of};
 pub(crate) use connection::without_size;
@@ -51,10 +50,9 @@ pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt};
 pub use group::CommittedOffset;
 pub(crate) use group::{GroupTimeouts, Membership};
 pub use handling::{Asked, Handling};
-pub use http::Url;
 pub use login::Sasl;
 pub use metadata::{Cluster, Partition, Topic};
-pub use oauth::{OAuth, escaped};
+pub use oauth::OAuth;
 pub use produce::{Acks, ProduceTimes, Produced, ToPartition};
 pub(crate) use records::record_timestamp;
 pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};
@@ -242,7 +240,9 @@ impl Client {
         let kafka = self.node_address(node.0).await?;
         match &self.inner.settings.bootstrap {
             Bootstrap::Local(local) => Ok(local.connect_to(node, kafka)),
-            Bootstrap::Tcp(_) => Err(Error::new(ErrorKind::Unsupported, "frames of another site")),
+            Bootstrap::Tcp(_) => {
+                Err(Error::new(ErrorKind::Unsupported, "forwarding to another site"))
+            }
         }
     }
 
@@ -284,7 +284,7 @@ impl Client {
         if !handling.repeats() || runtime::elapsed(start) + *pause > self.inner.settings.retry_for {
             return Err(error);
         }
-        log::debug!("trying again: {error}");
+        log::debug!("retrying: {error}");
         if handling == Handling::Refresh {
             self.forget(to);
         }

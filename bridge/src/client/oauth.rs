@@ -1,18 +1,23 @@
-//! OAUTHBEARER (RFC 7628): a token from an identity provider stands for the password.
+//! OAUTHBEARER (RFC 7628): authenticates with a token from an identity provider.
 //!
-//! The client asks for it with credentials of its own (RFC 6749, section 4.4), and keeps it for the
-//! connections to other brokers until most of its time is over.
+//! The client requests the token with the client credentials grant (RFC 6749, section 4.4) and
+//! reuses it for other brokers until most of its lifetime has passed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use base64ct::{Base64, Encoding};
+use serde_json::Value;
 
-use super::http::Url;
-use super::json::fields;
 use super::secret::Secret;
+use crate::http::{self, Limits, Method, Request, Response, StatusCode, Url, escaped, header};
 use crate::tls::client::ClientTls;
+
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(20),
+    read_timeout: Duration::from_secs(20),
+    body_bytes_max: 1 << 20,
+};
 
 /// Where tokens come from, and for whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +31,14 @@ pub struct OAuth {
     pub extensions: Vec<(String, String)>,
     /// The provider's CA; `None`: the system's.
     pub ca: Option<PathBuf>,
+}
+
+/// A failed token request.
+#[derive(Debug)]
+pub(super) struct TokenError {
+    pub message: String,
+    /// Whether the provider was unavailable, as opposed to rejecting the request.
+    pub is_transient: bool,
 }
 
 /// The last token of a client; clones share it.
@@ -46,8 +59,8 @@ const TOKEN_USED: f64 = 0.8;
 const LIFETIME_DEFAULT: u64 = 300;
 
 impl Tokens {
-    /// A token that is good for a while. An error is a sentence.
-    pub async fn token(&self, oauth: &OAuth) -> Result<String, String> {
+    /// Returns the cached token, or requests a new one if it is about to expire.
+    pub async fn token(&self, oauth: &OAuth) -> Result<String, TokenError> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some((token, until)) = kept
             && Instant::now() < until
@@ -55,7 +68,7 @@ impl Tokens {
             return Ok(token);
         }
         let asked = Instant::now();
-        let (token, lifetime) = oauth.ask().await?;
+        let (token, lifetime) = oauth.request_token().await?;
         let until = asked + Duration::from_secs(lifetime).mul_f64(TOKEN_USED);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((token.clone(), until));
         Ok(token)
@@ -68,32 +81,75 @@ impl Tokens {
 }
 
 impl OAuth {
-    async fn ask(&self) -> Result<(String, u64), String> {
-        let secret = self.client_secret.read().map_err(|why| format!("password_file {why}"))?;
-        let login = format!("{}:{}", escaped(&self.client_id), escaped(&secret));
-        let authorization = format!("Basic {}", Base64::encode_string(login.as_bytes()));
+    /// Parses the URL of a token endpoint. The error is a message for the operator.
+    pub fn parse_url(text: &str) -> Result<Url, String> {
+        let url = Url::parse(text)?;
+        if url.login().is_some() {
+            return Err("the URL must not contain a login: use username and password_file".into());
+        }
+        if !url.is_https() && !url.is_loopback() {
+            return Err("the URL must start with https://, because a secret is sent to it".into());
+        }
+        Ok(url)
+    }
+
+    /// Returns a new token and its lifetime in seconds.
+    async fn request_token(&self) -> Result<(String, u64), TokenError> {
+        let secret = self.client_secret.read().map_err(|why| TokenError {
+            message: format!("password_file {why}"),
+            is_transient: false,
+        })?;
         let mut form = "grant_type=client_credentials".to_string();
         if !self.scope.is_empty() {
             form += &format!("&scope={}", escaped(&self.scope));
         }
+        // RFC 6749, section 2.3.1: both parts of the login are form-encoded.
+        let request = Request::new(Method::POST, "")
+            .basic_auth(&escaped(&self.client_id), &escaped(&secret))
+            .header(header::ACCEPT, http::JSON)
+            .body(http::FORM, form);
         let tls = ClientTls { ca: self.ca.clone(), ..ClientTls::default() };
-        let (status, body) = self.url.post(&tls, &authorization, &form).await?;
-        let answer = fields(&String::from_utf8_lossy(&body)).unwrap_or_default();
-        let text = |name: &str| answer.get(name).map(String::as_str);
-        match (text("access_token"), text("error")) {
-            (Some(token), _) if status == 200 => {
-                let lifetime = text("expires_in").and_then(|text| text.parse().ok());
-                let lifetime = lifetime.unwrap_or(LIFETIME_DEFAULT).min(86_400);
-                let is_token = !token.is_empty() && token.bytes().all(|c| c.is_ascii_graphic());
-                is_token.then(|| (token.into(), lifetime)).ok_or("the token is damaged".into())
-            }
-            (_, Some(error)) => {
-                let more = text("error_description").unwrap_or("see username and password_file");
-                Err(format!("the provider says {error}: {more}"))
-            }
-            _ => Err(format!("the provider says {status}, and nothing of a token: see oauth_url")),
-        }
+        let response = http::Client::new(self.url.clone(), tls).send(request, LIMITS).await;
+        read_token(&response.map_err(|error| {
+            let key = match error.kind() {
+                http::ErrorKind::Untrusted => "oauth_ca",
+                _ => "oauth_url",
+            };
+            let url = &self.url;
+            let message = format!("cannot get a token from the provider {url}: {error}: see {key}");
+            TokenError { message, is_transient: error.is_transient() }
+        })?)
     }
+}
+
+/// Reads a token response or an error response (RFC 6749, sections 5.1 and 5.2).
+fn read_token(response: &Response) -> Result<(String, u64), TokenError> {
+    let status = response.status;
+    let text = String::from_utf8_lossy(&response.body);
+    let body: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).unwrap_or_default();
+    let is_transient = status.is_server_error()
+        || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
+    let message = match (body["access_token"].as_str(), body["error"].as_str()) {
+        (Some(token), _) if status.is_success() => {
+            if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+                // Some providers send the number as a string.
+                let seconds = &body["expires_in"];
+                let seconds = seconds.as_f64().or_else(|| seconds.as_str()?.parse().ok());
+                let seconds = seconds.filter(|it| *it >= 0.0).map(|it| it as u64);
+                return Ok((token.into(), seconds.unwrap_or(LIFETIME_DEFAULT).min(86_400)));
+            }
+            "the provider returned a malformed token".into()
+        }
+        _ if is_transient => format!("the provider is unavailable ({status})"),
+        (_, Some(error)) => {
+            let detail = body["error_description"].as_str();
+            let detail = detail.unwrap_or("see username and password_file");
+            let message = format!("the provider rejected the request with {error}: {detail}");
+            message.replace(char::is_control, " ").chars().take(500).collect()
+        }
+        _ => format!("the provider's response ({status}) contains no token: see oauth_url"),
+    };
+    Err(TokenError { message, is_transient })
 }
 
 /// The one message of the mechanism.
@@ -106,13 +162,63 @@ pub(super) fn message(token: &str, extensions: &[(String, String)]) -> Vec<u8> {
     message.into_bytes()
 }
 
-/// Text as a part of a path, a query or a form. What stands in most secrets stays as it is.
-pub fn escaped(text: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-            char::from(byte).to_string()
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn check(status: u16, body: &str) -> Result<(String, u64), TokenError> {
+        let (status, headers) = (StatusCode::from_u16(status).unwrap(), Default::default());
+        read_token(&Response { status, headers, body: body.into() })
+    }
+
+    #[test]
+    fn a_token_is_found_among_other_fields() {
+        let text = r#" { "access_token" : "a\u0062\"c\\", "scope":["x,}","y"],"expires_in":3600 ,
+            "more": {"access_token": "no", "n": [{}]}, "ok":null}"#;
+        assert_eq!(check(200, text).unwrap(), ("ab\"c\\".to_string(), 3_600));
+        for end in 0..text.len() {
+            assert!(check(200, &text[..end]).is_err(), "{end}");
         }
-        other => format!("%{other:02X}"),
-    };
-    text.bytes().map(escape).collect()
+        for (given, seconds) in [("\"60\"", 60), ("59.5", 59), ("null", 300), ("1e30", 86_400)] {
+            let text = format!(r#"{{"access_token":"t","expires_in":{given}}}"#);
+            assert_eq!(check(200, &text).unwrap().1, seconds, "{given}");
+        }
+    }
+
+    #[test]
+    fn an_outage_is_told_apart_from_a_rejection() {
+        for (status, body, is_transient, words) in [
+            (503, r#"{"error":"temporarily_unavailable"}"#, true, "unavailable (503"),
+            (429, "", true, "unavailable (429"),
+            (401, r#"{"error":"invalid_client"}"#, false, "invalid_client: see username"),
+            (400, r#"{"error":"e","error_description":"a\nb"}"#, false, "e: a b"),
+            (200, "<html>", false, "no token"),
+            (200, "[]", false, "no token"),
+            (200, r#"{"access_token":null}"#, false, "no token"),
+            (200, r#"{"access_token":"a\u0001b"}"#, false, "malformed"),
+        ] {
+            let error = check(status, body).unwrap_err();
+            assert!(
+                error.is_transient == is_transient && error.message.contains(words),
+                "{error:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_secret_is_sent_only_over_https_or_loopback() {
+        for text in ["https://login.example/token", "http://127.0.0.1:8080/a", "http://[::1]/a"] {
+            OAuth::parse_url(text).unwrap();
+        }
+        for text in [
+            "login.example/token",
+            "http://login.example/token",
+            "http://127.0.0.1.example/",
+            "http://localhost@login.example/",
+            "https://user:password@login.example/",
+        ] {
+            assert!(OAuth::parse_url(text).is_err(), "{text}");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The byte stream under a connection: TCP, with TLS or without.
+//! The byte stream of a Kafka connection: TCP, with or without TLS.
 
 use async_net::TcpStream;
 use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::error::{Error, ErrorKind, Result};
+use crate::runtime::tcp;
 use crate::tls::client::{advice, server_name};
 
 /// Clones share the connection: one writes, another one reads.
@@ -23,7 +24,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Connects to `host:port`, and checks whom it has reached if there is TLS.
+    /// Connects to any address of `host:port`. With TLS, it verifies the server's certificate.
     pub async fn connect(
         address: &str,
         tls: Option<Arc<ClientConfig>>,
@@ -33,8 +34,8 @@ impl Stream {
             Error::new(ErrorKind::Network, format!("no connection to {address}: {e}"))
         };
         let connect = async {
-            let stream = TcpStream::connect(address).await.map_err(failed)?;
-            stream.set_nodelay(true).map_err(failed)?;
+            let addresses = async_net::resolve(address).await.map_err(failed)?;
+            let stream = tcp::connect(&addresses).await.map_err(failed)?;
             let Some(config) = tls else { return Ok(Stream::Plain(stream)) };
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let name = server_name(host).map_err(|why| Error::new(ErrorKind::Login, why))?;
@@ -50,7 +51,7 @@ impl Stream {
     }
 }
 
-/// A server that was spoken to without TLS answers by its alert.
+/// The server responded to a plaintext request with a TLS alert.
 #[derive(Debug)]
 pub(super) struct SpeaksTls;
 
@@ -58,12 +59,12 @@ impl std::error::Error for SpeaksTls {}
 
 impl std::fmt::Display for SpeaksTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("it speaks TLS at this port: set tls = true")
+        f.write_str("this port requires TLS: set tls = true")
     }
 }
 
-/// What an operator has to know of the end of a connection: that one side does not take the
-/// other's certificate, say. `None`: the link failed.
+/// Explains a connection failure that an operator must fix, such as a rejected certificate. Returns
+/// `None` for a network failure.
 pub(super) fn refused(address: &str, error: &io::Error) -> Option<Error> {
     let error = error.get_ref()?;
     if let Some(error) = error.downcast_ref::<SpeaksTls>() {

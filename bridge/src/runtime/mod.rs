@@ -5,6 +5,7 @@
 
 #[cfg(test)]
 pub(crate) mod simulated;
+pub(crate) mod tcp;
 
 use smol::Task;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

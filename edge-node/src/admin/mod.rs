@@ -8,6 +8,7 @@
 pub mod acls;
 pub mod cluster;
 pub mod configs;
+pub mod connectors;
 mod error;
 pub mod groups;
 pub mod partitions;

@@ -1,73 +1,82 @@
-//! `weir connector`: what the gateway's console can do with the connectors of a Kafka Connect
-//! cluster.
+//! `weir connector`: manages the connectors of a Kafka Connect cluster through the gateway.
 
-use super::Outcome;
-use super::args::{Connector, HttpTarget};
+use super::args::{Connector as Command, HttpTarget};
+use super::http::{LIMITS, parse};
 use super::output::{Table, plain, print, print_folded, print_json};
-use serde_json::Value;
-use weir_bridge::client::escaped;
+use super::{Failure, Outcome};
+use crate::admin::connectors::{Config, Connector, REQUEST_TIMEOUT};
+use weir_bridge::http::{FORM, Limits, Method, Request, escaped};
 
-pub fn command(connector: &Connector) -> Outcome {
-    let (name, verb, target) = match connector {
-        Connector::List(target) => return list(target),
-        Connector::Config { name, set, target } if set.is_empty() => return config(name, target),
-        Connector::Config { name, set, target } => {
-            let set = set.iter().map(|one| format!("config={}", escaped(one)));
-            let set = set.collect::<Vec<_>>().join("&");
-            return done(name, &format!("alter?{set}"), "altered", target);
+pub fn command(command: &Command) -> Outcome {
+    match command {
+        Command::List(target) => list(target),
+        Command::Config { name, set, target } if set.is_empty() => config(target, name),
+        Command::Config { name, set, target } => {
+            // In the body, because values may be passwords and proxies log query strings.
+            let fields: Vec<_> = set.iter().map(|it| format!("config={}", escaped(it))).collect();
+            change(target, name, post(name, "alter").body(FORM, fields.join("&")), "altered")
         }
-        Connector::Pause { name, target } => (name, "pause", target),
-        Connector::Resume { name, target } => (name, "resume", target),
-        Connector::Restart { name, target } => (name, "restart", target),
-    };
-    let said = if verb.ends_with('e') { format!("{verb}d") } else { format!("{verb}ed") };
-    done(name, verb, &said, target)
-}
-
-fn done(name: &str, verb: &str, said: &str, target: &HttpTarget) -> Outcome {
-    target.request("POST", &format!("/api/v1/connectors/{}/{verb}", escaped(name)))?;
-    match target.json {
-        true => print_json(&serde_json::json!({ "connector": name, "done": said })),
-        false => print(&format!("{name}: {said}\n")),
+        Command::Pause { name, target } => change(target, name, post(name, "pause"), "paused"),
+        Command::Resume { name, target } => change(target, name, post(name, "resume"), "resumed"),
+        Command::Restart { name, target } => {
+            change(target, name, post(name, "restart"), "restarted")
+        }
     }
-}
-
-fn config(name: &str, target: &HttpTarget) -> Outcome {
-    let config: Value = target.get(&format!("/api/v1/connectors/{}/config", escaped(name)))?;
-    if target.json {
-        return print_json(&config);
-    }
-    let pairs = config.as_object().into_iter().flatten();
-    let lines = pairs.map(|(key, value)| plain(&format!("{key} = {}", text(value))) + "\n");
-    print(&lines.collect::<String>())
 }
 
 fn list(target: &HttpTarget) -> Outcome {
-    let found: Value = target.get("/api/v1/connectors")?;
+    let request = Request::new(Method::GET, "/api/v1/connectors");
+    let connectors: Vec<Connector> = parse(&send(target, request)?)?;
     if target.json {
-        return print_json(&found);
+        return print_json(&connectors);
     }
-    let found = found.as_array().cloned().unwrap_or_default();
-    if found.is_empty() {
+    if connectors.is_empty() {
         return print("no connectors yet\n");
     }
     let mut table = Table::new(&["CONNECTOR", "TYPE", "STATE", "TASKS"]);
     let mut errors = String::new();
-    for one in &found {
-        let (name, tasks) = (text(&one["name"]), one["tasks"].as_array());
-        let tasks = tasks.map_or(&[][..], Vec::as_slice);
-        let run = tasks.iter().filter(|task| task["state"] == "RUNNING").count();
-        let running = format!("{run} of {} run", tasks.len());
-        table.row([name.clone(), text(&one["type"]), text(&one["state"]).to_lowercase(), running]);
-        for at in [one].into_iter().chain(tasks) {
-            if let Some(error) = at["error"].as_str() {
-                errors += &format!("{name}: {}\n", plain(error));
-            }
+    for connector in &connectors {
+        let name = plain(&connector.name);
+        for error in connector.errors() {
+            errors += &format!("{name}: {}\n", plain(error));
         }
+        let cell = |text: &Option<String>| text.as_deref().unwrap_or("-").to_lowercase();
+        let tasks = format!("{} of {} running", connector.running_tasks(), connector.tasks.len());
+        table.row([name, cell(&connector.kind), cell(&connector.state), tasks]);
     }
     print_folded(&(table.render(false) + &errors))
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), String::from)
+fn config(target: &HttpTarget, name: &str) -> Outcome {
+    let config: Config = parse(&send(target, Request::new(Method::GET, &path(name, "config")))?)?;
+    if target.json {
+        return print_json(&config);
+    }
+    let lines = config.iter().map(|(key, value)| {
+        let value = value.as_str().map_or_else(|| value.to_string(), String::from);
+        plain(&format!("{key} = {value}")) + "\n"
+    });
+    print(&lines.collect::<String>())
+}
+
+fn change(target: &HttpTarget, name: &str, request: Request, done: &str) -> Outcome {
+    send(target, request)?;
+    match target.json {
+        true => print_json(&serde_json::json!({ "connector": name, "done": done })),
+        false => print(&format!("{name}: {done}\n")),
+    }
+}
+
+/// Waits longer than the gateway does, which sends up to two requests to Kafka Connect.
+fn send(target: &HttpTarget, request: Request) -> Result<Vec<u8>, Failure> {
+    let read_timeout = 2 * REQUEST_TIMEOUT + LIMITS.read_timeout;
+    target.body_of(request, Limits { read_timeout, ..LIMITS })
+}
+
+fn post(name: &str, action: &str) -> Request {
+    Request::new(Method::POST, &path(name, action))
+}
+
+fn path(name: &str, resource: &str) -> String {
+    format!("/api/v1/connectors/{}/{resource}", escaped(name))
 }

@@ -1,35 +1,25 @@
-//! How commands reach a gateway over HTTP.
+//! Sends the requests of commands to a gateway's HTTP API, and explains their failures.
 
 use super::Failure;
-use super::args::{HttpTarget, Login};
-use crate::config::{Address, Style};
-use base64ct::{Base64, Encoding};
-use rustls::{ClientConnection, StreamOwned};
+use super::args::HttpTarget;
+use super::output::plain;
+use crate::config::Address;
 use serde::de::DeserializeOwned;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
-use weir_bridge::tls::client::{ClientTls, Trust, advice, server_name};
+use weir_bridge::http::{Client, Error, ErrorKind, Limits, Method, Request, Response, Url};
+
+/// A download over a slow link may take long, as long as it makes progress. The status of 10,000
+/// partitions is about 2 MB.
+pub(super) const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(3_600),
+    read_timeout: Duration::from_secs(10),
+    body_bytes_max: 64 << 20,
+};
 
 impl HttpTarget {
-    /// Where the console is, and whether it speaks TLS there.
-    fn address(&self) -> Result<(Address, bool), Failure> {
-        let text = match &self.http {
-            Some(text) => text.clone(),
-            None => std::env::var("WEIR_HTTP").unwrap_or_else(|_| "127.0.0.1:8080".into()),
-        };
-        let is_secure = self.login.tls(text.trim().to_ascii_lowercase().starts_with("https:"));
-        let port = if is_secure.is_some() { 8443 } else { 8080 };
-        let console = Style { schemes: &["http", "https"], port: Some(port), every: false };
-        let address = Address::read(&text, console);
-        let address = address
-            .map_err(|why| Failure::Usage(format!("--http {text}: write it as HOST:PORT: {why}")));
-        Ok((address?, is_secure.is_some()))
-    }
-
-    /// The port of that address.
+    /// Returns the port that the gateway is expected on.
     pub fn port(&self) -> Result<u16, Failure> {
-        Ok(self.address()?.0.port)
+        Ok(self.url()?.port())
     }
 
     pub fn status(&self) -> Result<serde_json::Value, Failure> {
@@ -37,123 +27,135 @@ impl HttpTarget {
     }
 
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        serde_json::from_str(&self.request("GET", path)?).map_err(|error| {
-            Failure::Failed(format!("the gateway's answer is not what it should be: {error}"))
-        })
+        parse(&self.body_of(Request::new(Method::GET, path), LIMITS)?)
     }
 
-    /// The body of a successful answer.
+    /// Sends a request without a body, and returns the text of a successful response.
     pub fn request(&self, method: &str, path: &str) -> Result<String, Failure> {
-        let (code, body) = self.ask(method, path)?;
-        let body = String::from_utf8_lossy(&body);
-        match &*code {
-            "200" => Ok(body.into_owned()),
-            _ => Err(self.refused(&code, &body)?),
+        let body = self.body_of(request(method, path), LIMITS)?;
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+
+    /// Sends a request without a body, and returns the status code and body of any response.
+    pub fn ask(&self, method: &str, path: &str) -> Result<(String, Vec<u8>), Failure> {
+        let response = self.send(request(method, path), LIMITS)?;
+        Ok((response.status.as_str().into(), response.body))
+    }
+
+    /// Sends a request, and returns the body of a successful response.
+    pub(super) fn body_of(&self, request: Request, limits: Limits) -> Result<Vec<u8>, Failure> {
+        let Response { status, body, .. } = self.send(request, limits)?;
+        if !status.is_success() {
+            return Err(self.refused(status.as_str(), &String::from_utf8_lossy(&body))?);
+        }
+        Ok(body)
+    }
+
+    /// Explains an unsuccessful response.
+    pub fn refused(&self, code: &str, body: &str) -> Result<Failure, Failure> {
+        let url = self.url()?;
+        let server = url.server();
+        // The gateway's errors are plain text. HTML comes from a proxy or some other server.
+        let is_html = body.trim_start().starts_with('<');
+        let lines = body.trim().lines().filter(|_| !is_html);
+        let text = lines.map(plain).collect::<Vec<_>>().join("\n");
+        Ok(Failure::Failed(match (code, self.login.user()) {
+            ("401", None) => format!("{server} requires a login: specify a user with --user"),
+            ("401", Some(user)) => format!(
+                "{server} rejected the login: there is no user {user}, or the password is wrong"
+            ),
+            // The words of nginx and of Go's servers for plain HTTP on a TLS port.
+            ("400", _) if !url.is_https() && body.contains("HTTPS") => {
+                format!("{server} responded with status 400{TLS_HINT}")
+            }
+            _ if text.is_empty() => format!("{server} responded with status {code}"),
+            _ if code.starts_with('4') => text,
+            _ => format!("{server} responded with status {code}: {text}"),
+        }))
+    }
+
+    fn send(&self, mut request: Request, limits: Limits) -> Result<Response, Failure> {
+        let url = self.url()?;
+        let address = Address { host: url.host().into(), port: url.port() };
+        let login = self.login.told(&address, url.is_https(), "http.listen_tls")?;
+        if let Some((user, password)) = login {
+            request = request.basic_auth(&user, &password);
+        }
+        let client = Client::new(url, self.login.tls(true).unwrap_or_default());
+        let response = smol::block_on(client.send(request, limits));
+        response.map_err(|error| unreachable(client.url(), &error))
+    }
+
+    fn url(&self) -> Result<Url, Failure> {
+        let text = self.http.clone().or_else(|| std::env::var("WEIR_HTTP").ok());
+        let text = text.as_deref().unwrap_or("127.0.0.1:8080");
+        parse_url(text, self.login.tls(false).is_some()).map_err(|why| {
+            let shown = text.rsplit('@').next().unwrap_or(text);
+            Failure::Usage(format!("--http {shown}: expected HOST:PORT or a URL: {why}"))
+        })
+    }
+}
+
+/// Parses the JSON body of a response.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(body).map_err(|error| {
+        Failure::Failed(format!("unexpected response: {error}. Does --http point to a gateway?"))
+    })
+}
+
+fn request(method: &str, path: &str) -> Request {
+    Request::new(method.parse().expect("commands use standard methods"), path)
+}
+
+/// Parses the value of `--http`. `--ca` turns TLS on, whatever the scheme says.
+fn parse_url(text: &str, has_ca: bool) -> Result<Url, String> {
+    let text = text.trim();
+    let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+    let scheme = if has_ca && scheme.eq_ignore_ascii_case("http") { "https" } else { scheme };
+    let url = Url::parse(&format!("{scheme}://{rest}"))?;
+    if url.login().is_some() {
+        return Err("use --user instead of a login in the URL".into());
+    }
+    let port = if url.is_https() { 8443 } else { 8080 };
+    Ok(if text.contains("://") { url.preferring_port(port) } else { url.or_port(port) })
+}
+
+const TLS_HINT: &str = ". If this port uses TLS, add --ca FILE or use --http https://HOST:PORT";
+
+fn unreachable(url: &Url, error: &Error) -> Failure {
+    let hint = match error.kind() {
+        ErrorKind::Refused => {
+            ". Is the gateway running? Start it with `weir`, or specify another one with --http"
+        }
+        ErrorKind::NotHttp if !url.is_https() => TLS_HINT,
+        ErrorKind::NotHttp => ". Is this the port of http.listen_tls?",
+        ErrorKind::NotTls => ". With --ca or https://, --http needs the port of http.listen_tls",
+        ErrorKind::Untrusted => ". Specify the certificate of its CA with --ca FILE",
+        ErrorKind::Redirect => ". Pass the gateway's new address to --http",
+        _ => "",
+    };
+    Failure::Failed(format!("cannot reach {}: {error}{hint}", url.server()))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_depends_on_the_form_of_the_address() {
+        for (text, has_ca, server) in [
+            ("gw1", false, "gw1:8080"),
+            ("gw1", true, "gw1:8443"),
+            (" [::1]:81 ", false, "[::1]:81"),
+            ("http://gw1/", false, "gw1:8080 (or :80)"),
+            ("HTTP://gw1", true, "gw1:8443 (or :443)"),
+            ("https://proxy/gw1/", false, "proxy:443/gw1"),
+        ] {
+            assert_eq!(parse_url(text, has_ca).unwrap().server(), server, "{text}");
+        }
+        for text in ["", "mqtt://gw1", "gw1,gw2", "https://root:secret@gw1"] {
+            assert!(parse_url(text, false).is_err(), "{text}");
         }
     }
-
-    /// What an answer means that is none of 200.
-    pub fn refused(&self, code: &str, body: &str) -> Result<Failure, Failure> {
-        let (address, _) = self.address()?;
-        let said = match (code, self.login.user()) {
-            ("401", None) => format!("{address} wants a login: name a user by --user"),
-            ("401", Some(user)) => {
-                format!(
-                    "{address} does not take the login: there is no user {user}, or the \
-                         password is another one"
-                )
-            }
-            ("", _) => format!("{address} does not speak HTTP"),
-            (code, _) if code.starts_with('4') && !body.trim().is_empty() => body.trim().into(),
-            (code, _) => format!("{address} says {code}: {}", body.trim()),
-        };
-        Ok(Failure::Failed(said))
-    }
-
-    /// The code and the body of any answer.
-    pub fn ask(&self, method: &str, path: &str) -> Result<(String, Vec<u8>), Failure> {
-        let (address, is_secure) = self.address()?;
-        let login = self.login.header(&address, is_secure)?;
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {address}\r\n{login}Connection: close\r\n\r\n"
-        );
-        let tls = is_secure.then(|| self.login.tls(true).unwrap_or_default());
-        ask(&address, tls, head.as_bytes()).map_err(|unreached| {
-            let hint = match unreached.is_refused {
-                true => ". Is the gateway running? Start it by `weir`, or name another by --http",
-                false => "",
-            };
-            Failure::Failed(format!("{}{hint}", unreached.sentence))
-        })
-    }
-}
-
-/// Nobody has answered.
-pub struct Unreached {
-    pub sentence: String,
-    /// Nobody listens there.
-    is_refused: bool,
-}
-
-/// Sends a request, and reads until the other side closes: the code and the body.
-pub fn ask(
-    address: &Address,
-    tls: Option<ClientTls>,
-    request: &[u8],
-) -> Result<(String, Vec<u8>), Unreached> {
-    let unreached = |error: io::Error| {
-        let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
-        let said = tls.and_then(advice).unwrap_or_else(|| error.to_string());
-        let is_refused = error.kind() == ErrorKind::ConnectionRefused;
-        Unreached { sentence: format!("cannot ask {address}: {said}"), is_refused }
-    };
-    let mut answer = match tls {
-        Some(tls) => exchange_secure(address, tls, request),
-        None => connect(address).and_then(|stream| exchange(stream, request)),
-    }
-    .map_err(unreached)?;
-    let head = answer.windows(4).position(|four| four == b"\r\n\r\n").unwrap_or(answer.len());
-    let code = answer[..head].split(|byte| *byte == b' ').nth(1).unwrap_or_default();
-    let code = String::from_utf8_lossy(code).into_owned();
-    Ok((code, answer.split_off((head + 4).min(answer.len()))))
-}
-
-impl Login {
-    /// The header of RFC 7617, which everybody on the way could read without TLS.
-    fn header(&self, address: &Address, is_secure: bool) -> Result<String, Failure> {
-        let told = self.told(address, is_secure, "http.listen_tls")?;
-        let Some((user, password)) = told else { return Ok(String::new()) };
-        let login = Base64::encode_string(format!("{user}:{password}").as_bytes());
-        Ok(format!("Authorization: Basic {login}\r\n"))
-    }
-}
-
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-fn connect(address: &Address) -> io::Result<TcpStream> {
-    let resolved = address.to_string().to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-    let stream = TcpStream::connect_timeout(&resolved, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    Ok(stream)
-}
-
-fn exchange_secure(address: &Address, tls: ClientTls, request: &[u8]) -> io::Result<Vec<u8>> {
-    let trust = Trust::new(tls).config().map_err(io::Error::other)?;
-    let name = server_name(&address.host).map_err(io::Error::other)?;
-    let tls = ClientConnection::new(trust, name).map_err(io::Error::other)?;
-    exchange(StreamOwned::new(tls, connect(address)?), request)
-}
-
-fn exchange(mut stream: impl Read + Write, request: &[u8]) -> io::Result<Vec<u8>> {
-    /// A status of 10,000 partitions is about 2 MB.
-    const ANSWER_BYTES_MAX: u64 = 64 << 20;
-    stream.write_all(request)?;
-    stream.flush()?;
-    let mut answer = Vec::new();
-    match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
-        // Some end TLS without saying so; the head says how long the body is to be.
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof && !answer.is_empty() => {}
-        read => drop(read?),
-    }
-    Ok(answer)
 }

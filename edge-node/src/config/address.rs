@@ -1,5 +1,5 @@
-//! Addresses as people write them: with the scheme that Kafka's `listeners` have, without a port,
-//! IPv6 in brackets.
+//! Parses `host:port` addresses. The port may be optional, an IPv6 address is in brackets, and a
+//! scheme as in Kafka's `listeners` may come first.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -39,7 +39,7 @@ pub const LISTEN_TLS: Style = Style {
 };
 
 impl Address {
-    /// An error says why it is none.
+    /// Parses an address. The error is a message for the operator.
     pub fn read(text: &str, style: Style) -> Result<Address, String> {
         let text = text.trim();
         let rest = match text.split_once("://") {
@@ -47,27 +47,27 @@ impl Address {
                 let scheme = scheme.to_ascii_lowercase();
                 if !style.schemes.contains(&scheme.as_str()) {
                     let hint = match style.every && LISTEN_TLS.schemes.contains(&scheme.as_str()) {
-                        true => ": TLS has a key of its own, as kafka.listen_tls",
+                        true => ": TLS listeners have separate keys, such as kafka.listen_tls",
                         false => "",
                     };
-                    return Err(format!("{scheme}:// is not spoken here{hint}"));
+                    return Err(format!("{scheme}:// is not supported here{hint}"));
                 }
                 rest.strip_suffix('/').unwrap_or(rest)
             }
             None => text,
         };
         if rest.contains(',') {
-            return Err("one address is wanted, and this is a list".into());
+            return Err("expected one address, not a list".into());
         }
         let (host, port) = split(rest)?;
         let port = match port {
-            Some(port) => port.parse().map_err(|_| format!("{port:?} is no port"))?,
+            Some(port) => port.parse().map_err(|_| format!("{port:?} is not a valid port"))?,
             None => style.port.ok_or("the port is missing")?,
         };
         let host = if style.every && matches!(host, "" | "*") { "0.0.0.0" } else { host };
         check_host(host, style.every)?;
         if port == 0 && !style.every {
-            return Err("nobody can connect to port 0".into());
+            return Err("clients cannot connect to port 0".into());
         }
         Ok(Address { host: host.into(), port })
     }
@@ -77,18 +77,18 @@ impl Address {
 fn split(text: &str) -> Result<(&str, Option<&str>), String> {
     if let Some((host, rest)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         if !host.contains(':') {
-            return Err("brackets are for IPv6".into());
+            return Err("brackets are only for IPv6 addresses".into());
         }
         return match rest.strip_prefix(':') {
             Some(port) => Ok((host, Some(port))),
             None if rest.is_empty() => Ok((host, None)),
-            None => Err("a port comes after a colon".into()),
+            None => Err("expected a colon before the port".into()),
         };
     }
     match text.matches(':').count() {
         0 => Ok((text, None)),
         1 => Ok(text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port)))),
-        _ => Err("IPv6 stands in brackets, as in [fd00::7]:9092".into()),
+        _ => Err("an IPv6 address must be in brackets, as in [fd00::7]:9092".into()),
     }
 }
 
@@ -96,15 +96,15 @@ fn check_host(host: &str, every: bool) -> Result<(), String> {
     // A zone, as in fe80::1%eth0, is this machine's own name for a network.
     let address = host.split_once('%').map_or(host, |(address, _)| address);
     if host.contains(':') && address.parse::<Ipv6Addr>().is_err() {
-        return Err(format!("{host:?} is no IPv6 address"));
+        return Err(format!("{host:?} is not a valid IPv6 address"));
     }
     if !every && (host == "0.0.0.0" || address.parse() == Ok(Ipv6Addr::UNSPECIFIED)) {
-        return Err("nobody can connect to that: it stands for every address".into());
+        return Err("clients cannot connect to a wildcard address".into());
     }
     let legal = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
     match host {
         "" => Err("the host is missing".into()),
-        _ if !host.chars().all(legal) => Err(format!("{host:?} is no host name")),
+        _ if !host.chars().all(legal) => Err(format!("{host:?} is not a valid host name")),
         _ => Ok(()),
     }
 }
@@ -141,18 +141,18 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_connect_to_is_refused_with_the_reason() {
+    fn an_unusable_address_is_rejected_with_the_reason() {
         for (text, why) in [
-            ("SSL://gw1:9092", "ssl:// is not spoken here"),
-            ("0.0.0.0:9092", "stands for every address"),
-            ("[::]:9092", "stands for every address"),
+            ("SSL://gw1:9092", "ssl:// is not supported here"),
+            ("0.0.0.0:9092", "wildcard address"),
+            ("[::]:9092", "wildcard address"),
             ("gw1.local, gw1:9092", "a list"),
             ("fd00::7:9092", "in brackets"),
-            ("[gw1]:9092", "brackets are for IPv6"),
-            ("gw1 local:9092", "no host name"),
-            ("gw1/path:9092", "no host name"),
+            ("[gw1]:9092", "only for IPv6"),
+            ("gw1 local:9092", "not a valid host name"),
+            ("gw1/path:9092", "not a valid host name"),
             ("gw1:0", "port 0"),
-            ("gw1:99999", "no port"),
+            ("gw1:99999", "not a valid port"),
             (":9092", "the host is missing"),
             ("", "the host is missing"),
         ] {
@@ -162,6 +162,6 @@ mod tests {
         assert!(Address::read("gw1", LISTEN).unwrap_err().contains("port is missing"));
         assert!(Address::read("SSL://:9094", LISTEN).unwrap_err().contains("kafka.listen_tls"));
         assert_eq!(Address::read("SSL://:9094", LISTEN_TLS).unwrap().to_string(), "0.0.0.0:9094");
-        assert!(Address::read("http://:8443", LISTEN_TLS).unwrap_err().contains("not spoken"));
+        assert!(Address::read("http://:8443", LISTEN_TLS).unwrap_err().contains("not supported"));
     }
 }

@@ -1,4 +1,4 @@
-//! Reads what belongs to the bridge: `[mqtt]` with its lists of sections, and `[[mirror]]`.
+//! Reads the bridge's settings: `[mqtt]` with its rules, sources and downlinks, and `[[mirror]]`.
 
 use super::address::{Address, KAFKA, LISTEN, Style};
 use super::login;
@@ -45,12 +45,13 @@ pub fn mqtt(mut section: Section) -> bridge::Mqtt {
     if let Some(topic) = section.string("default_topic") {
         mqtt.default_topic = topic;
     }
+    // Rules, sources and downlinks are checked one by one, so that each error has its own line.
+    if let Err(message) = mqtt.check() {
+        section.fail(&message);
+    }
     mqtt.rule = section.sections("rule").into_iter().map(mqtt_rule).collect();
     mqtt.source = section.sections("source").into_iter().map(mqtt_source).collect();
     mqtt.downlink = section.sections("downlink").into_iter().map(mqtt_downlink).collect();
-    if let Err(sentence) = mqtt.check() {
-        section.fail(&sentence);
-    }
     section.finish();
     mqtt
 }
@@ -71,6 +72,7 @@ fn mqtt_rule(mut section: Section) -> bridge::Rule {
     if let Some(partitions) = section.integer("partitions", 1..=1_000) {
         rule.partitions = partitions as u32;
     }
+    section.check(rule.check());
     section.finish();
     rule
 }
@@ -89,6 +91,7 @@ fn mqtt_downlink(mut section: Section) -> bridge::Downlink {
         downlink.qos = qos as u8;
     }
     downlink.retain = section.boolean("retain").unwrap_or(false);
+    section.check(downlink.check());
     section.finish();
     downlink
 }
@@ -117,7 +120,7 @@ fn mqtt_source(mut section: Section) -> bridge::Source {
     source.publish = section.strings("publish").unwrap_or_default();
     source.topics = section.strings("topics").unwrap_or_default();
     if source.filters.is_empty() && source.publish.is_empty() && source.topics.is_empty() {
-        section.fail("needs filters, such as [\"zigbee2mqtt/#\"], or publish, or topics");
+        section.fail("needs filters, such as [\"zigbee2mqtt/#\"], or else publish or topics");
     }
     source.prefix = section.string("prefix").unwrap_or_default();
     source.remote_prefix = section.string("remote_prefix").unwrap_or_default();
@@ -138,6 +141,7 @@ fn mqtt_source(mut section: Section) -> bridge::Source {
     source.client_id = section.string("client_id").unwrap_or_default();
     source.username = section.string("username").unwrap_or_default();
     source.password_file = section.string("password_file").unwrap_or_default();
+    section.check(source.check());
     section.finish();
     source
 }
@@ -156,7 +160,7 @@ pub fn route(mut section: Section) -> Route {
         let style = if has_tls { KAFKA_TLS } else { KAFKA };
         match Address::read(text, style) {
             Ok(address) => route.bootstrap.push(address.to_string()),
-            Err(why) => section.fail(&format!("bootstrap: \"{text}\" is no address: {why}")),
+            Err(why) => section.fail(&format!("bootstrap: \"{text}\" is invalid: {why}")),
         }
     }
     let has_tls = section.boolean("tls").unwrap_or(has_tls);

@@ -37,48 +37,50 @@ const VOTERS: [usize; 4] = [0, 1, 3, 5];
 
 const VOTER: &str = "\"ID@HOST:PORT\", as in \"1@gw1.local:9093\"";
 
-/// `node.roles`; `None` when nobody says.
+/// Reads `node.roles`, if it is set.
 pub fn roles(section: &mut Section) -> Option<Roles> {
     let named = section.strings("roles")?;
     let has = |role: &str| named.iter().any(|named| named == role);
     let known = named.iter().all(|role| role == "broker" || role == "voter");
     if !known || named.is_empty() {
         section.fail(
-            "roles are \"broker\" (holds partitions) and \"voter\" (elects the controller): \
-             [\"voter\"] is a witness, [\"broker\"] an observer",
+            "roles must contain \"broker\" (stores partitions), \"voter\" (elects the controller) \
+             or both: [\"voter\"] is a witness, and [\"broker\"] is an observer",
         );
     }
     Some(Roles { broker: has("broker"), voter: has("voter") })
 }
 
-/// The roles that hold, and the cluster.
+/// Returns the effective roles and the cluster settings.
 pub fn cluster(
     mut section: Section,
     mut peer: Section,
     id: i32,
-    said: Option<Roles>,
+    configured: Option<Roles>,
 ) -> (Roles, Cluster) {
     let voters = voters(&mut section);
     let secret_file = section.string("secret_file").filter(|path| !path.is_empty());
     let named = voters.is_empty() || voters.contains_key(&id);
-    let roles = said.unwrap_or(Roles { broker: true, voter: named });
+    let roles = configured.unwrap_or(Roles { broker: true, voter: named });
     if roles.voter && !named {
         section.fail(&format!(
-            "voters does not name this gateway, {id}: add it, or leave \"voter\" out of node.roles \
-             to join as an observer"
+            "voters does not include this gateway (node {id}): add it, or remove \"voter\" from \
+             node.roles to join as an observer"
         ));
     }
     if !roles.voter && voters.contains_key(&id) {
-        section.fail(&format!("voters names this gateway, {id}: its node.roles need \"voter\""));
+        section.fail(&format!(
+            "voters includes this gateway (node {id}): add \"voter\" to node.roles"
+        ));
     }
     if !roles.voter && voters.is_empty() {
-        section.fail("an observer needs voters: the gateways that it joins");
+        section.fail("an observer needs voters, the gateways of the site that it joins");
     }
     if secret_file.is_none() && voters.keys().any(|voter| *voter != id) {
-        section.fail("voters names other gateways: they need a secret_file, the same on each");
+        section.fail("voters includes other gateways, so all of them need the same secret_file");
     }
     if !roles.broker && secret_file.is_none() {
-        section.fail("a witness is nothing by itself: it needs voters and a secret_file");
+        section.fail("a witness cannot run on its own: it needs voters and a secret_file");
     }
     section.finish();
     let default = Address { host: "0.0.0.0".into(), port: 9093 };
@@ -95,7 +97,7 @@ fn voters(section: &mut Section) -> BTreeMap<i32, Address> {
     for text in texts.iter().flat_map(|text| text.split(',')) {
         let parsed = text.split_once('@').ok_or(String::new()).and_then(|(id, address)| {
             let id = id.trim().parse::<i32>().ok().filter(|id| *id >= 0);
-            let id = id.ok_or_else(|| format!(": {id:?} is no id"))?;
+            let id = id.ok_or_else(|| format!(": {id:?} is not a valid node id"))?;
             let address = Address::read(address, Style { port: Some(9093), ..KAFKA });
             Ok((id, address.map_err(|why| format!(": {why}"))?))
         });
@@ -107,13 +109,13 @@ fn voters(section: &mut Section) -> BTreeMap<i32, Address> {
             }
         };
         if voters.insert(id, address).is_some() {
-            section.fail(&format!("voters names gateway {id} twice"));
+            section.fail(&format!("voters lists gateway {id} twice"));
         }
     }
     if !VOTERS.contains(&voters.len()) {
         section.fail(&format!(
-            "{} voters: a cluster has 1, 3 or 5, of which a minority may fail. For two gateways \
-             add a witness, node.roles = [\"voter\"]",
+            "voters must list 1, 3 or 5 gateways, not {}, so that a majority survives a failure. \
+             With two gateways, add a witness (node.roles = [\"voter\"])",
             voters.len()
         ));
     }

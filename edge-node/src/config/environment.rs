@@ -1,7 +1,7 @@
 //! Settings from the environment: `WEIR_KAFKA_LISTEN` is `kafka.listen`.
 //!
-//! Shells, systemd and compose files have names without dots, so `_` stands for the dots of Kafka's
-//! topic configs, and around the numbers of lists: `WEIR_TOPIC_DEFAULTS_RETENTION_MS`,
+//! Shells, systemd and Compose do not allow dots in variable names, so `_` also replaces the dots
+//! in topic configs and around list indexes: `WEIR_TOPIC_DEFAULTS_RETENTION_MS`,
 //! `WEIR_MIRROR_0_PREFIX`, `WEIR_MQTT_RULE_0_FILTER`.
 
 use super::tree::{self, Source, Table};
@@ -50,10 +50,7 @@ pub fn set_all(
         tree::set(values, &key, text.trim(), Source::Environment(name))?;
     }
     if !services.is_empty() {
-        info!(
-            "ignored these variables, which Kubernetes or Docker sets for services: {}",
-            services.join(", ")
-        );
+        info!("ignoring service variables set by Kubernetes or Docker: {}", services.join(", "));
     }
     Ok(())
 }

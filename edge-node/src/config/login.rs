@@ -4,7 +4,7 @@
 //! gateway starts without them, and goes on when somebody exchanges them.
 
 use super::section::Section;
-use weir_bridge::client::{Aws, OAuth, Sasl, Secret, Url, region_of};
+use weir_bridge::client::{Aws, OAuth, Sasl, Secret, region_of};
 use weir_bridge::tls::client::ClientTls;
 use weir_core::auth::scram::Mechanism;
 
@@ -87,7 +87,8 @@ fn oauth(section: &mut Section) -> Option<OAuth> {
         pair.map(|(name, value)| (name.to_string(), value.to_string()))
     });
     let extensions = extensions.collect();
-    let url = Url::read(&url?).map_err(|why| section.fail(&format!("oauth_url: {why}"))).ok()?;
+    let url =
+        OAuth::parse_url(&url?).map_err(|why| section.fail(&format!("oauth_url: {why}"))).ok()?;
     let (client_id, client_secret) = (String::new(), Secret::Text("".into()));
     Some(OAuth { url, client_id, client_secret, scope, extensions, ca })
 }

@@ -45,7 +45,7 @@ fn loaded(flag: &str) -> Result<String, String> {
 /// The keys of a section, taken from the error message for an unknown key.
 fn keys_of(section: &str) -> Vec<String> {
     let error = loaded(&flag(&format!("{section}.zzzzzzzzzzzzzzzzzzzzzzzz"), "1")).unwrap_err();
-    let (_, keys) = error.split_once("; there are ").unwrap_or_else(|| panic!("{error}"));
+    let (_, keys) = error.split_once("; valid keys are ").unwrap_or_else(|| panic!("{error}"));
     let line = keys.lines().next().unwrap();
     line.split(", ").map(|key| key.replace("[0]", "")).collect()
 }

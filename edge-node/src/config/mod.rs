@@ -1,8 +1,9 @@
-//! The configuration: `weir.toml`, then the environment, then `--set`. Everything has a default.
+//! Loads the configuration from `weir.toml`, the environment and `--set`, in that order.
 
 mod address;
 mod bridge;
 mod cluster;
+mod connect;
 mod environment;
 mod login;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod tests;
 
 pub use address::{Address, Style};
 pub use cluster::{Cluster, Roles};
+pub use connect::Connect;
 pub use security::{Auth, Tls};
 
 use crate::text::units;
@@ -77,13 +79,6 @@ pub struct Http {
     pub host_names: Vec<String>,
 }
 
-/// The REST interface of a Kafka Connect cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Connect {
-    pub address: Address,
-    pub is_secure: bool,
-}
-
 #[derive(Clone, Debug)]
 pub struct Flash {
     /// A file or a block device; `None` is `flash.log` in the data folder.
@@ -121,7 +116,7 @@ impl Config {
     }
 }
 
-/// Reads the configuration; an error is everything that is wrong, a line each.
+/// Reads the configuration. The error lists every problem, one per line.
 pub fn load(
     file: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
@@ -140,7 +135,7 @@ pub fn load(
     environment::set_all(&mut values, environment)?;
     for flag in flags {
         let Some((key, text)) = flag.split_once('=') else {
-            return Err(format!("--set {flag}: write it as KEY=VALUE, as in kafka.listen=:9092"));
+            return Err(format!("--set {flag}: expected KEY=VALUE, such as kafka.listen=:9092"));
         };
         let source = Source::Flag(key.to_string());
         tree::set(&mut values, key.trim(), text.trim(), source)?;
@@ -151,9 +146,9 @@ pub fn load(
 fn read(values: Table) -> Result<Config, String> {
     let errors = Errors::default();
     let mut root = Section::root(values, errors.clone());
-    let (mut node, said) = node(root.section("node"));
+    let (mut node, configured) = node(root.section("node"));
     let (roles, cluster) =
-        cluster::cluster(root.section("cluster"), root.section("peer"), node.id, said);
+        cluster::cluster(root.section("cluster"), root.section("peer"), node.id, configured);
     node.roles = roles;
     let config = Config {
         node,
@@ -162,7 +157,7 @@ fn read(values: Table) -> Result<Config, String> {
         mqtt: bridge::mqtt(root.section("mqtt")),
         mirrors: root.sections("mirror").into_iter().map(bridge::route).collect(),
         http: http(root.section("http")),
-        connect: connect(root.section("connect")),
+        connect: connect::connect(root.section("connect")),
         tls: security::tls(root.section("tls")),
         auth: security::auth(root.section("auth")),
         flash: flash(root.section("flash")),
@@ -171,7 +166,7 @@ fn read(values: Table) -> Result<Config, String> {
     root.finish();
     let bridges = !config.mirrors.is_empty() || !config.mqtt.source.is_empty();
     if bridges && !config.node.roles.broker {
-        let sentence = "a witness has no records to mirror and takes none from MQTT: leave out \
+        let sentence = "a witness stores no records, so it cannot run mirrors or sources: remove \
                         [[mirror]] and [[mqtt.source]], or add \"broker\" to node.roles";
         errors.borrow_mut().push(sentence.into());
     }
@@ -189,24 +184,24 @@ fn topic_config(name: &str, value: &str) -> Result<(), String> {
     configs::validate(name, value)
 }
 
-/// How many days the scrub takes to read everything once, when nobody says.
+/// The default time for one pass of the scrub, in days.
 const SCRUB_DAYS: f64 = 7.0;
-/// Each acknowledgement may come so much later.
+/// The longest flush window, which delays every acknowledgement.
 const FLUSH_WINDOW_MAX: Duration = Duration::from_secs(1);
-/// How long a card should last when nobody says.
+/// The default target lifetime of a card, in years.
 const CARD_YEARS: f64 = 10.0;
 /// A commit programs a flash page of 16 KiB at least; one a second for a year.
 const TERABYTES_OF_A_YEAR_OF_COMMITS: f64 = 0.52;
 
-/// The roles are as they were said: what holds depends on the cluster.
+/// Also returns the configured roles. The effective roles depend on `[cluster]`.
 fn node(mut section: Section) -> (Node, Option<Roles>) {
     let id = section.integer("id", 0..=i64::from(i32::MAX)).unwrap_or(1) as i32;
     let data = section.string("data").unwrap_or_else(|| "weir-data".into());
     let rack = section.string("rack");
-    let said = cluster::roles(&mut section);
+    let configured = cluster::roles(&mut section);
     section.finish();
     let roles = Roles { broker: true, voter: true };
-    (Node { id, data: data.into(), roles, rack }, said)
+    (Node { id, data: data.into(), roles, rack }, configured)
 }
 
 fn kafka(mut section: Section) -> Kafka {
@@ -241,17 +236,6 @@ fn http(mut section: Section) -> Http {
     Http { listen, listen_tls, host_names }
 }
 
-fn connect(mut section: Section) -> Option<Connect> {
-    let worker = Style { schemes: &["http", "https"], port: Some(8083), every: false };
-    let read = |text: &str| {
-        let is_secure = text.trim().to_ascii_lowercase().starts_with("https:");
-        Some(Connect { address: Address::read(text, worker).ok()?, is_secure })
-    };
-    let connect = section.text("url", "the address of a worker, as http://connect:8083", read);
-    section.finish();
-    connect
-}
-
 fn flash(mut section: Section) -> Flash {
     let path = section.string("path").filter(|path| !path.is_empty()).map(PathBuf::from);
     let bytes = section.bytes("bytes", 16 << 20..=u64::MAX);
@@ -283,21 +267,20 @@ fn card(section: &mut Section, flushes: Flushes) -> Option<Card> {
     let tbw = section.float("card_tbw", 0.1..=1e6);
     let years = section.float("card_years", 0.1..=100.0);
     if tbw.is_none() && years.is_some() {
-        section.fail("card_years needs card_tbw, the endurance that the card's maker states");
+        section.fail("card_years needs card_tbw, the card's rated endurance in terabytes written");
     }
     let years = years.unwrap_or(CARD_YEARS);
     let tbw = tbw?;
     if flushes != Flushes::ByMedium {
-        section.fail(
-            "card_tbw sets the flush cap, and flushes_per_second would, too: leave one of them out",
-        );
+        section
+            .fail("card_tbw and flushes_per_second both limit the flush rate: remove one of them");
     }
     let least = years * TERABYTES_OF_A_YEAR_OF_COMMITS;
     if tbw < least {
         section.fail(&format!(
-            "card_tbw {tbw} in {years} years is not enough for one commit a second, which programs \
-             {TERABYTES_OF_A_YEAR_OF_COMMITS} TB a year: state at least {least:.1}, or at most \
-             {:.1} card_years",
+            "card_tbw {tbw} is too low to last {years} years at one commit per second, which \
+             writes {TERABYTES_OF_A_YEAR_OF_COMMITS} TB a year: use a card rated for at least \
+             {least:.1} TB, or set at most {:.1} card_years",
             tbw / TERABYTES_OF_A_YEAR_OF_COMMITS
         ));
     }

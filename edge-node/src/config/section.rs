@@ -1,17 +1,17 @@
-//! Reads one section: each getter names a known key, checks its value, and what no getter asked for
-//! is an error that names the nearest known key.
+//! Reads one section of the configuration. Each getter declares a key and validates its value. Any
+//! key that is left over is an error, which suggests the closest valid key.
 
 use super::address::{Address, Style};
 use super::tree::{Kind, Source, Table, Value, reparse};
 use crate::text::units;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Everything that is wrong, so that one run shows all of it.
+/// All errors so far, so that one run reports every problem.
 pub type Errors = Rc<RefCell<Vec<String>>>;
 
 pub struct Section {
@@ -21,12 +21,20 @@ pub struct Section {
     source: Option<Source>,
     values: Table,
     known: Vec<&'static str>,
+    /// Where each key that has been read was set.
+    sources: BTreeMap<&'static str, Source>,
+    has_errors: Cell<bool>,
     errors: Errors,
 }
 
 impl Section {
     pub fn root(values: Table, errors: Errors) -> Section {
-        Section { path: String::new(), source: None, values, known: Vec::new(), errors }
+        Section::new(String::new(), None, values, errors)
+    }
+
+    fn new(path: String, source: Option<Source>, values: Table, errors: Errors) -> Section {
+        let (known, sources, has_errors) = Default::default();
+        Section { path, source, values, known, sources, has_errors, errors }
     }
 
     fn path_of(&self, key: &str) -> String {
@@ -35,20 +43,41 @@ impl Section {
 
     fn take(&mut self, key: &'static str) -> Option<Value> {
         self.known.push(key);
-        self.values.remove(key)
+        let value = self.values.remove(key)?;
+        self.sources.insert(key, value.source.clone());
+        Some(value)
     }
 
-    /// Says what is wrong with a value.
+    /// Reports an invalid value.
     fn wrong(&self, key: &str, source: &Source, expected: &str, found: &str) {
         let path = self.path_of(key);
         let error = format!("{source}: {path} must be {expected}, not {found}");
-        self.errors.borrow_mut().push(error);
+        self.report(error);
     }
 
-    /// Says what is wrong with the section as a whole.
-    pub fn fail(&self, sentence: &str) {
-        let at = self.source.as_ref().map_or(String::new(), |source| format!("{source}: "));
-        self.errors.borrow_mut().push(format!("{at}{}: {sentence}", self.path));
+    /// Reports a problem in this section.
+    ///
+    /// If the message, or a part of it after a colon, starts with a key that is set here, the error
+    /// points to that key's line. Otherwise it points to the start of the section.
+    pub fn fail(&self, message: &str) {
+        let subjects = message.split(": ").filter_map(|part| part.split(' ').next());
+        let mut keys = subjects.filter_map(|subject| subject.rsplit('.').next());
+        let source = keys.find_map(|key| self.sources.get(key)).or(self.source.as_ref());
+        let at = source.map_or(String::new(), |source| format!("{source}: "));
+        self.report(format!("{at}{}: {message}", self.path));
+    }
+
+    /// Reports the result of validating the section as a whole, unless the section has an error
+    /// already: the default that replaced an invalid value would cause misleading errors.
+    pub fn check(&self, result: Result<(), String>) {
+        if let (Err(message), false) = (result, self.has_errors.get()) {
+            self.fail(&message);
+        }
+    }
+
+    fn report(&self, error: String) {
+        self.has_errors.set(true);
+        self.errors.borrow_mut().push(error);
     }
 
     fn parsed<T>(
@@ -88,12 +117,14 @@ impl Section {
     }
 
     pub fn address(&mut self, key: &'static str, style: Style) -> Option<Address> {
-        self.explained(key, "an address as \"host:port\"", |text| Address::read(text, style))
+        self.explained(key, "an address in the form \"host:port\"", |text| {
+            Address::read(text, style)
+        })
     }
 
     /// Where something is listened to; `Some(None)` when it is switched off.
     pub fn address_or_off(&mut self, key: &'static str, style: Style) -> Option<Option<Address>> {
-        let expected = "an address as \"host:port\", or \"off\"";
+        let expected = "an address in the form \"host:port\", or \"off\"";
         self.explained(key, expected, |text| match text {
             "off" | "" => Ok(None),
             text => Address::read(text, style).map(Some),
@@ -176,7 +207,7 @@ impl Section {
         key: &'static str,
         range: RangeInclusive<Duration>,
     ) -> Option<u64> {
-        let expected = format!("milliseconds from 0 to {}", range.end().as_millis());
+        let expected = format!("a number of milliseconds from 0 to {}", range.end().as_millis());
         self.parsed(key, &expected, |text| {
             let bare = text.parse().ok().map(Duration::from_millis);
             let duration = bare.or_else(|| units::parse_duration(text))?;
@@ -223,7 +254,7 @@ impl Section {
                 Table::new()
             }
         };
-        Section { path, source, values, known: Vec::new(), errors: self.errors.clone() }
+        Section::new(path, source, values, self.errors.clone())
     }
 
     /// A list of sections, as in `[[mirror]]`.
@@ -241,13 +272,10 @@ impl Section {
         let mut sections = Vec::new();
         for (index, item) in items.into_iter().enumerate() {
             match item.kind {
-                Kind::Table(values) => sections.push(Section {
-                    path: format!("{path}[{index}]"),
-                    source: Some(item.source),
-                    values,
-                    known: Vec::new(),
-                    errors: self.errors.clone(),
-                }),
+                Kind::Table(values) => {
+                    let (path, errors) = (format!("{path}[{index}]"), self.errors.clone());
+                    sections.push(Section::new(path, Some(item.source), values, errors));
+                }
                 other => self.wrong(key, &item.source, &expected, other.name()),
             }
         }
@@ -269,7 +297,7 @@ impl Section {
                 Kind::Boolean(value) => value.to_string(),
                 other => {
                     let hint = format!(
-                        "{} (Kafka's names have dots: write \"{key}...\" in quotes)",
+                        "{} (a key with dots needs quotes: write \"{key}...\")",
                         other.name()
                     );
                     self.wrong(&key, &source, "a string or a number", &hint);
@@ -285,7 +313,7 @@ impl Section {
         strings
     }
 
-    /// What is left is not known.
+    /// Reports the keys that no getter has read as unknown.
     pub fn finish(self) {
         for (key, value) in &self.values {
             let path = self.path_of(key);
@@ -297,14 +325,14 @@ impl Section {
     }
 }
 
-/// `; did you mean "..."?`, or all there are when none is near.
+/// `; did you mean "..."?`, or all valid keys if none is close.
 pub fn nearest(key: &str, known: &[String]) -> String {
     let near = known.iter().min_by_key(|known| strsim::damerau_levenshtein(key, known));
     match near {
         Some(near) if strsim::jaro_winkler(key, near) > 0.85 => {
             format!("; did you mean \"{near}\"?")
         }
-        Some(_) => format!("; there are {}", known.join(", ")),
+        Some(_) => format!("; valid keys are {}", known.join(", ")),
         None => String::new(),
     }
 }

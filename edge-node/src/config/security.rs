@@ -1,4 +1,4 @@
-//! Reads the security settings: `[tls]`, `[auth]`, and the listeners that speak TLS.
+//! Reads the security settings: `[tls]`, `[auth]`, and the TLS listeners.
 
 use super::address::{Address, LISTEN_TLS};
 use super::section::Section;
@@ -41,10 +41,10 @@ pub fn tls(mut section: Section) -> Tls {
         crl: section.path("crl"),
     };
     if tls.key.is_some() && tls.certificate.is_none() {
-        section.fail("a key needs its certificate: add certificate = \"FILE\"");
+        section.fail("key needs a certificate: add certificate = \"FILE\"");
     }
     if tls.crl.is_some() && tls.client_ca.is_none() {
-        section.fail("crl revokes clients' certificates: it needs client_ca, the CA of those");
+        section.fail("crl lists revoked client certificates, so it needs client_ca");
     }
     section.finish();
     tls
@@ -76,7 +76,7 @@ pub fn listen_tls(
     };
     if plain.1.filter(is_taken).is_some() {
         section.fail(&format!(
-            "{key} and {} cannot share port {}: TLS needs a port of its own",
+            "{key} and {} cannot share port {}: TLS needs a separate port",
             plain.0, address.port
         ));
     }

@@ -1,4 +1,4 @@
-//! What is read, and what an operator is told when it cannot be.
+//! Tests of valid configurations, and of the messages for invalid ones.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -148,27 +148,24 @@ fn a_wrong_value_is_named_with_what_it_should_be() {
         ("[mqtt\n", "weir.toml:1:"),
         ("[[mqtt.rule]]\ntopic = \"x\"", "weir.toml:1: mqtt.rule[0]: needs a filter"),
         ("[[mqtt.downlink]]\ntopic = \"x\"", "mqtt.downlink[0]: needs an MQTT topic in \"to\""),
-        (
-            "[[mqtt.downlink]]\ntopic = \"x\"\nto = \"a/#\"",
-            "number 1 (topic \"x\"): to: \"a/#\" holds",
-        ),
+        ("[[mqtt.downlink]]\ntopic = \"x\"\nto = \"a/#\"", "weir.toml:3: mqtt.downlink[0]: to"),
         ("[[mirror]]\nname=\"a\"\nbootstrap=[\"x:1\"]\ntopics=[\"(\"]", "topics"),
-        ("[cluster]\nvoters = [\"1@a:1\", \"2@b:1\"]", "2 voters: a cluster has 1, 3 or 5"),
-        ("[cluster]\nvoters = [\"1@a:1\", \"1@b:1\"]", "names gateway 1 twice"),
+        ("[cluster]\nvoters = [\"1@a:1\", \"2@b:1\"]", "must list 1, 3 or 5 gateways, not 2"),
+        ("[cluster]\nvoters = [\"1@a:1\", \"1@b:1\"]", "lists gateway 1 twice"),
         ("[cluster]\nvoters = [\"gw1:9093\"]", "not \"gw1:9093\""),
-        ("[cluster]\nvoters = [\"2@a:1\"]", "need a secret_file"),
-        ("[node]\nroles = [\"voter\"]", "a witness is nothing by itself"),
-        ("[tls]\nkey = \"k\"", "weir.toml:1: tls: a key needs its certificate"),
+        ("[cluster]\nvoters = [\"2@a:1\"]", "need the same secret_file"),
+        ("[node]\nroles = [\"voter\"]", "a witness cannot run on its own"),
+        ("[tls]\nkey = \"k\"", "weir.toml:2: tls: key needs a certificate"),
         ("[tls]\ncrl = \"c\"", "it needs client_ca"),
         ("[auth]\nanonymous = \"no\"", "auth.anonymous must be true or false"),
         ("[kafka]\nlisten_tls = \":9092\"", "listen_tls and listen cannot share port 9092"),
-        ("[http]\nlisten = \"SSL://:8443\"", "TLS has a key of its own"),
-        ("[mqtt]\nlisten_tls = \"mqtt://:8883\"", "mqtt:// is not spoken here"),
+        ("[http]\nlisten = \"SSL://:8443\"", "TLS listeners have separate keys"),
+        ("[mqtt]\nlisten_tls = \"mqtt://:8883\"", "mqtt:// is not supported here"),
         ("[node]\nroles = [\"king\"]", "[\"voter\"] is a witness"),
         ("[node]\nroles = [\"broker\"]", "an observer needs voters"),
         (
             "[node]\nroles = [\"voter\"]\n[cluster]\nvoters = [\"2@a:1\"]\nsecret_file = \"s\"",
-            "voters does not name this gateway, 1",
+            "voters does not include this gateway (node 1)",
         ),
     ] {
         let error = wrong(toml, &[]);
@@ -176,6 +173,51 @@ fn a_wrong_value_is_named_with_what_it_should_be() {
     }
     let two = wrong("[node]\nid = -1\n[kafka]\nlisten = 3\n", &[]);
     assert_eq!(two.lines().count(), 2, "{two}");
+}
+
+#[test]
+fn an_error_names_the_line_of_its_key_or_of_its_own_section() {
+    let rule = "[mqtt]\n[[mqtt.rule]]\nfilter = \"a\"\ntopic = \"a\"\n[[mqtt.rule]]\n";
+    let source = "[mqtt]\n[[mqtt.source]]\nname = \"s\"\nurl = \"mqtt://a\"\n";
+    let mirror = "[[mirror]]\nname = \"m\"\nbootstrap = [\"a:1\"]\ntopics = [\"t\"]\n";
+    for (start, rest, lines) in [
+        (rule, "filter = \"p/{pump}\"\ntopic = \"t\"\nkey = \"{pmp}\"", 8..=8),
+        (rule, "filter = \"a/#/b\"\ntopic = \"t\"", 5..=6),
+        (rule, "topic = \"t-{pump}\"", 5..=5),
+        (source, "filters = [\"#\"]\nkeep_alive = 2", 6..=6),
+        (source, "filters = [\"a/#/b\"]", 2..=5),
+        (mirror, "prefix = \"a b\"", 5..=5),
+        ("[mqtt]\n\n", "default_topic = \"a b\"", 3..=3),
+        ("[cluster]\n\n", "voters = [\"gw1\"]", 3..=3),
+    ] {
+        let error = wrong(&format!("{start}{rest}"), &[]);
+        let line: usize = error.split(':').nth(1).unwrap().parse().unwrap();
+        assert!(lines.contains(&line) && error.lines().count() == 1, "{rest}\n{error}");
+    }
+    let both = "[[mqtt.rule]]\nfilter = \"a\"\ntopic = \"{b}\"\n".repeat(2);
+    assert_eq!(wrong(&both, &[]).lines().count(), 2);
+}
+
+#[test]
+fn connect_url_may_have_a_login_and_a_path_and_its_password_is_never_shown() {
+    for (url, server) in [
+        ("worker", "worker:8083"),
+        ("https://worker", "worker:8083 (or :443)"),
+        ("https://me:hush@proxy/connect/", "proxy:443/connect"),
+    ] {
+        let config = check("", &[], &[&format!("connect.url={url}")]).unwrap();
+        assert!(!format!("{config:?}").contains("hush"));
+        assert_eq!(config.connect.unwrap().url.server(), server);
+    }
+    for (toml, expected) in [
+        ("url = \"http://me:hush@a:b\"", "weir.toml:2: connect: url must be"),
+        ("url = \"a\"\nusername = \"me\"", "needs password_file"),
+        ("url = \"me:hush@a\"\nusername = \"me\"\npassword_file = \"f\"", "conflicts"),
+        ("url = \"http://a\"\nca = \"f\"", "TLS"),
+    ] {
+        let error = wrong(&format!("[connect]\n{toml}"), &[]);
+        assert!(error.contains(expected) && !error.contains("hush"), "{error}");
+    }
 }
 
 #[test]
@@ -207,7 +249,7 @@ fn a_card_that_cannot_be_kept_is_explained() {
         ("card_tbw = -3", &["card_tbw", "0.1"]),
         ("card_tbw = \"a lot\"", &["card_tbw", "a number"]),
         ("card_tbw = 2\ncard_years = 20", &["10.4", "3.8 card_years"]),
-        ("card_tbw = 30\nflushes_per_second = 5", &["flushes_per_second", "leave one"]),
+        ("card_tbw = 30\nflushes_per_second = 5", &["flushes_per_second", "remove one"]),
     ] {
         let said = wrong(&format!("[flash]\n{toml}\n"), &[]);
         for word in words {

@@ -1,4 +1,4 @@
-//! Settings as they were written, each with where it was: a file's line, the environment, a flag.
+//! Raw settings, each with its source: a line of a file, an environment variable or a flag.
 //!
 //! Later sources replace earlier ones: file, then environment, then `--set`.
 
@@ -51,7 +51,7 @@ impl Kind {
         match self {
             Kind::Raw(_) | Kind::String(_) => "a string",
             Kind::Integer(_) => "a number",
-            Kind::Float(_) => "a number with a fraction",
+            Kind::Float(_) => "a decimal number",
             Kind::Boolean(_) => "true or false",
             Kind::Array(_) => "a list",
             Kind::Table(_) => "a section",
@@ -167,10 +167,10 @@ fn set_inside(section: &mut Value, key: &str, text: &str, source: Source) -> Res
             set_inside(&mut items[index], rest, text, source)
         }
         (Kind::Array(items), _) => Err(format!(
-            "{source}: a list needs a number of 0 to {} after its name, and then a key",
+            "{source}: a list's name must be followed by an index from 0 to {} and a key",
             items.len()
         )),
-        (_, _) => Err(format!("{source}: {key} is inside of something that is no section")),
+        (_, _) => Err(format!("{source}: cannot set {key}, because its parent is not a section")),
     }
 }
 

@@ -1,10 +1,13 @@
-//! Moments as people write them: how long ago, or a date and time in UTC.
+//! Parses and formats timestamps: a duration before now, or a date and time in UTC.
 
 use crate::text::units::parse_duration;
+use jiff::Timestamp;
+use jiff::civil::{Date, Time};
+use jiff::tz::Offset;
 use std::time::{SystemTime, UNIX_EPOCH};
-use weir_bridge::calendar;
 
-const DAY_MS: u64 = 86_400_000;
+/// The length of 400 years, after which the Gregorian calendar repeats.
+const CYCLE_MS: u64 = 146_097 * 86_400_000;
 
 /// Milliseconds since 1970, as Kafka's timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,11 +19,11 @@ impl Moment {
         Moment(since.as_millis() as i64)
     }
 
-    /// For clap.
+    /// Parses a command-line argument or a query parameter.
     pub fn parse(text: &str) -> Result<Moment, String> {
         Moment::read(text, Moment::now()).ok_or_else(|| {
-            "write how long ago, as in 90min or 7d, or a time in UTC, as in 06:00 or \
-             2026-12-23T06:00"
+            "expected a duration before now, such as 90min or 7d, or a time in UTC, such as 06:00 \
+             or 2026-12-23T06:00"
                 .into()
         })
     }
@@ -40,36 +43,38 @@ impl Moment {
             None if text.contains(':') => (None, text),
             None => (Some(text), "00:00"),
         };
-        let day = match date {
-            Some(date) => day(date)?,
-            None => now.0 as u64 / DAY_MS,
+        let date = match date {
+            Some(date) => parse_date(date)?,
+            None => Offset::UTC.to_datetime(Timestamp::from_millisecond(now.0).ok()?).date(),
         };
-        Some(Moment((day * DAY_MS + time_of_day(time)?) as i64))
+        let epoch = Offset::UTC.to_datetime(Timestamp::UNIX_EPOCH);
+        let since = date.to_datetime(parse_time(time)?).duration_since(epoch);
+        i64::try_from(since.as_millis()).ok().map(Moment)
     }
 }
 
-fn day(text: &str) -> Option<u64> {
-    let mut parts = text.split('-').map(|part| part.parse().ok());
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
-    if parts.next().is_some() { None } else { calendar::days(year, month, day) }
+/// Unlike jiff's own parser, this one and [`parse_time`] accept fields without a leading zero.
+fn parse_date(text: &str) -> Option<Date> {
+    let [year, month, day] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+    let date = Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()?;
+    (date.year() >= 1970).then_some(date)
 }
 
-fn time_of_day(text: &str) -> Option<u64> {
-    let mut parts = text.split(':');
-    let (hour, minute) = (parts.next()?.parse::<u64>().ok()?, parts.next()?.parse::<u64>().ok()?);
-    let second = parts.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
-    let is_time = hour < 24 && minute < 60 && (0.0..60.0).contains(&second);
-    (is_time && parts.next().is_none())
-        .then_some(hour * 3_600_000 + minute * 60_000 + (second * 1_000.0) as u64)
+fn parse_time(text: &str) -> Option<Time> {
+    let mut parts = text.splitn(3, ':');
+    let (hour, minute) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let seconds = parts.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
+    let ms = (0.0..60.0).contains(&seconds).then_some((seconds * 1_000.0) as i32)?;
+    Time::new(hour, minute, (ms / 1_000) as i8, ms % 1_000 * 1_000_000).ok()
 }
 
-/// Milliseconds since 1970 as `2026-11-21T10:05:34.123Z`.
+/// Formats milliseconds since 1970 as `2026-11-21T10:05:34.123Z`.
 pub fn format_time(ms: u64) -> String {
-    let (days, ms_of_day) = (ms / 86_400_000, ms % 86_400_000);
-    let (year, month, day) = calendar::date(days);
-    let (hour, minute) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
-    let (second, ms) = (ms_of_day / 1_000 % 60, ms_of_day % 1_000);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+    // jiff stops at the year 9999, but a producer can give a record any timestamp.
+    let time = Timestamp::from_millisecond((ms % CYCLE_MS) as i64).expect("it is before 2370");
+    let time = Offset::UTC.to_datetime(time);
+    let year = time.year() as u64 + ms / CYCLE_MS * 400;
+    format!("{year}-{}.{:03}Z", time.strftime("%m-%dT%H:%M:%S"), ms % 1_000)
 }
 
 #[cfg(test)]
@@ -81,6 +86,8 @@ mod tests {
         assert_eq!(format_time(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(format_time(951_782_400_001), "2000-02-29T00:00:00.001Z");
         assert_eq!(format_time(1_795_255_534_123), "2026-11-21T10:05:34.123Z");
+        assert_eq!(format_time(253_402_300_800_000), "10000-01-01T00:00:00.000Z");
+        assert_eq!(format_time(i64::MAX as u64), "292278994-08-17T07:12:55.807Z");
     }
 
     #[test]
@@ -96,6 +103,11 @@ mod tests {
             ("1795255534123", "2026-11-21T10:05:34.123Z"),
         ] {
             assert_eq!(read(text).as_deref(), Some(time), "{text}");
+        }
+        assert_eq!(read("2026-1-5t6:3z").as_deref(), Some("2026-01-05T06:03:00.000Z"));
+        assert_eq!(read("9999-12-31T23:59").as_deref(), Some("9999-12-31T23:59:00.000Z"));
+        for bad in ["2026-02-29", "2026-13-01", "2026-04-31", "1969-12-31", "06:00:60", "1:2:nan"] {
+            assert_eq!(read(bad), None, "{bad}");
         }
         for bad in ["", "yesterday", "12", "25:00", "06:60", "2026-02-30", "2026-12-23T6", "-1h"] {
             assert_eq!(read(bad), None, "{bad}");

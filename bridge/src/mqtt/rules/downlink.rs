@@ -77,7 +77,7 @@ impl Downlinks {
 }
 
 impl Downlink {
-    fn new(settings: &settings::Downlink) -> Result<Downlink, String> {
+    pub(super) fn new(settings: &settings::Downlink) -> Result<Downlink, String> {
         let named = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '*');
         let pattern = settings.topic.as_str();
         if pattern.is_empty() || pattern.len() > TOPIC_NAME_BYTES_MAX || !pattern.chars().all(named)

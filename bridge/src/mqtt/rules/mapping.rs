@@ -34,6 +34,20 @@ impl KafkaTopics {
     }
 }
 
+impl Rule {
+    /// Checks this rule. The error is a message for the operator.
+    pub fn check(&self) -> Result<(), String> {
+        super::Rule::new(self).map(drop)
+    }
+}
+
+impl Downlink {
+    /// Checks this downlink. The error is a message for the operator.
+    pub fn check(&self) -> Result<(), String> {
+        super::downlink::Downlink::new(self).map(drop)
+    }
+}
+
 impl Mqtt {
     /// Checks the rules and downlinks, and returns the first error as a message.
     pub fn check(&self) -> Result<(), String> {

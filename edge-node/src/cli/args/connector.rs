@@ -1,4 +1,4 @@
-//! What can be said after `weir connector`.
+//! The subcommands of `weir connector`.
 
 use super::HttpTarget;
 use clap::Subcommand;
@@ -7,33 +7,33 @@ use clap::Subcommand;
 pub enum Connector {
     /// List connectors with their state, tasks and errors
     List(HttpTarget),
-    /// Stop a connector's tasks; their positions stay
+    /// Pause a connector and its tasks; their offsets are kept
     Pause {
-        /// The connector, as `weir connector list` shows it
+        /// Name of the connector, as shown by `weir connector list`
         name: String,
         #[command(flatten)]
         target: HttpTarget,
     },
     /// Resume a paused connector
     Resume {
-        /// The connector, as `weir connector list` shows it
+        /// Name of the connector, as shown by `weir connector list`
         name: String,
         #[command(flatten)]
         target: HttpTarget,
     },
-    /// Restart a connector with its tasks, as after a failure
+    /// Restart a connector and its tasks, for example after a failure
     Restart {
-        /// The connector, as `weir connector list` shows it
+        /// Name of the connector, as shown by `weir connector list`
         name: String,
         #[command(flatten)]
         target: HttpTarget,
     },
-    /// Show a connector's config, or change it
+    /// Show or change a connector's configuration
     #[command(after_help = "Example: weir connector config archive --set tasks.max=2")]
     Config {
-        /// The connector, as `weir connector list` shows it
+        /// Name of the connector, as shown by `weir connector list`
         name: String,
-        /// Set one key; without a value the key is removed
+        /// Set a key; an empty value removes it
         #[arg(long, value_name = "KEY=VALUE")]
         set: Vec<String>,
         #[command(flatten)]

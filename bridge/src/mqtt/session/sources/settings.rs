@@ -26,6 +26,13 @@ impl std::fmt::Debug for Source {
     }
 }
 
+impl settings::Source {
+    /// Checks this source. The error is a message for the operator.
+    pub fn check(&self) -> Result<(), String> {
+        Source::new(self).map(drop)
+    }
+}
+
 impl Source {
     /// Validates the settings. The error is a message for the operator.
     pub fn new(settings: &settings::Source) -> Result<Source, String> {
