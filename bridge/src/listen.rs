@@ -87,7 +87,7 @@ impl Listener {
     ) -> Option<Admitted> {
         let place = awaits_login.then(|| authority.pending().enter(from.ip()));
         if let Some(None) = place {
-            self.refuse(from, "too many connections of this address have not logged in");
+            self.refuse(from, "too many connections from this address have not logged in yet");
             return None;
         }
         let ready = || {

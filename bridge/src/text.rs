@@ -10,7 +10,9 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let wide = |order: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xd800, order));
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        let text = text.map_err(|_| "the file begins as UTF-16 and is none: save it as UTF-8")?;
+        let text = text.map_err(
+            |_| "the file has a UTF-16 byte-order mark but is not valid UTF-16: save it as UTF-8",
+        )?;
         Ok(Cow::Owned(text.trim_start_matches('\u{feff}').into()))
     };
     match utf16(bytes) {
@@ -29,7 +31,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
 }
 
 /// What a byte sequence most likely is that is no UTF-8.
-pub const NOT_UTF8: &str = "not UTF-8, but perhaps of a Windows code page such as 1252";
+pub const NOT_UTF8: &str = "not UTF-8 (perhaps a Windows code page such as 1252)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Utf16 {

@@ -138,7 +138,7 @@ fn ended(mut store: Store, handle: &Handle, end: End) -> Result<(), String> {
         End::Stopped => {
             store.past.take(&handle.status().log);
             store.stopped();
-            info!("stopped; everything is on flash");
+            info!("stopped; all data has been flushed");
             Ok(())
         }
         End::Refused(error) => Err(storage::refusal(&error, &store.log_path())),
@@ -269,7 +269,7 @@ fn raise_file_limit() {
     if limit.current < limit.maximum {
         let raised = Rlimit { current: limit.maximum.map(|max| max.min(65_536)), ..limit };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
-            warn!("cannot raise the limit of open files: {error}");
+            warn!("cannot raise the open file limit: {error}");
         }
     }
 }
@@ -288,7 +288,7 @@ async fn stop(
     bridge.stop().await;
     handle.stop();
     let _ = signals.recv().await;
-    warn!("second stop signal: exiting at once. Everything acknowledged is on flash");
+    warn!("second stop signal: exiting immediately. All acknowledged data has been flushed");
     std::process::exit(1);
 }
 

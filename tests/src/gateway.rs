@@ -157,7 +157,9 @@ impl Gateway {
         let (log, before) = (self.log_path(), self.printed_before);
         let says_so = || {
             let printed = fs::read_to_string(&log).unwrap_or_default();
-            printed.get(before..).is_some_and(|new| new.contains(" serves\n"))
+            // Earlier releases end the first line of their banner with "serves".
+            let new = printed.get(before..).unwrap_or_default();
+            new.contains(" is ready\n") || new.contains(" serves\n")
         };
         let child = self.child.as_mut().expect("the gateway runs");
         let ended = wait_within(limit, || {

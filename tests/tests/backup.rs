@@ -85,7 +85,7 @@ fn a_backup_has_all_that_was_acknowledged_before_it_began() {
     let restored = Gateway::new("backup-new").in_folder(&data).set("flash.bytes=128MiB");
     let mut restored = restored.set("node.id=7");
     restored.start();
-    assert!(restored.log().contains("the log had 64 MiB and has 128 MiB now"));
+    assert!(restored.log().contains("the log has grown from 64 MiB to 128 MiB"));
     let client = client(&restored.bootstrap());
     for (partition, known) in (0..).zip(known) {
         let found = numbers(&smol::block_on(records(&client, "numbers", partition)));
@@ -119,7 +119,7 @@ fn what_is_no_whole_backup_is_refused_with_its_reason() {
     let file = fs::read_dir(&slots).unwrap().next().unwrap().unwrap().path();
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[1..]).unwrap();
-    refused(restore(&copy, &data, &[]), "is torn");
+    refused(restore(&copy, &data, &[]), "is incomplete");
     // What has rotted is copied once more.
     let rotten: Vec<u8> = bytes.iter().map(|byte| byte ^ 1).collect();
     fs::write(&file, rotten).unwrap();

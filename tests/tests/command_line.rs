@@ -217,8 +217,8 @@ fn a_reload_says_what_a_restart_would_change() {
     let mut gateway = Gateway::new("cli-reload").config("");
     gateway.start();
     for (text, said) in [
-        ("[http]\nhost_names = [\"gw.example\"]\n", "in use now: http.host_names"),
-        ("[flash]\nscrub_days = 3\n", "restart the gateway to use [flash]"),
+        ("[http]\nhost_names = [\"gw.example\"]\n", "now in effect: http.host_names"),
+        ("[flash]\nscrub_days = 3\n", "restart the gateway to apply [flash]"),
         ("[flash]\nscrub = 3\n", "a restart would fail"),
     ] {
         gateway.reconfigure(|_| text.into());
@@ -249,7 +249,7 @@ fn mqtt_rules_change_while_kafka_clients_stay() {
     let rule = "[[mqtt.rule]]\nfilter = \"plant/#\"\ntopic = \"plant\"\n";
     gateway.reconfigure(|_| rule.into());
     signal(gateway.pid(), "HUP");
-    let said = "in use now: [mqtt]";
+    let said = "now in effect: [mqtt]";
     wait_for(said, Duration::from_secs(10), || gateway.log().contains(said).then_some(()));
     say("2");
     assert_eq!(panel.join().unwrap(), "1\n2\n");
@@ -257,7 +257,7 @@ fn mqtt_rules_change_while_kafka_clients_stay() {
     let taken = format!("[mqtt]\nwebsocket = \"127.0.0.1:{}\"\n", gateway.kafka_port);
     gateway.reconfigure(|_| taken.clone());
     signal(gateway.pid(), "HUP");
-    let said = "MQTT goes on with the settings before";
+    let said = "MQTT continues with the previous settings";
     wait_for(said, Duration::from_secs(10), || gateway.log().contains(said).then_some(()));
     say("3");
     assert!(gateway.weir(&["consume", "plant", "--exit"]).success().ends_with("3\n"));

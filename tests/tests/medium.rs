@@ -18,7 +18,7 @@ use weir_tests::{Gateway, folder, numbered, release_binary, wait_for};
 const SLOT_BYTES: u64 = 4 << 20;
 /// What refusals say of the log.
 const UNTOUCHED: &str = "left untouched";
-const CUT_SHORT: [&str; 4] = ["cut short", UNTOUCHED, "restore it from a copy", "truncate -s"];
+const CUT_SHORT: [&str; 4] = ["is truncated", UNTOUCHED, "restore it from a copy", "truncate -s"];
 
 /// Publishes numbers with so many bytes of padding until one is not acknowledged, or `until` is
 /// reached; gives the first that was not.
@@ -241,7 +241,7 @@ fn a_raw_partition_is_a_log_once_it_was_formatted_for_it() {
     assert!(ext4.stderr.contains("ext4") && ext4.stderr.contains("--yes --yes"), "{ext4:?}");
     weir(&["log", "format", "--yes", "--yes"], &device).success();
     let again = weir(&["log", "format", "--yes"], &device);
-    assert!(again.stderr.contains("another flash log"), "{}", again.stderr);
+    assert!(again.stderr.contains("another weir flash log"), "{}", again.stderr);
 
     gateway.start();
     assert_eq!(publish(&gateway, 0, 300, 1_000), 300);
@@ -320,10 +320,10 @@ fn bad_stores_are_refused_with_a_sentence_and_left_as_they_are() {
     differ[..4096].copy_from_slice(&other[..4096]);
     for (content, words) in [
         (newer, &["format 9", UNTOUCHED, "run the newer weir", "--data DIR"][..]),
-        (swapped, &["put together wrongly", "slot 0", "slot 1", UNTOUCHED, "copy the log again"]),
+        (swapped, &["slots out of order", "slot 0", "slot 1", UNTOUCHED, "copy the log again"]),
         (whole[..len - 4096].to_vec(), &CUT_SHORT),
-        (other, &["identity.toml", UNTOUCHED, "Put the right one there", "delete identity.toml"]),
-        (vec![0; len], &["holds nothing", "Delete it and start again"]),
+        (other, &["identity.toml", UNTOUCHED, "Put the right log back", "delete identity.toml"]),
+        (vec![0; len], &["formatting was interrupted", "Delete it and start again"]),
     ] {
         fs::write(&log, &content).unwrap();
         refused(&gateway, &log, words);

@@ -236,7 +236,7 @@ fn a_message_over_the_quota_is_sent_again_and_other_rejections_are_counted() {
         wait_for_count(&gateway, field, count);
     }
     assert_eq!(gateway.status()["mqtt"]["delivered"], 3);
-    assert!(gateway.log().contains("\"plant/no\" is not forwarded: the broker rejects it: not"));
+    assert!(gateway.log().contains("\"plant/no\" is not forwarded: the broker rejected it: not"));
 }
 
 #[test]

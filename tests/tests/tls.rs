@@ -109,7 +109,7 @@ fn who_trusts_the_gateways_own_ca_is_served() {
     let plain = format!("kcat -b 127.0.0.1:{} -L -m 2", secured.kafka);
     assert_ne!(run(&mut command(&plain)).code, Some(0));
     let log = secured.gateway.log();
-    assert!(log.contains("it does not speak TLS, and this port does nothing else"), "{log}");
+    assert!(log.contains("it does not use TLS, which this port requires"), "{log}");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_new_certificate_is_shown_within_a_second_and_connections_stay() {
     fs::write(&pem, "-----BEGIN CERTIFICATE-----\nhalf").unwrap();
     wait_for("a warning", Duration::from_secs(10), || {
         let log = secured.gateway.log();
-        log.contains("server.pem is no whole PEM file").then_some(())
+        log.contains("server.pem is not a complete PEM file").then_some(())
     });
     assert!(shows("second"), "the old one stays");
     ask();
@@ -181,7 +181,7 @@ fn a_client_is_who_its_certificate_says() {
         secured.kcat(&secured.made_ca(), &arguments, b"")
     };
     kcat("pump-7").success();
-    assert!(secured.gateway.log().contains("its certificate says that it is pump-7"));
+    assert!(secured.gateway.log().contains("authenticated by certificate as pump-7"));
     assert_ne!(kcat("pump-8").code, Some(0));
     let log = secured.gateway.log();
     assert!(log.contains("its certificate is not from a CA in tls.client_ca"), "{log}");

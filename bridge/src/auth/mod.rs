@@ -163,7 +163,7 @@ impl Authority {
             };
             let thread = std::thread::Builder::new().name("weir-renewal".into()).spawn(renewal);
             if let Err(error) = thread {
-                log::debug!("cannot start a thread for a password's renewal: {error}");
+                log::debug!("cannot start a thread to rehash a password: {error}");
             }
         }
     }

@@ -44,7 +44,7 @@ impl Secret {
     pub fn read(text: &str) -> Result<Secret, String> {
         let mut parts = text.split('$');
         if parts.next() != Some("") {
-            return Err("the password is not hashed: `mosquitto_passwd -U FILE` does that".into());
+            return Err("the password is not hashed: run `mosquitto_passwd -U FILE`".into());
         }
         let kind = parts.next().unwrap_or_default();
         let parts: Vec<&str> = parts.collect();
@@ -52,15 +52,16 @@ impl Secret {
             ("7", [iterations, salt, hash]) => {
                 let iterations =
                     iterations.parse().ok().filter(|n| (1..=ITERATIONS_MAX).contains(n));
-                let iterations = iterations
-                    .ok_or_else(|| format!("iterations go from 1 to {ITERATIONS_MAX}"))?;
+                let iterations = iterations.ok_or_else(|| {
+                    format!("the iteration count must be between 1 and {ITERATIONS_MAX}")
+                })?;
                 let Salted { salt, hash } = Salted::read(salt, hash)?;
                 Ok(Secret::Scram(Credential::new(Mechanism::Sha512, &salt, iterations, &hash)))
             }
             ("6", [salt, hash]) => Salted::read(salt, hash).map(Secret::Sha512),
             ("argon2id", ["v=19", params, salt, hash]) => argon2id(params, salt, hash),
-            ("6" | "7" | "argon2id", _) => Err("the password's hash is cut off or damaged".into()),
-            _ => Err(format!("\"${kind}$\" is no kind of hash that mosquitto_passwd writes")),
+            ("6" | "7" | "argon2id", _) => Err("the password hash is truncated or damaged".into()),
+            _ => Err(format!("\"${kind}$\" is not a hash type that mosquitto_passwd writes")),
         }
     }
 
@@ -97,7 +98,7 @@ impl Secret {
 
 impl Salted {
     fn read(salt: &str, hash: &str) -> Result<Salted, String> {
-        const DAMAGED: &str = "the password's hash is cut off or damaged";
+        const DAMAGED: &str = "the password hash is truncated or damaged";
         let salt = Base64::decode_vec(salt).map_err(|_| DAMAGED)?;
         let hash = Base64::decode_vec(hash).map_err(|_| DAMAGED)?;
         let fits = matches!(salt.len(), 12 | 64) && hash.len() == Mechanism::Sha512.bytes();
@@ -106,7 +107,7 @@ impl Salted {
 }
 
 fn argon2id(params: &str, salt: &str, hash: &str) -> Result<Secret, String> {
-    let damaged = || "the password's hash is cut off or damaged".to_string();
+    let damaged = || "the password hash is truncated or damaged".to_string();
     let numbers: Option<Vec<u32>> = params
         .split(',')
         .zip(["m=", "t=", "p="])
@@ -115,8 +116,8 @@ fn argon2id(params: &str, salt: &str, hash: &str) -> Result<Secret, String> {
     let Some([kib, passes, lanes]) = numbers.as_deref() else { return Err(damaged()) };
     if *kib > ARGON2_KIB_MAX || *passes > ARGON2_PASSES_MAX {
         return Err(format!(
-            "each login would take {} MiB of memory, {passes} times over: at most {} MiB and \
-             {ARGON2_PASSES_MAX} passes are taken",
+            "each login would need {} MiB of memory and {passes} passes; the limit is {} MiB and \
+             {ARGON2_PASSES_MAX} passes",
             kib >> 10,
             ARGON2_KIB_MAX >> 10
         ));

@@ -103,7 +103,7 @@ impl Client {
             let response = self.request(Broker::Any, &request).await?;
             let mut value = None;
             for answer in response.results {
-                Error::check(answer.error_code, || format!("asking for {config} of {name}"))?;
+                Error::check(answer.error_code, || format!("reading {config} of {name}"))?;
                 let found = answer.configs.into_iter().find(|found| found.name == config);
                 value = found.and_then(|found| found.value);
             }
@@ -126,7 +126,7 @@ impl Client {
         self.retry(Broker::Controller, async || {
             let response = self.request(Broker::Controller, &request).await?;
             for answer in response.results {
-                let what = format!("giving topic {name} {count} partitions");
+                let what = format!("increasing topic {name} to {count} partitions");
                 Error::check(answer.error_code, || explained(what, &answer.error_message))?;
             }
             Ok(())

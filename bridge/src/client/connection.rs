@@ -336,7 +336,7 @@ impl Connection {
             return refused.clone();
         }
         let hint = match self.sasl.is_none() && !self.has_answered.load(Ordering::Relaxed) {
-            true => " before the first answer; perhaps the broker wants a login",
+            true => " before the first answer; the broker may require a login",
             false => "",
         };
         let why = format!("{}: the connection was lost{hint}", self.context(key));
@@ -413,7 +413,8 @@ async fn next_frame(outgoing: &Receiver<Outgoing>, pending: &Pending) -> Option<
 fn deliver(pending: &Pending, body: Bytes) -> std::io::Result<()> {
     let id = body.first_chunk::<4>().map(|id| i32::from_be_bytes(*id));
     let reply = id.and_then(|id| pending.lock().unwrap_or_else(|e| e.into_inner()).remove(&id));
-    let reply = reply.ok_or_else(|| std::io::Error::other("an answer that nobody asked for"))?;
+    let reply = reply
+        .ok_or_else(|| std::io::Error::other("a response with an unexpected correlation id"))?;
     // Whoever asked may have gone meanwhile.
     let _ = reply.try_send(body);
     Ok(())

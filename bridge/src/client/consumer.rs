@@ -152,7 +152,7 @@ impl Consumer {
         let fetched = match self.client.fetch(&self.positions, self.settings.limits).await {
             Ok(fetched) => fetched,
             Err(error) if error.is_retriable() => {
-                log::debug!("trying again: {error}");
+                log::debug!("retrying: {error}");
                 runtime::sleep(Duration::from_millis(200)).await;
                 return Ok(Vec::new());
             }
@@ -262,7 +262,7 @@ impl Consumer {
         }
         group.joined = false;
         if let Err(error) = self.commit().await {
-            log::debug!("the group moved on before the offsets were committed: {error}");
+            log::debug!("the group rebalanced before the offsets were committed: {error}");
         }
         self.positions.clear();
         Ok(false)

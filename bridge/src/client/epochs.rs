@@ -34,8 +34,9 @@ impl Client {
         let to = Broker::Leader(topic, partition);
         self.retry(to, async || {
             let response = self.request(to, &request).await?;
-            let context =
-                || format!("asking where epoch {leader_epoch} of {topic}-{partition} ends");
+            let context = || {
+                format!("requesting the end offset of epoch {leader_epoch} of {topic}-{partition}")
+            };
             let answer = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
             let answer = answer.ok_or_else(|| Error::new(ErrorKind::Malformed, context()))?;
             Error::check(answer.error_code, context)?;

@@ -86,9 +86,11 @@ impl fmt::Display for Error {
         let context = &self.context;
         match self.kind {
             ErrorKind::Network | ErrorKind::Login => write!(f, "{context}"),
-            ErrorKind::TimedOut => write!(f, "{context}: no answer in time"),
-            ErrorKind::Unsupported => write!(f, "{context}: the broker has no version of it"),
-            ErrorKind::Malformed => write!(f, "{context}: the answer is malformed"),
+            ErrorKind::TimedOut => write!(f, "{context}: timed out"),
+            ErrorKind::Unsupported => {
+                write!(f, "{context}: the broker does not support this request")
+            }
+            ErrorKind::Malformed => write!(f, "{context}: the response is malformed"),
             ErrorKind::Code(code) => write!(f, "{context}: {code}"),
         }
     }

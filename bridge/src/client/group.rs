@@ -82,7 +82,7 @@ impl Client {
         let to = Broker::Group(group);
         self.retry(to, async || {
             let response = self.request(to, &request).await?;
-            let context = || format!("asking for the offsets of {}", to.describe());
+            let context = || format!("fetching the offsets of {}", to.describe());
             Error::check(response.error_code, context)?;
             let mut committed = Vec::new();
             for topic in response.topics {
@@ -208,7 +208,7 @@ impl Client {
         };
         let to = Broker::Group(&member.group);
         let response = self.request_held(to, &request, timeouts.rebalance).await?;
-        self.check_member(member, response.error_code, "taking the assignment of")?;
+        self.check_member(member, response.error_code, "fetching the assignment of")?;
         Ok(response.assignment)
     }
 
@@ -220,7 +220,7 @@ impl Client {
             group_instance_id: member.instance_id.clone(),
         };
         let response = self.request(Broker::Group(&member.group), &request).await?;
-        self.check_member(member, response.error_code, "staying in")
+        self.check_member(member, response.error_code, "sending a heartbeat to")
     }
 
     pub(crate) async fn leave(&self, member: &Membership) -> Result<()> {

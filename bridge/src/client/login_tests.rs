@@ -189,10 +189,10 @@ fn a_client_speaks_tls_only_with_whom_it_trusts() {
     let cases: [(String, Option<&ClientTls>, &str); 10] = [
         (format!("localhost:{open}"), Some(&no_certificate), ""),
         (format!("localhost:{closed}"), Some(&both), ""),
-        (format!("localhost:{closed}"), Some(&no_certificate), "wants a client certificate"),
-        (format!("localhost:{closed}"), Some(&foreign), "does not take the client certificate"),
+        (format!("localhost:{closed}"), Some(&no_certificate), "requires a client certificate"),
+        (format!("localhost:{closed}"), Some(&foreign), "rejected the client certificate"),
         (format!("127.0.0.1:{open}"), Some(&both), "for another name"),
-        (format!("localhost:{open}"), Some(&distrustful), "name that CA's file by ca"),
+        (format!("localhost:{open}"), Some(&distrustful), "issued by an untrusted CA"),
         (format!("localhost:{open}"), Some(&missing), "gone.pem"),
         (format!("localhost:{open}"), Some(&no_key), "no private key"),
         (format!("localhost:{open}"), Some(&no_ca), "ca"),

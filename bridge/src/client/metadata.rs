@@ -112,7 +112,7 @@ impl Client {
             ..Default::default()
         };
         let response = self.request_any(&request).await?;
-        Error::check(response.error_code, || "asking for metadata".to_string())?;
+        Error::check(response.error_code, || "requesting metadata".to_string())?;
         let cluster = Cluster::from(response);
         self.state().metadata.learn(&cluster);
         Ok(cluster)
@@ -123,7 +123,7 @@ impl Client {
         let cluster = self.cluster(Some(&[name])).await?;
         let topic = cluster.topics.into_iter().find(|topic| topic.name == name);
         let topic = topic.ok_or_else(|| {
-            Error::new(ErrorKind::Malformed, format!("asking for the metadata of {name}"))
+            Error::new(ErrorKind::Malformed, format!("requesting the metadata of {name}"))
         })?;
         Error::check(topic.error_code, || format!("topic {name}"))?;
         Ok(topic)
@@ -171,7 +171,7 @@ impl Client {
             return Ok(controller);
         }
         let code = ErrorKind::Code(ErrorCode::NOT_CONTROLLER);
-        Err(Error::new(code, "the cluster has no controller at this moment"))
+        Err(Error::new(code, "the cluster currently has no controller"))
     }
 
     /// Whether the cluster has one broker only. A coordinator that was found says nothing of that.
@@ -192,7 +192,7 @@ impl Client {
         let cluster = self.cluster(Some(&[])).await?;
         cluster.brokers.get(&node).cloned().ok_or_else(|| {
             let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
-            Error::new(code, format!("node {node} is not in the cluster at this moment"))
+            Error::new(code, format!("node {node} is currently not in the cluster"))
         })
     }
 

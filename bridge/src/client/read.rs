@@ -55,14 +55,17 @@ impl Client {
             Error::check(part.error_code, || format!("reading {topic}-{index} at {offset}"))?;
             let next = walk(&part, offset, &mut each);
             if next == offset && offset < part.high_watermark {
-                log::error!("{topic}-{index} cannot be read at {offset}; what follows is skipped");
+                log::error!(
+                    "{topic}-{index} cannot be read at offset {offset}; the rest of the partition \
+                     is skipped"
+                );
                 return Ok(end);
             }
             if next == offset {
                 if runtime::now() > patience {
                     log::warn!(
-                        "{topic}-{index} is not replicated from {offset} to {end}: the records \
-                         there are not read"
+                        "{topic}-{index} is not replicated from offset {offset} to {end}; those \
+                         records are skipped"
                     );
                     return Ok(offset);
                 }

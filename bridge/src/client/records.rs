@@ -104,7 +104,7 @@ pub fn open_section(header: &Header, batch: &Bytes, bytes_max: usize) -> Result<
         let offset = header.base_offset;
         Error::new(ErrorKind::Malformed, format!("the batch at offset {offset}: {message}"))
     };
-    let codec = header.codec().ok_or_else(|| failed("its codec is unknown".into()))?;
+    let codec = header.codec().ok_or_else(|| failed("unknown compression codec".into()))?;
     let section = batch.slice(HEADER_BYTES.min(batch.len())..);
     match codec {
         Codec::None => Ok(section),

@@ -29,7 +29,7 @@ impl Client {
         let limits = FetchLimits { max_wait: PAUSE, ..FetchLimits::default() };
         let responses = match self.fetch(positions, limits).await {
             Err(error) if error.is_retriable() => {
-                log::debug!("trying again: {error}");
+                log::debug!("retrying: {error}");
                 runtime::sleep(PAUSE).await;
                 return Ok(ControlFlow::Continue(()));
             }

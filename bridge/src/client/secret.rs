@@ -22,8 +22,8 @@ pub enum Secret {
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Secret::File(path) => write!(f, "the text of {}", path.display()),
-            Secret::Text(_) => write!(f, "a text"),
+            Secret::File(path) => write!(f, "the contents of {}", path.display()),
+            Secret::Text(_) => write!(f, "an inline value"),
         }
     }
 }

@@ -253,7 +253,8 @@ impl Transaction {
         }
         let mut context = format!("{topic}-{partition} in transaction {}", self.id.id);
         if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
-            context = format!("{topic}-{partition} needs the right {right} on topic {topic}");
+            context =
+                format!("{topic}-{partition} requires the {right} permission on topic {topic}");
         }
         let error = Error::new(ErrorKind::Code(code), context);
         match error.handling(Some(Asked::Transaction)) {

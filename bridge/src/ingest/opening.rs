@@ -255,8 +255,8 @@ impl Ingest {
         if !std::mem::replace(&mut self.topics[topic.0].said, true) {
             let (name, default) = (self.name_of(topic), self.name_of(default));
             log::warn!(
-                "mqtt: topic {name} cannot be used: {why}; its messages go to {default}, and it is \
-                 tried again each minute"
+                "mqtt: topic {name} cannot be used: {why}; its messages go to {default}, and the \
+                 topic is retried every minute"
             );
         }
         self.topics[topic.0].state = State::Closed;

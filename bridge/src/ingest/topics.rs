@@ -32,7 +32,7 @@ pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Erro
     loop {
         match open_once(client, wanted).await {
             Err(error) if error.is_retriable() && runtime::elapsed(start) < PATIENCE => {
-                log::debug!("mqtt: {error}; trying again");
+                log::debug!("mqtt: {error}; retrying");
             }
             result => return result,
         }
@@ -46,7 +46,7 @@ pub(crate) async fn open_by_all_means(client: &Client, wanted: &Wanted) -> Found
     loop {
         match open(client, wanted).await {
             Ok(found) => return found,
-            Err(error) => log::warn!("mqtt: topic {}: {error}; trying again", wanted.name),
+            Err(error) => log::warn!("mqtt: topic {}: {error}; retrying", wanted.name),
         }
         runtime::sleep(PAUSE_MAX).await;
     }
@@ -112,8 +112,8 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
     }
     set_config(client, name, MAX_MESSAGE_BYTES, MESSAGE_BYTES_MAX.to_string()).await?;
     log::info!(
-        "mqtt: a message of {bytes} bytes: {MAX_MESSAGE_BYTES} of topic {name} is now \
-         {MESSAGE_BYTES_MAX}"
+        "mqtt: to fit a message of {bytes} bytes, {MAX_MESSAGE_BYTES} of topic {name} was raised \
+         to {MESSAGE_BYTES_MAX}"
     );
     Ok(())
 }

@@ -92,7 +92,7 @@ impl Backlog {
             if self.handle.is_ours()
                 && let Err(error) = self.look().await
             {
-                log::debug!("mirror: looking at what waits: {error}");
+                log::debug!("mirror: measuring the backlog: {error}");
             }
             let wait = (start.elapsed() * LOOK_SHARE).max(LOOK_INTERVAL);
             smol::Timer::after(wait).await;
@@ -141,7 +141,7 @@ impl Backlog {
                 }
                 status.overlaps.push(other.name.clone());
                 let example =
-                    both.map_or(String::new(), |topic| format!(", {} for one", topic.name));
+                    both.map_or(String::new(), |topic| format!(" (for example {})", topic.name));
                 log::warn!(
                     "mirror {}: route {} sends some of the same topics to the same \
                      target{example}: their records are sent twice",

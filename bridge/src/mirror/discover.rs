@@ -220,8 +220,8 @@ impl Session<'_> {
         });
         if begin.is_anew {
             log::warn!(
-                "mirror {}: {target_topic} was deleted and created again: {}-{index} is sent there \
-                 again from offset {}",
+                "mirror {}: {target_topic} was deleted and created again on the target: \
+                 {}-{index} is sent again from offset {}",
                 self.route.settings.name,
                 topic.name,
                 begin.place.position

@@ -109,7 +109,7 @@ pub async fn run(
         let filter = settings.filter()?;
         if login::is_readable(settings) {
             log::warn!(
-                "mirror {}: the password is sent unencrypted, by PLAIN without TLS: set tls = \
+                "mirror {}: SASL PLAIN without TLS sends the password unencrypted: set tls = \
                  true, or sasl = \"SCRAM-SHA-512\"",
                 settings.name
             );
@@ -170,12 +170,12 @@ async fn save_last(store: &RouteStore, handle: &RouteHandle) {
     if let Some(paused) = handle.asked()
         && let Err(error) = store.save_paused(paused).await
     {
-        log::warn!("mirror: the pause was not saved: {error}");
+        log::warn!("mirror: cannot save the paused state: {error}");
     }
     if store.has_unsaved()
         && let Err(error) = store.save().await
     {
-        log::warn!("mirror: the positions were not saved: {error}");
+        log::warn!("mirror: cannot save the positions: {error}");
     }
 }
 

@@ -204,7 +204,7 @@ impl Reader {
                 Ok(Batch::Skipped(header)) => (header, None),
                 Err(error) => {
                     let (topic, number) = &partition.key;
-                    log::error!("mirror: {error}; {topic}-{number} is retried");
+                    log::error!("mirror: {error}; retrying {topic}-{number}");
                     partition.block(&error.to_string(), BLOCKED_FOR);
                     break;
                 }
@@ -246,7 +246,11 @@ impl Reader {
             rebatcher.gap(&Gap { from: start, to: from, reason: Gap::RECREATED.into() });
             rebatcher.position = start;
         }
-        log::warn!("mirror: {topic}-{number}: offset {from} is not in {start} to {end}");
+        let resume = rebatcher.position;
+        log::warn!(
+            "mirror: {topic}-{number}: the mirror's offset {from} is outside the local log \
+             ({start} to {end}), as after retention or a restore; resuming at offset {resume}"
+        );
         Ok(())
     }
 

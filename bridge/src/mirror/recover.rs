@@ -41,7 +41,8 @@ pub(super) async fn last_mirrored(
         scan(target, (topic, origin.partition), from..end, visit).await?;
         if let Some(position) = found {
             log::warn!(
-                "mirror: the target forgot the position of {}-{}; its records say {position}",
+                "mirror: the target no longer has a committed position for {}-{}; recovered \
+                 position {position} from its records",
                 origin.topic,
                 origin.partition
             );

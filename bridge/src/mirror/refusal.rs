@@ -82,7 +82,7 @@ impl Running {
             // As large as the target takes them: what the mirror adds is too much.
         } else {
             let (name, at) = (&self.settings.name, piece.first);
-            log::warn!("mirror {name}: the record at source offset {at} is left out: {error}");
+            log::warn!("mirror {name}: skipped the record at source offset {at}: {error}");
             refused.records.push((at, format!("refused by the target: {error}")));
         }
     }

@@ -31,7 +31,7 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
             name: id.clone(),
             is_prefix: true,
             operations: &["Describe", "Write"],
-            why: "each record arrives once",
+            why: "exactly-once delivery",
         });
     }
     rights.push(Right {
@@ -39,7 +39,7 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
         name: id.clone(),
         is_prefix: true,
         operations: &["Read"],
-        why: "the position is kept at the target",
+        why: "storing the position on the target",
     });
     let topics: Vec<(String, bool)> = match route.prefix.as_str() {
         "" => route.topics.iter().flat_map(|pattern| alternatives(pattern)).collect(),
@@ -50,7 +50,7 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
         name,
         is_prefix,
         operations: TOPIC,
-        why: "topics are made, given partitions, and written",
+        why: "creating topics, adding partitions and producing",
     }));
     rights
 }

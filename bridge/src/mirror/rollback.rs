@@ -146,7 +146,9 @@ impl Rollback {
         }
         let cause = match self.restore_epoch {
             Some(_) => "this gateway was restored from a backup",
-            None => "the centre has records that this gateway lacks, as after a card was copied",
+            None => {
+                "the centre has records that this gateway lacks, as happens when a card is copied"
+            }
         };
         route.renew_identity(cause).await;
     }

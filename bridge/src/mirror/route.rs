@@ -198,7 +198,7 @@ impl Running {
                 return Err(Ended::Source(error));
             }
             Err(error) => log::warn!(
-                "mirror {}: what was saved of this route cannot be read: {error}; going on with \
+                "mirror {}: the saved state of this route cannot be read: {error}; resuming at \
                  the positions that the target has committed",
                 self.settings.name
             ),
@@ -252,7 +252,7 @@ impl Running {
         let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
         if found.len() < count && self.is_starting() {
             let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
-            return Err(Ended::Source(Error::new(code, "asking where the topics begin")));
+            return Err(Ended::Source(Error::new(code, "listing the start offsets of the topics")));
         }
         for topic in topics {
             let place = |index: i32| {
@@ -313,7 +313,7 @@ impl Running {
         self.store.set_route(record);
         self.save().await;
         log::warn!(
-            "mirror {}: {cause}. The route leaves the identity {old} and continues as {}",
+            "mirror {}: {cause}. The route changes its identity from {old} to {}",
             self.settings.name,
             self.identity()
         );
@@ -323,7 +323,7 @@ impl Running {
     pub async fn save(&self) -> bool {
         let saved = self.store.save().await;
         if let Err(error) = &saved {
-            log::warn!("mirror {}: positions are not saved: {error}", self.settings.name);
+            log::warn!("mirror {}: cannot save the positions: {error}", self.settings.name);
         }
         saved.is_ok()
     }
@@ -332,7 +332,8 @@ impl Running {
         match self.store.save_paused(paused).await {
             Ok(()) => self.handle.saved(paused),
             Err(error) => log::warn!(
-                "mirror {}: not saved, so it holds until a restart only: {error}",
+                "mirror {}: cannot save the change, so it lasts only until the next restart: \
+                 {error}",
                 self.settings.name
             ),
         }

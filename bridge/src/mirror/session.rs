@@ -213,7 +213,7 @@ impl<'a> Session<'a> {
             }
             Outcome::Later { error, wait } => {
                 log::warn!(
-                    "mirror {}: {}-{} waits {wait:.0?}: {error}",
+                    "mirror {}: {}-{} will be retried in {wait:.0?}: {error}",
                     self.route.settings.name,
                     key.0,
                     key.1

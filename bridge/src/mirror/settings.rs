@@ -123,20 +123,22 @@ impl Route {
         }
         if !self.prefix.chars().all(legal) || self.prefix.len() > 100 {
             return Err(format!(
-                "mirror {name}: prefix {:?} may have letters, digits, '.', '_' and '-'",
+                "mirror {name}: prefix {:?} may contain only letters, digits, '.', '_' and '-'",
                 self.prefix
             ));
         }
         let sizes = TRANSACTION_BYTES_MIN..=TRANSACTION_BYTES_MAX;
         if !sizes.contains(&self.transaction_bytes) {
             return Err(format!(
-                "mirror {name}: transaction_bytes must be {} to {}",
+                "mirror {name}: transaction_bytes must be between {} and {}",
                 sizes.start(),
                 sizes.end()
             ));
         }
         if !(100..=600_000).contains(&self.request_timeout_ms) {
-            return Err(format!("mirror {name}: request_timeout_ms must be 100 to 600000"));
+            return Err(format!(
+                "mirror {name}: request_timeout_ms must be between 100 and 600000"
+            ));
         }
         if self.linger_ms > 30_000 {
             return Err(format!("mirror {name}: linger_ms must be at most 30000"));
@@ -158,7 +160,7 @@ impl TopicFilter {
     pub fn new(patterns: &[String]) -> Result<TopicFilter, String> {
         let compile = |pattern: &String| {
             Regex::new(&format!("^(?:{pattern})$"))
-                .map_err(|e| format!("{pattern:?} is no regular expression: {e}"))
+                .map_err(|e| format!("{pattern:?} is not a valid regular expression: {e}"))
         };
         patterns.iter().map(compile).collect::<Result<_, _>>().map(TopicFilter)
     }

@@ -248,7 +248,7 @@ impl RouteStore {
     /// Writes what changed; it is tried again with the next call when that fails.
     pub async fn save(&self) -> Result<()> {
         if !self.0.state.borrow().is_read {
-            return Err(Error::new(ErrorKind::Network, format!("{TOPIC} was not read yet")));
+            return Err(Error::new(ErrorKind::Network, format!("{TOPIC} has not been read yet")));
         }
         let (names, records) = {
             let mut state = self.0.state.borrow_mut();

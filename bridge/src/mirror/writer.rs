@@ -147,7 +147,7 @@ impl Writer {
         let outcomes = outcomes.collect();
         for (key, reason) in refused {
             if let Reason::Partition(error) = reason {
-                log::warn!("mirror: the position of {}-{} is not renewed: {error}", key.0, key.1);
+                log::warn!("mirror: cannot renew the position of {}-{}: {error}", key.0, key.1);
             }
         }
         Ok(outcomes)
@@ -262,7 +262,7 @@ impl Writer {
         if let Some(transaction) = &self.transaction
             && let Err(error) = transaction.end(false).await
         {
-            log::debug!("mirror: the transaction was not aborted: {error}");
+            log::debug!("mirror: cannot abort the transaction: {error}");
         }
     }
 
@@ -282,7 +282,8 @@ impl Writer {
                     && written.position != committed.offset
             });
             if moved {
-                let context = format!("the positions of {} moved", self.group);
+                let context =
+                    format!("the committed positions of {} changed unexpectedly", self.group);
                 return Err(Error::new(ErrorKind::Code(ErrorCode::PRODUCER_FENCED), context));
             }
         }

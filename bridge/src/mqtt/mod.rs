@@ -240,7 +240,7 @@ impl Mqtt {
     pub fn stop(self) {
         self.stop.close();
         if self.thread.join().is_err() {
-            log::error!("mqtt: the thread ended with a panic");
+            log::error!("mqtt: the thread panicked");
         }
     }
 }
@@ -256,7 +256,7 @@ fn bind_all(settings: &settings::Mqtt, has_tls: bool) -> Result<Vec<Bound>, Star
     let wanted = all.into_iter().filter(|(_, listen, _)| !listen.is_empty());
     let bind = |(transport, listen, key): (Transport, &String, &str)| {
         if transport.is_encrypted() && !has_tls {
-            return Err(StartError(format!("{key}: there is no certificate for TLS")));
+            return Err(StartError(format!("{key}: no TLS certificate is configured")));
         }
         bind(transport, listen, key)
     };
@@ -267,14 +267,14 @@ fn bind(transport: Transport, listen: &str, key: &str) -> Result<Bound, StartErr
     let cannot = |error: io::Error| {
         let hint = match error.kind() {
             io::ErrorKind::AddrInUse => {
-                "another program uses this port, perhaps Mosquitto: stop that (sudo systemctl stop \
-                 mosquitto), or choose another port"
+                "another program is using this port, perhaps Mosquitto: stop it (sudo systemctl \
+                 stop mosquitto), or choose another port"
             }
-            io::ErrorKind::PermissionDenied => "choose a port from 1024 on",
+            io::ErrorKind::PermissionDenied => "choose a port of 1024 or higher",
             _ => "choose another address",
         };
         let what = format!("cannot listen for MQTT on {listen}: {error}: {hint}");
-        StartError(format!("{what} by --set {key}=HOST:PORT"))
+        StartError(format!("{what} with --set {key}=HOST:PORT"))
     };
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in listen.to_socket_addrs().map_err(cannot)? {
@@ -359,7 +359,7 @@ async fn begin(
             Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
                 log::debug!("mqtt: {error}");
             }
-            Err(error) => log::warn!("mqtt: {error}; trying again"),
+            Err(error) => log::warn!("mqtt: {error}; retrying"),
         }
         runtime::sleep(Duration::from_millis(100)).await;
     };

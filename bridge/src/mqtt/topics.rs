@@ -166,8 +166,9 @@ impl TopicMap {
             if self.made.len() >= self.made_max {
                 if !std::mem::replace(&mut self.is_limit_logged, true) {
                     log::warn!(
-                        "mqtt: rules have made {} topics: messages for \"{name}\" and other new \
-                         names go to {}; raise mqtt.topics_max to give them topics of their own",
+                        "mqtt: rules have created {} topics, which is the limit: messages for \
+                         \"{name}\" and other new topics go to {}. Raise mqtt.topics_max to give \
+                         them their own topics",
                         self.made_max,
                         ingest.name_of(self.default)
                     );

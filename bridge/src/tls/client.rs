@@ -54,7 +54,7 @@ impl ClientTls {
             Some(path) => format!("ca {}: {why}", path.display()),
             None => format!(
                 "the system's CA certificates, {SYSTEM_CA}: {why}: install the package \
-                 ca-certificates, or name the CA of the server by ca"
+                 ca-certificates, or set ca to the server's CA file"
             ),
         };
         let mut roots = RootCertStore::empty();
@@ -112,13 +112,13 @@ impl Trust {
     }
 }
 
-const NO_CERTIFICATE: &str = "there is no certificate in PEM form in it \
-     (`openssl x509 -inform der -in FILE` writes one)";
+const NO_CERTIFICATE: &str = "it contains no certificate in PEM format (convert a DER file with \
+                              `openssl x509 -inform der -in FILE`)";
 
 /// The name that a server has to have in its certificate.
 pub fn server_name(host: &str) -> Result<ServerName<'static>, String> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    ServerName::try_from(bare.to_string()).map_err(|_| format!("{host} is no name of a host"))
+    ServerName::try_from(bare.to_string()).map_err(|_| format!("{host} is not a valid host name"))
 }
 
 /// A file behind its byte-order mark, read in pieces: the system's CAs take 200 KiB.
@@ -149,27 +149,29 @@ pub fn advice(error: &rustls::Error) -> Option<String> {
     let advice = match error {
         // A CA that was made again has the name of the old one, and another key.
         InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature) => {
-            "its certificate comes from a CA that is not trusted here: name that CA's file by ca"
+            "its certificate was issued by an untrusted CA: set ca to that CA's certificate file"
                 .into()
         }
         InvalidCertificate(Wrong::NotValidForName | Wrong::NotValidForNameContext { .. }) => {
-            "its certificate is for another name: reach it by a name that stands in it".into()
+            "its certificate is for another name: connect with a host name that the certificate \
+             lists"
+                .into()
         }
         InvalidCertificate(Wrong::Expired | Wrong::ExpiredContext { .. }) => {
-            "its certificate has expired, or the clock here is wrong".into()
+            "its certificate has expired, or the local clock is wrong".into()
         }
         InvalidCertificate(Wrong::NotValidYet | Wrong::NotValidYetContext { .. }) => {
-            "its certificate is not valid yet, or the clock here is wrong".into()
+            "its certificate is not valid yet, or the local clock is wrong".into()
         }
-        InvalidCertificate(other) => format!("its certificate is not taken: {other}"),
-        InvalidMessage(_) => "it does not speak TLS at this port".into(),
+        InvalidCertificate(other) => format!("its certificate was rejected: {other}"),
+        InvalidMessage(_) => "it does not use TLS on this port".into(),
         AlertReceived(AlertDescription::CertificateRequired) => {
-            "it wants a client certificate: name it by certificate and key".into()
+            "it requires a client certificate: set certificate and key".into()
         }
         AlertReceived(alert) if is_about_certificate(*alert) => {
-            format!("it does not take the client certificate ({alert:?}): see certificate and key")
+            format!("it rejected the client certificate ({alert:?}): check certificate and key")
         }
-        AlertReceived(alert) => format!("it refuses TLS: {alert:?}"),
+        AlertReceived(alert) => format!("it refused the TLS handshake: {alert:?}"),
         _ => return None,
     };
     Some(advice)

@@ -9,14 +9,14 @@ pub fn explain(error: &io::Error) -> String {
     let Some(error) = inner else { return error.to_string() };
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "it does not speak TLS, and this port does nothing else".into()
+            "it does not use TLS, which this port requires".into()
         }
         Error::AlertReceived(alert) => match alert {
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown => format!(
-                "it does not trust the certificate of this gateway ({error}): give it the CA's, \
-                 and let it connect by a name that the certificate has"
+                "it does not trust this gateway's certificate ({error}): give it the CA \
+                 certificate, and connect with a host name that the certificate lists"
             ),
             _ => format!("{error}"),
         },

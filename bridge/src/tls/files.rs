@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Larger than all certificates of a system together; revocation lists may have as much.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-const KEYS: &str = "it has to be RSA of 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519";
+const KEYS: &str = "it must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519";
 
 /// A certificate, what stands between it and its CA, and its private key. `key`: none if that
 /// stands in the certificate's file.
@@ -27,7 +27,7 @@ pub fn identity(certificate: &Path, key: Option<&Path>) -> Result<CertifiedKey, 
     let key = signing_key(key_path)?;
     let chain = order(certificates(certificate)?, key.as_ref()).ok_or_else(|| {
         let (certificate, key) = (certificate.display(), key_path.display());
-        format!("the key in {key} is not that of a certificate in {certificate}")
+        format!("the key in {key} does not match any certificate in {certificate}")
     })?;
     Ok(CertifiedKey::new(chain, key))
 }
@@ -64,12 +64,12 @@ fn signing_key(path: &Path) -> Result<Arc<dyn SigningKey>, String> {
     let shown = path.display();
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(format!(
-            "the key in {shown} is encrypted with a passphrase, and nobody is there to type it: \
-             write it without one by openssl pkey -in {shown} -out FILE"
+            "the key in {shown} is encrypted with a passphrase, which is not supported: decrypt \
+             it with openssl pkey -in {shown} -out FILE"
         ));
     }
     if text.contains("BEGIN OPENSSH PRIVATE KEY") {
-        return Err(format!("the key in {shown} is one of SSH, not of a certificate"));
+        return Err(format!("the key in {shown} is an SSH key, not a TLS key"));
     }
     let missing =
         || format!("{shown} has no private key: \"-----BEGIN PRIVATE KEY-----\" is missing");
@@ -83,7 +83,7 @@ fn read(path: &Path) -> Result<String, String> {
     let shown = path.display();
     let fail = |error: std::io::Error| {
         let hint = match error.kind() {
-            ErrorKind::PermissionDenied => ". Give the user that runs weir the right to read it",
+            ErrorKind::PermissionDenied => ". Give the user that runs weir permission to read it",
             _ => "",
         };
         format!("cannot read {shown}: {error}{hint}")
@@ -92,13 +92,13 @@ fn read(path: &Path) -> Result<String, String> {
     let file = File::open(path).map_err(fail)?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{shown} is too large to be a file of certificates or keys"));
+        return Err(format!("{shown} is too large to be a certificate or key file"));
     }
     // DER and PKCS#12 both begin with a sequence.
     if matches!(bytes[..], [0x30, 0x80..=0x84, ..]) {
         return Err(format!(
-            "{shown} is binary, and PEM is wanted: convert it by openssl x509 -inform DER -in \
-             {shown}, or, if it is a .p12 or .pfx file, by openssl pkcs12 -nodes -in {shown}"
+            "{shown} is binary, but PEM is required: convert it with openssl x509 -inform DER -in \
+             {shown}, or, for a .p12 or .pfx file, with openssl pkcs12 -nodes -in {shown}"
         ));
     }
     // What stands beside the sections may be in any code page.
@@ -114,7 +114,7 @@ fn sections<T: PemObject>(path: &Path, text: &str) -> Result<Vec<T>, String> {
     let mut found = Vec::new();
     for section in all {
         let (kind, der) = section.map_err(|error| {
-            format!("{} is no whole PEM file; was it cut off? ({error:?})", path.display())
+            format!("{} is not a complete PEM file; was it cut off? ({error:?})", path.display())
         })?;
         found.extend(T::from_pem(kind, der));
     }

@@ -34,7 +34,7 @@ impl AccessFile {
             read => read.ok().and_then(|bytes| AccessCopy::decode(&bytes)),
         };
         if copy.is_none() {
-            warn!("cannot read {}: it will be written again from the log", self.path.display());
+            warn!("cannot read {}: it will be rebuilt from the log", self.path.display());
         }
         copy
     }
@@ -61,8 +61,8 @@ impl AccessFile {
         match smol::unblock(move || replace(&path, bytes, PRIVATE_FILE)).await {
             Ok(()) => *written = Some(copy),
             Err(error) => warn!(
-                "cannot write {}: {error}. If the log is damaged, recent changes of users and ACLs \
-                 may be lost",
+                "cannot write {}: {error}. If the log is damaged, recent changes to users and \
+                 ACLs may be lost",
                 self.path.display()
             ),
         }

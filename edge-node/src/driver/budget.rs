@@ -55,8 +55,8 @@ impl Budget {
             return true;
         }
         weir_core::limit_reached!(
-            "Kafka requests have reached their limit of {} MiB of memory: clients are slowed down \
-             until earlier requests are answered",
+            "Kafka requests have reached their limit of {} MiB of memory: clients are throttled \
+             until earlier requests complete",
             self.bytes_max >> 20
         );
         self.waiting.borrow_mut().insert(conn, cx.waker().clone());

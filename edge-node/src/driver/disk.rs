@@ -230,10 +230,13 @@ impl Writer {
         let Some(full) = changed else { return };
         match full {
             true => error!(
-                "the disk is full: readings and produced records are refused until there is room; \
-                 what is stored is served. Free some space on the disk of the flash log"
+                "the disk is full: MQTT publishes and produced records are refused until space is \
+                 available; stored records can still be read. Free some space on the disk that \
+                 holds the flash log"
             ),
-            false => info!("the disk has room again: readings and produced records are taken"),
+            false => info!(
+                "the disk has free space again: MQTT publishes and produced records are accepted"
+            ),
         }
         self.inbox.push(Input::DiskFull(full));
     }
@@ -313,7 +316,7 @@ fn repacked(op: OpId, batch: Option<Vec<u8>>) -> Input {
 fn unpack(batch: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let codec = Header::parse(batch).ok()?.codec()?;
     let section = compress::decompress(codec, batch.get(HEADER_BYTES..)?, bytes_max)
-        .inspect_err(|error| debug!("a batch is not unpacked: {error}"))
+        .inspect_err(|error| debug!("cannot decompress a batch: {error}"))
         .ok()?;
     batch::repack(batch, Codec::None, &section)
 }

@@ -24,8 +24,10 @@ pub async fn accept(
     loop {
         let (stream, peer) = listener.next(&socket).await;
         if shared.sockets.get() >= connections_max {
-            let why =
-                format!("{connections_max} connections are open, which is kafka.connections_max");
+            let why = format!(
+                "the limit of {connections_max} connections (kafka.connections_max) has been \
+                 reached"
+            );
             listener.refuse(peer, &why);
             continue;
         }

@@ -92,8 +92,8 @@ impl Shared {
         let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + ROOM_STEP);
         if self.room() < least {
             weir_core::limit_reached!(
-                "responses that Kafka clients have not read are near their limit of {} MiB of \
-                 memory: fetches wait, and clients that have stopped reading are disconnected",
+                "unread responses to Kafka clients are near their limit of {} MiB of memory: \
+                 fetches are delayed, and clients that have stopped reading are disconnected",
                 self.unsent_bytes_max >> 20
             );
         }

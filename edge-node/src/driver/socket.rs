@@ -166,7 +166,7 @@ impl Socket {
         let end = std::future::poll_fn(|cx| self.poll(cx, &shared, &mut reader)).await;
         match end {
             End::Eof | End::Closed => debug!("{}: closed", self.peer),
-            End::Stalled => debug!("{}: closed, because no byte has moved for long", self.peer),
+            End::Stalled => debug!("{}: closed because the connection stalled", self.peer),
             End::Io(error) if error.kind() == ErrorKind::InvalidData => {
                 info!("{}: closed: {}", self.peer, tls::explain(&error));
             }
@@ -212,7 +212,7 @@ impl Socket {
         self.is_open.set(true);
         let (host, principal) = (self.peer.ip().to_string(), self.stream.principal());
         if principal != Principal::Anonymous {
-            debug!("{}: its certificate says that it is {}", self.peer, principal.name());
+            debug!("{}: authenticated by certificate as {}", self.peer, principal.name());
         }
         let client = Client { principal: &principal, host: &host };
         if shared.authority.rights().lets_in(&client) {
@@ -339,15 +339,18 @@ fn advance(outgoing: &mut VecDeque<Bytes>, mut written: usize) {
 }
 
 fn describe(BadSize { claimed }: BadSize) -> String {
+    let size = i32::from_be_bytes(claimed);
     let limit = format!(
-        " The limit is {FRAME_BYTES_MAX} bytes (socket.request.max.bytes), and \
-         {BEFORE_LOGIN_BYTES_MAX} before a client has logged in."
+        "invalid request size of {size} bytes. The limit is {FRAME_BYTES_MAX} bytes \
+         (socket.request.max.bytes), or {BEFORE_LOGIN_BYTES_MAX} before a client has logged in"
     );
-    let guess = match &claimed {
-        b"GET " | b"POST" | b"HEAD" | b"PUT " => " It looks like HTTP: that is another port.",
-        [0x16, 0x03, ..] => " It looks like TLS, which has a port of its own: kafka.listen_tls.",
-        [0x10, ..] => " It looks like MQTT: that is another port.",
+    let reason = match &claimed {
+        b"GET " | b"POST" | b"HEAD" | b"PUT " => {
+            "HTTP client on the Kafka port: connect to the HTTP port instead"
+        }
+        [0x16, 0x03, ..] => "TLS client on the plain port: connect to kafka.listen_tls instead",
+        [0x10, ..] => "MQTT client on the Kafka port: connect to the MQTT port instead",
         _ => &limit,
     };
-    format!("it claims a request of {} bytes.{guess}", i32::from_be_bytes(claimed))
+    reason.to_string()
 }

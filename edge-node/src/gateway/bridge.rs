@@ -96,7 +96,7 @@ impl Bridge {
         };
         begin(wanted).or_else(|why: String| {
             begin(before)?;
-            Err(format!("{why}. MQTT goes on with the settings before"))
+            Err(format!("{why}. MQTT continues with the previous settings"))
         })
     }
 
@@ -152,7 +152,7 @@ impl Bridge {
             mirrors.thread.take()
         };
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            error!("mirror: the thread ended with a panic");
+            error!("mirror: the thread panicked");
         }
     }
 

@@ -48,7 +48,7 @@ impl Listening {
     }
 
     pub fn say(&self, config: &Config, store: &Store, flushes: &str) {
-        let mut text = format!("weir {}, node {}, serves\n", env!("WEIR_VERSION"), config.node.id);
+        let mut text = format!("weir {}, node {} is ready\n", env!("WEIR_VERSION"), config.node.id);
         let mut line = |what: &str, address: Option<SocketAddr>, before: &str, after: &str| {
             if let Some(address) = address {
                 text += &format!("  {what:<6} {before}{address}{after}\n");
@@ -67,13 +67,13 @@ impl Listening {
             && let Some(ca) = tls::made_ca(config)
         {
             text +=
-                &format!("  CA     {}: clients that speak TLS have to trust it\n", ca.display());
+                &format!("  CA     {}: TLS clients must trust this certificate\n", ca.display());
         }
         let log = match store.start {
             Start::Format { slot_bytes, slots, .. } => {
-                format!("a new log of {}", format_bytes(u64::from(slot_bytes) * u64::from(slots)))
+                format!("new log of {}", format_bytes(u64::from(slot_bytes) * u64::from(slots)))
             }
-            Start::Recover => format!("a log, {} so far", format_bytes(store.bytes)),
+            Start::Recover => format!("existing log of {}", format_bytes(store.bytes)),
         };
         let (data, medium) = (config.node.data.display(), store.medium.name());
         text += &format!("  data   {data}: {log} on {medium}\n         {flushes}\n");
@@ -98,9 +98,9 @@ impl Listening {
         let open: Vec<&str> = open.map(|(what, _)| what).collect();
         if config.auth.anonymous.is_none() && !open.is_empty() {
             warn!(
-                "everybody on the network may use {}, as no logins are configured. To require \
-                 them, create a user (weir user add --help) and set [auth] anonymous = false. With \
-                 true it stays open, without this warning",
+                "anyone on the network can use {}, because authentication is not configured. To \
+                 require it, create a user (weir user add --help) and set [auth] anonymous = \
+                 false. To keep open access and silence this warning, set it to true",
                 open.join(", ")
             );
         }

@@ -1,7 +1,7 @@
-//! Reads the configuration again while the gateway runs: by SIGHUP (`systemctl reload weir`) and
-//! from the console, with the same words. What can be used at once is; the other sections are
-//! named, and need a restart. Certificates, passwords and rights in files need none of this: they
-//! are used when they change.
+//! Reloads the configuration while the gateway runs, on SIGHUP (`systemctl reload weir`) or from
+//! the console, with the same messages. Changes are applied immediately where possible, and
+//! sections that need a restart are listed. Certificate, password and ACL files need no reload:
+//! they are read again when they change.
 
 use crate::config::Config;
 use crate::gateway::bridge::Bridge;
@@ -56,7 +56,7 @@ impl Running {
     }
 
     fn apply(&self) -> Result<String, String> {
-        let wrong = |why| format!("the configuration is wrong, and a restart would fail: {why}");
+        let wrong = |why| format!("the configuration is invalid, and a restart would fail: {why}");
         let (used, wanted) = (self.config(), (self.read)().map_err(wrong)?);
         let mut config = Config::clone(&used);
         config.http.host_names.clone_from(&wanted.http.host_names);
@@ -101,13 +101,13 @@ pub async fn watch(running: Arc<Running>) {
 fn sentence(now: &[&str], later: &[&str]) -> String {
     let mut parts = Vec::new();
     if !now.is_empty() {
-        parts.push(format!("in use now: {}", now.join(", ")));
+        parts.push(format!("now in effect: {}", now.join(", ")));
     }
     if !later.is_empty() {
-        parts.push(format!("restart the gateway to use {}", later.join(", ")));
+        parts.push(format!("restart the gateway to apply {}", later.join(", ")));
     }
     match parts.is_empty() {
-        true => "the configuration was read again: nothing has changed".into(),
+        true => "the configuration was reloaded: nothing has changed".into(),
         false => format!("the configuration has changed: {}", parts.join("; ")),
     }
 }
@@ -161,8 +161,8 @@ mod tests {
     fn it_is_said_what_is_in_use_and_what_needs_a_restart() {
         assert!(sentence(&[], &[]).ends_with("nothing has changed"));
         let both = sentence(&["[[mirror]]"], &["[mqtt]", "[flash]"]);
-        let wanted = "the configuration has changed: in use now: [[mirror]]; restart the gateway \
-                      to use [mqtt], [flash]";
+        let wanted = "the configuration has changed: now in effect: [[mirror]]; restart the \
+                      gateway to apply [mqtt], [flash]";
         assert_eq!(both, wanted);
     }
 }

@@ -62,18 +62,18 @@ pub fn described(config: &Config) -> String {
         Roles { voter: false, .. } => "; an observer",
     };
     match voters[..] {
-        [] => "no voters but this one".into(),
+        [] => "the only voter".into(),
         _ => format!("voters {}{role}", listed(&voters)),
     }
 }
 
 /// Reads the cluster's secret.
 fn secret(path: &Path) -> Result<Vec<u8>, String> {
-    let hint = "write 32 random bytes there, the same on each gateway, as in: head -c 32 \
-                /dev/urandom | base64 > FILE";
+    let hint = "write the same 32 random bytes to this file on each gateway, for example with: \
+                head -c 32 /dev/urandom | base64 > FILE";
     let fail = |error: std::io::Error| {
         let hint = match error.kind() {
-            ErrorKind::PermissionDenied => "give the user that runs weir the right to read it",
+            ErrorKind::PermissionDenied => "give the user that runs weir permission to read it",
             _ => hint,
         };
         format!("cannot read cluster.secret_file {}: {error}. {hint}", path.display())
@@ -82,7 +82,7 @@ fn secret(path: &Path) -> Result<Vec<u8>, String> {
     let mode = file.metadata().map_err(fail)?.permissions().mode();
     if mode & 0o004 != 0 {
         warn!(
-            "everybody on this machine can read the cluster's secret: chmod o-r {}",
+            "every user of this machine can read the cluster secret: run chmod o-r {}",
             path.display()
         );
     }
@@ -92,12 +92,12 @@ fn secret(path: &Path) -> Result<Vec<u8>, String> {
     match secret.len() {
         SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(secret),
         len if len < SECRET_BYTES_MIN => Err(format!(
-            "cluster.secret_file {} has {len} bytes, which can be guessed; it needs at least \
+            "cluster.secret_file {} has {len} bytes and could be guessed; it needs at least \
              {SECRET_BYTES_MIN}: {hint}",
             path.display()
         )),
         _ => Err(format!(
-            "cluster.secret_file {} has more than {SECRET_BYTES_MAX} bytes: is it another file? \
+            "cluster.secret_file {} has more than {SECRET_BYTES_MAX} bytes: is it the right file? \
              {hint}",
             path.display()
         )),
@@ -124,17 +124,17 @@ fn awaited(handle: &Handle) -> Option<String> {
     let (met, missing) = peers.voters();
     let all: Vec<NodeId> = met.iter().chain(&missing).copied().collect();
     let needed = match peers.is_formed() {
-        true => "most of the voters have to be",
-        false => "a new cluster begins when all voters are",
+        true => "a majority of the voters must be connected",
+        false => "a new cluster forms when all voters are connected",
     };
     Some(match missing.is_empty() {
         false => format!(
-            "waiting for the site: {} not connected; {needed}, which are {}",
+            "waiting for the site: {} not connected; {needed} (voters: {})",
             gateways(&missing),
             listed(&all)
         ),
-        true => "waiting for the site: all voters are connected, and no controller has let this \
-                 gateway in yet"
+        true => "waiting for the site: all voters are connected, but no controller has registered \
+                 this gateway yet"
             .into(),
     })
 }

@@ -26,7 +26,7 @@ pub fn advertise(who: &str, section: &str, listen: &Address, listener: &TcpListe
     let every = matches!(listen.host.as_str(), "0.0.0.0" | "::");
     let host = if every {
         let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        info!("{who} are told to connect to {name}:{port}; {section}.advertise would change that");
+        info!("{who} are told to connect to {name}:{port}; set {section}.advertise to change this");
         name
     } else {
         listen.host.clone()
@@ -39,14 +39,16 @@ pub fn bind(what: &str, key: &str, address: &Address) -> Result<TcpListener, Str
     let listener = listener.and_then(Async::new).map_err(|error| {
         let hint = match error.kind() {
             ErrorKind::AddrInUse => {
-                "another program uses this port, perhaps another weir: stop that, or choose \
+                "another program is using this port, perhaps another weir: stop it, or choose \
                  another port"
             }
-            ErrorKind::PermissionDenied => "ports below 1024 need a privilege; choose another port",
+            ErrorKind::PermissionDenied => {
+                "ports below 1024 require privileges; choose another port"
+            }
             ErrorKind::AddrNotAvailable => "this machine has no such address; choose another one",
             _ => "choose another address",
         };
-        format!("cannot listen for {what} on {address}: {error}: {hint} by --set {key}=HOST:PORT")
+        format!("cannot listen for {what} on {address}: {error}: {hint} with --set {key}=HOST:PORT")
     })?;
     Ok(listener.into())
 }

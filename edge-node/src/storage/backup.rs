@@ -138,7 +138,7 @@ impl Backup {
             manifest.version = VERSION;
         }
         let superblock = manifest.superblock();
-        let superblock = superblock.ok_or("the backup speaks of slots that no log has")?;
+        let superblock = superblock.ok_or("the backup has an invalid slot size or count")?;
         let by_slot = manifest.uses.iter().map(|one| (one.slot, *one)).collect();
         let (folder, open) = (folder.to_path_buf(), RefCell::default());
         Ok(Backup { folder, manifest, superblock, by_slot, open })
@@ -152,7 +152,7 @@ impl Backup {
         let version = version.ok().and_then(|value| value["version"].as_u64());
         if version.is_some_and(|version| version > VERSION.into()) {
             let path = path.display();
-            return Err(format!("{path} was written by a newer weir: use that one"));
+            return Err(format!("{path} was written by a newer weir: use that release"));
         }
         let manifest = serde_json::from_str(&text);
         manifest.map(Some).map_err(|error| format!("{} is damaged: {error}", path.display()))
@@ -173,8 +173,8 @@ impl Backup {
         match missing.first() {
             None => Ok(backup),
             Some(first) => Err(format!(
-                "the backup in {named} is torn: {} of its {} files are missing or cut short, the \
-                 first is {}",
+                "the backup in {named} is incomplete: {} of its {} files are missing or \
+                 truncated, starting with {}",
                 missing.len(),
                 backup.manifest.uses.len(),
                 backup.path(first).display()

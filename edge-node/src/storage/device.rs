@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// A signature: the name of the format, the position, and the bytes.
 const SIGNATURES: [(&str, u64, &[u8]); 28] = [
-    ("another flash log of weir", 0, b"WEIRLOG\n"),
+    ("another weir flash log", 0, b"WEIRLOG\n"),
     ("an ext2, ext3 or ext4 file system", 1080, &[0x53, 0xef]),
     ("an XFS file system", 0, b"XFSB"),
     ("a Btrfs file system", 65_600, b"_BHRfS_M"),
@@ -47,7 +47,7 @@ const SIGNATURES: [(&str, u64, &[u8]); 28] = [
 /// A RAID superblock of version 0.90 stands in the last whole 64 KiB but one.
 const RAID_TAIL: (&str, &[u8]) = ("a member of a RAID array", &[0xfc, 0x4e, 0x2b, 0xa9]);
 /// The copy of a GPT table stands in the last sector.
-const GPT_TAIL: (&str, &[u8]) = ("the copy of a GPT partition table", b"EFI PART");
+const GPT_TAIL: (&str, &[u8]) = ("a backup GPT partition table", b"EFI PART");
 /// How much is searched for other contents.
 const HEAD_BYTES: usize = 1 << 20;
 
@@ -136,12 +136,12 @@ pub fn user(path: &Path) -> Option<String> {
     let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
     let real = fs::canonicalize(path).ok()?;
     if swaps.lines().any(|line| line.split_whitespace().next().map(Path::new) == Some(&real)) {
-        return Some("used for swapping".into());
+        return Some("in use as swap space".into());
     }
     match open_device(path) {
-        Err(error) if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => {
-            Some("in use, perhaps a part of it is mounted, or another program has it".into())
-        }
+        Err(error) if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => Some(
+            "in use (one of its partitions may be mounted, or another program has it open)".into(),
+        ),
         _ => None,
     }
 }

@@ -40,8 +40,8 @@ pub fn format(path: &Path, formatting: &Formatting) -> Result<Formatted, String>
     }
     if let Some(user) = device::user(path).filter(|_| is_device && formatting.yes < 2) {
         return Err(format!(
-            "{} is {user}: nothing was changed. Unmount it first; or, if you know better, --yes \
-             --yes",
+            "{} is {user}: nothing was changed. Unmount it first, or override this check with \
+             --yes --yes",
             path.display()
         ));
     }
@@ -79,7 +79,7 @@ fn make(
         (None, true) => length,
         (None, false) => {
             return Err(format!(
-                "say how large the log may grow: weir log format {} --bytes 8GiB",
+                "specify the maximum size of the log: weir log format {} --bytes 8GiB",
                 path.display()
             ));
         }
@@ -93,7 +93,7 @@ fn make(
     wipe(file, end, slot_bytes, slots).and_then(|()| write(file, start, formatting.node)).map_err(
         |error| {
             format!(
-                "{}: it is not a log now; what was there may be gone",
+                "{}: formatting did not complete, and the previous contents may be lost",
                 advice(&error, "format", path)
             )
         },
@@ -106,12 +106,12 @@ fn may_go(path: &Path, content: Content, yes: u8) -> Result<(), String> {
     let path = path.display();
     match content {
         Content::Known(name) if yes < 2 => Err(format!(
-            "{path} holds {name}: nothing was changed. If that may be lost: weir log format {path} \
-             --yes --yes"
+            "{path} contains {name}: nothing was changed. To overwrite it, run: weir log format \
+             {path} --yes --yes"
         )),
         Content::Unknown if yes < 1 => Err(format!(
-            "{path} is not empty: nothing was changed. If what is there may be lost: weir log \
-             format {path} --yes"
+            "{path} is not empty: nothing was changed. To overwrite it, run: weir log format \
+             {path} --yes"
         )),
         _ => Ok(()),
     }

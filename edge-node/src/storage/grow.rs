@@ -40,7 +40,7 @@ pub fn grow(
         let written = file.write_all_at(&block, at).and_then(|()| file.sync_all());
         written.map_err(|error| advice(&error, "enlarge", path))?;
     }
-    info!("the log had {before} and has {} now", format_bytes(known.bytes()));
+    info!("the log has grown from {before} to {}", format_bytes(known.bytes()));
     Ok(())
 }
 
@@ -56,7 +56,7 @@ fn has_room(path: &Path, file: &File, bytes: u64) -> bool {
     };
     if there < bytes {
         warn!(
-            "the log keeps its size: flash.bytes asks for {}, and there is room for {}",
+            "the log keeps its size: flash.bytes is {}, but there is only space for {}",
             format_bytes(bytes),
             format_bytes(there)
         );

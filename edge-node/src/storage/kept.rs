@@ -38,8 +38,8 @@ pub fn identity(folder: &Path) -> Result<Option<String>, String> {
     let store = table.and_then(|table| Some(table.get("store")?.as_str()?.to_string()));
     store.map(Some).ok_or_else(|| {
         format!(
-            "{} does not say which log the folder belongs to: if the log is the right one, delete \
-             that file and it is written again",
+            "{} does not identify the log of this data directory: if the log is the right one, \
+             delete that file and it will be recreated",
             path.display()
         )
     })

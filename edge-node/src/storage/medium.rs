@@ -74,7 +74,7 @@ impl Medium {
             Medium::Ssd => "an SSD",
             Medium::UsbStick => "a USB stick",
             Medium::Hdd => "a hard disk",
-            Medium::Unknown => "an unknown disk",
+            Medium::Unknown => "a disk of unknown type",
         }
     }
 

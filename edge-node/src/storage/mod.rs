@@ -202,7 +202,7 @@ fn new_name(path: &Path) -> PathBuf {
 fn open_log(path: &Path, identity: Option<&str>) -> Result<(File, u64), String> {
     if device::is_block_device(path) {
         let file = device::open_device(path).map_err(|error| match device::user(path) {
-            Some(user) => format!("{} is {user}: it cannot be a flash log", path.display()),
+            Some(user) => format!("{} is {user}: it cannot be used as a flash log", path.display()),
             None => advice(&error, "open", path),
         })?;
         let bytes = device::length(&file).map_err(|error| advice(&error, "read", path))?;
@@ -283,7 +283,10 @@ fn check(
 /// Locks the log while the file is open, also against gateways with another folder.
 pub fn claim(file: &File, path: &Path) -> Result<(), String> {
     flock(file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        format!("the flash log {} is in use by a running weir: stop that one first", path.display())
+        format!(
+            "the flash log {} is in use by a running weir: stop that process first",
+            path.display()
+        )
     })
 }
 
@@ -330,8 +333,8 @@ fn lock(folder: &Path) -> Result<File, String> {
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim().parse::<u32>().map_or(String::new(), |p| format!(" {p}"));
         return Err(format!(
-            "the data folder {} is in use by a running weir (process{holder}): stop that one \
-             first, or give this one a folder of its own by --data DIR",
+            "the data directory {} is in use by a running weir (process{holder}): stop that \
+             process first, or choose another directory with --data DIR",
             folder.display()
         ));
     }

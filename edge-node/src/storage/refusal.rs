@@ -12,48 +12,51 @@ pub fn refusal(error: &OpenError, path: &Path) -> String {
     let path = path.display();
     match error {
         OpenError::Blank | OpenError::NotALog if device => format!(
-            "{path} is no flash log of weir; it was left untouched. To make it one, and lose what \
-             is on it: weir log format {path}"
+            "{path} is not a weir flash log; it was left untouched. To format it and lose its \
+             contents, run: weir log format {path}"
         ),
         OpenError::Blank => {
-            format!("{path} holds nothing: its format was cut short. Delete it and start again")
+            format!("{path} is empty because formatting was interrupted. Delete it and start again")
         }
         OpenError::NotALog => format!(
-            "{path} is no flash log of weir; it was left untouched. Give weir a folder of its \
-             own by --data DIR"
+            "{path} is not a weir flash log; it was left untouched. Give weir its own directory \
+             with --data DIR"
         ),
         OpenError::NewerFormat { found, known } => format!(
-            "{path} has format {found}, and this weir knows formats up to {known}. It was left \
-             untouched; run the newer weir that wrote it, or choose another folder by --data DIR"
+            "{path} has format {found}, and this release supports formats up to {known}. It was \
+             left untouched; run the newer weir that wrote it, or choose another directory with \
+             --data DIR"
         ),
         OpenError::NewerMetadata { known } => format!(
-            "{path} is of a cluster whose gateways all have a newer release than this weir, which \
-             knows level {known}: run the newer weir, or another folder by --data DIR"
+            "{path} belongs to a cluster that was upgraded beyond this release, which supports \
+             feature level {known}: run the newer weir, or choose another directory with --data \
+             DIR"
         ),
         OpenError::SuperblocksDiffer => format!(
-            "{path} is put together of two logs: its superblocks differ. It was left untouched; \
-             restore it from a copy, or start with an empty log in another folder by --data DIR"
+            "{path} contains parts of two logs: its superblocks differ. It was left untouched; \
+             restore it from a copy, or start with an empty log in another directory with --data \
+             DIR"
         ),
         OpenError::MediumTooShort { bytes, needed } if device => format!(
-            "{path} has {}, but its superblock speaks of {}: it is a copy of a larger medium, or \
-             its partition was made smaller. It was left untouched; make the partition larger, or \
-             copy the log to a medium that holds all of it",
+            "{path} has {}, but its superblock expects {}: it is a copy of a larger device, or \
+             its partition was shrunk. It was left untouched; enlarge the partition, or copy the \
+             log to a device that can hold all of it",
             format_bytes(*bytes),
             format_bytes(*needed)
         ),
         OpenError::MediumTooShort { bytes, needed } => format!(
-            "{path} is cut short: it has {} and needs {}. It was left untouched; restore it from a \
-             copy. If a copy only left out zeros at its end: truncate -s {needed} {path}",
+            "{path} is truncated: it has {} and needs {}. It was left untouched; restore it from \
+             a copy. If copying only dropped zeros at its end, run: truncate -s {needed} {path}",
             format_bytes(*bytes),
             format_bytes(*needed)
         ),
         OpenError::SlotsOutOfOrder { slot, holds } => format!(
-            "{path} is put together wrongly: where slot {slot} should be stands slot {holds}, and \
-             it is not the only one. It was left untouched; copy the log again, in one piece"
+            "{path} has several slots out of order: slot {holds} is where slot {slot} should be. \
+             It was left untouched; copy the log again, in one piece"
         ),
         OpenError::Device => format!(
-            "{path} cannot be read or written: the disk is full, or it fails. The lines above say \
-             which and where; free some space, or look at the kernel's log"
+            "{path} cannot be read or written: the disk is full or failing. See the messages \
+             above for details; free some space, or check the kernel log"
         ),
         OpenError::Settings(sentence) => format!("{path}: {sentence}"),
     }
@@ -63,13 +66,13 @@ pub fn refusal(error: &OpenError, path: &Path) -> String {
 pub fn advice(error: &io::Error, what: &str, path: &Path) -> String {
     let hint = match error.kind() {
         ErrorKind::PermissionDenied => {
-            ": run weir as the folder's owner, or choose another folder by --data DIR"
+            ": run weir as the owner of the directory, or choose another directory with --data DIR"
         }
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => ": free some space on this disk",
         ErrorKind::ReadOnlyFilesystem => {
-            ": the file system is read-only, perhaps after an error; look at the kernel's log"
+            ": the file system is read-only, perhaps after an error; check the kernel log"
         }
-        ErrorKind::IsADirectory => ": name a file in it",
+        ErrorKind::IsADirectory => ": specify a file, not a directory",
         _ => "",
     };
     format!("cannot {what} {}: {error}{hint}", path.display())
@@ -78,8 +81,8 @@ pub fn advice(error: &io::Error, what: &str, path: &Path) -> String {
 /// The log of the folder is missing.
 pub fn missing(path: &Path, store: &str) -> String {
     format!(
-        "{} is missing, and {IDENTITY} in the data folder says that log {store} belongs there: is \
-         its medium not mounted? Put it back; or, to begin with an empty log, delete {IDENTITY}",
+        "{} is missing, but {IDENTITY} in the data directory expects log {store} there: is its \
+         device not mounted? Put the log back, or delete {IDENTITY} to start with an empty log",
         path.display()
     )
 }
@@ -87,9 +90,8 @@ pub fn missing(path: &Path, store: &str) -> String {
 /// The log is not the one of the folder.
 pub fn other_store(path: &Path, expected: &str, found: &str) -> String {
     format!(
-        "{} is log {found}, but {IDENTITY} in the data folder says that log {expected} belongs \
-         there; it was left untouched. Put the right one there; or, to go on with this one, delete \
-         {IDENTITY}",
+        "{} is log {found}, but {IDENTITY} in the data directory expects log {expected}; it was \
+         left untouched. Put the right log back, or delete {IDENTITY} to continue with this one",
         path.display()
     )
 }
@@ -97,8 +99,8 @@ pub fn other_store(path: &Path, expected: &str, found: &str) -> String {
 /// The log is larger than the configured budget.
 pub fn too_large(path: &Path, bytes: u64, wanted: u64) -> String {
     format!(
-        "{} was formatted for {}, and flash.bytes is {}: a log keeps its size. Set flash.bytes to \
-         {bytes}, or start with an empty log in another folder by --data DIR",
+        "{} was formatted for {}, but flash.bytes is {}: a log cannot shrink. Set flash.bytes to \
+         {bytes}, or start with an empty log in another directory with --data DIR",
         path.display(),
         format_bytes(bytes),
         format_bytes(wanted)

@@ -31,7 +31,7 @@ pub fn restore(
     let known = backup.manifest.superblock().ok_or("the backup has no log")?;
     if fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some()) {
         let named = folder.display();
-        return Err(format!("{named} is not empty: name a new folder by --data"));
+        return Err(format!("{named} is not empty: specify a new directory with --data"));
     }
     create_folder(folder).map_err(|error| advice(&error, "make", folder))?;
     has_room(folder, backup.manifest.medium_bytes)?;

@@ -22,7 +22,7 @@ const BYTES_DEFAULT: u64 = 8 << 30;
 /// The geometry of a new log in a file.
 pub(super) fn of_new(path: &Path, flash: &config::Flash) -> Result<Start, String> {
     let folder = folder_of(path);
-    let stat = statvfs(folder).map_err(|error| advice(&error.into(), "look at", folder))?;
+    let stat = statvfs(folder).map_err(|error| advice(&error.into(), "inspect", folder))?;
     let start = choose(free_bytes(&stat), flash)
         .map_err(|sentence| format!("{}: {sentence}", folder.display()))?;
     if let Start::Format { slot_bytes, .. } = start
@@ -30,9 +30,9 @@ pub(super) fn of_new(path: &Path, flash: &config::Flash) -> Result<Start, String
         && u64::from(slot_bytes) < SLOT_BYTES_SMALL
     {
         log::warn!(
-            "flash.bytes is below {}, so the new log has slots of {}: it cannot store or replicate \
-             a record batch of that size, whatever max.message.bytes allows. Give all gateways of \
-             a site the same slots, or keep max.message.bytes below the smallest",
+            "flash.bytes is below {}, so the new log has slots of {}: it cannot store or \
+             replicate a record batch of that size, regardless of max.message.bytes. Use the same \
+             slot size on all gateways of a site, or keep max.message.bytes below the smallest one",
             format_bytes(bytes_min(SLOT_BYTES_SMALL)),
             format_bytes(slot_bytes.into()),
         );
@@ -60,8 +60,8 @@ fn choose(free: u64, flash: &config::Flash) -> Result<Start, String> {
     let least = bytes_min(flash.slot_bytes.map_or(SLOT_BYTES_TINY, u64::from));
     if free < least {
         return Err(format!(
-            "{} are free here, and a flash log needs at least {}: free some space, or choose \
-             another disk by --data DIR",
+            "only {} are free, and a flash log needs at least {}: free some space, or choose \
+             another disk with --data DIR",
             format_bytes(free),
             format_bytes(least),
         ));
@@ -73,8 +73,8 @@ fn choose(free: u64, flash: &config::Flash) -> Result<Start, String> {
     let bytes = flash.bytes.unwrap_or(BYTES_DEFAULT.min(fits).max(usual));
     if bytes > free {
         return Err(format!(
-            "the log needs {} (flash.bytes), and {} are free here: free some space, or choose a \
-             smaller size, as in --set flash.bytes={}MiB",
+            "the log needs {} (flash.bytes), but only {} are free: free some space, or choose a \
+             smaller size, for example with --set flash.bytes={}MiB",
             format_bytes(bytes),
             format_bytes(free),
             fits >> 20,
@@ -93,7 +93,7 @@ pub(super) fn figures(bytes: u64, slot_bytes: Option<u32>) -> Result<Start, Stri
     let slots = (bytes / slot_bytes).saturating_sub(SUPERBLOCK_SLOTS);
     if slots < SLOTS_MIN {
         return Err(format!(
-            "a flash log needs at least {} and would get {}: raise flash.bytes",
+            "a flash log needs at least {} but would only get {}: raise flash.bytes",
             format_bytes(bytes_min(slot_bytes)),
             format_bytes(bytes),
         ));

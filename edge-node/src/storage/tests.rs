@@ -96,7 +96,7 @@ fn a_log_never_takes_more_than_flash_bytes() {
     let (folder, _) = with_log("budget");
     let smaller = Flash { bytes: Some(32 << 20), ..flash(0) };
     let said = Store::open(&folder, 1, &smaller).unwrap_err();
-    assert!(said.contains("67108864") && said.contains("keeps its size"), "{said}");
+    assert!(said.contains("67108864") && said.contains("cannot shrink"), "{said}");
     fs::remove_dir_all(folder).unwrap();
 }
 
@@ -128,7 +128,7 @@ fn a_log_that_was_cut_short_is_refused() {
     let (folder, log) = with_log("short");
     let length = fs::metadata(&log).unwrap().len();
     File::options().write(true).open(&log).unwrap().set_len(length - 1).unwrap();
-    refused(&folder, &log, &["cut short", "truncate -s"]);
+    refused(&folder, &log, &["is truncated", "truncate -s"]);
     fs::remove_dir_all(folder).unwrap();
 }
 

@@ -82,7 +82,7 @@ fn server_names(names: &[String]) -> Vec<ServerName<'static>> {
 fn make(data: &Path, names: &[String]) -> Result<(), String> {
     let folder = folder(data);
     let fail = |error: std::io::Error| {
-        format!("cannot write the gateway's certificate into {}: {error}", folder.display())
+        format!("cannot write the gateway's certificate to {}: {error}", folder.display())
     };
     fs::create_dir_all(&folder).map_err(fail)?;
     let (ca_pem, ca_key) = (ca(data), folder.join("ca.key"));
@@ -94,8 +94,8 @@ fn make(data: &Path, names: &[String]) -> Result<(), String> {
     }
     let key = fs::read_to_string(&ca_key).map_err(|error| {
         format!(
-            "the gateway has another name or address than its certificate, and cannot make a new \
-             one: {}: {error}. Put the key back, or delete ca.pem for a new CA",
+            "the gateway has a name or address that its certificate does not list, and cannot \
+             issue a new one: {}: {error}. Restore the key, or delete ca.pem to create a new CA",
             ca_key.display()
         )
     })?;
@@ -134,7 +134,7 @@ fn params(name: &str) -> CertificateParams {
 fn issue(ca_pem: &Path, ca_key: &str, names: &[String]) -> Result<String, String> {
     let ca = files::certificates(ca_pem)?.remove(0);
     let name = common_name(&ca).unwrap_or_default();
-    let ca = Certificate::read(&ca).ok_or("the CA's certificate is damaged")?;
+    let ca = Certificate::read(&ca).ok_or("the CA certificate is damaged")?;
     let ca_key = KeyPair::from_pem(ca_key).map_err(cannot_make)?;
     let ca_params = ca_params(name);
     let issuer = Issuer::new(ca_params, ca_key);
@@ -155,8 +155,8 @@ fn issue(ca_pem: &Path, ca_key: &str, names: &[String]) -> Result<String, String
     let issued_by = Certificate::read(certificate.der()).map(|certificate| certificate.issuer);
     if issued_by != Some(ca.subject) {
         return Err(format!(
-            "{} is a CA that weir has not made: set tls.certificate and tls.key to a certificate \
-             of it",
+            "{} is a CA that weir did not create: set tls.certificate and tls.key to a \
+             certificate issued by that CA and its key",
             ca_pem.display()
         ));
     }
@@ -164,5 +164,5 @@ fn issue(ca_pem: &Path, ca_key: &str, names: &[String]) -> Result<String, String
 }
 
 fn cannot_make(error: rcgen::Error) -> String {
-    format!("cannot make a certificate: {error}")
+    format!("cannot create a certificate: {error}")
 }

@@ -179,7 +179,10 @@ fn stamp(path: &Path) -> Stamp {
 
 fn warn_if_readable(key: &Path) {
     if fs::metadata(key).is_ok_and(|file| file.mode() & 0o004 != 0) {
-        warn!("everybody on this machine can read the key: chmod o-r {}", key.display());
+        warn!(
+            "every user of this machine can read the private key: run chmod o-r {}",
+            key.display()
+        );
     }
 }
 

@@ -125,7 +125,7 @@ fn a_file_that_does_not_fit_is_named_with_the_cause() {
     let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n";
     for (certificate, key, words) in [
-        (certificate.as_bytes(), other.as_str(), "server.key is not that of a certificate in"),
+        (certificate.as_bytes(), other.as_str(), "server.key does not match any certificate in"),
         (certificate.as_bytes(), &encrypted, "encrypted with a passphrase"),
         (certificate.as_bytes(), old, "openssl pkey -in"),
         (certificate.as_bytes(), &certificate, "server.key has no private key"),

@@ -39,7 +39,9 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let rest = rest.trim_start();
         let read = match word {
-            _ if line.contains(char::REPLACEMENT_CHARACTER) => Err(format!("this is {NOT_UTF8}")),
+            _ if line.contains(char::REPLACEMENT_CHARACTER) => {
+                Err(format!("the text is {NOT_UTF8}"))
+            }
             "user" if rest.is_empty() => Err("a name is missing after \"user\"".into()),
             "user" => {
                 user = Principal::User(rest.into());
@@ -48,14 +50,14 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
             }
             "topic" => rule(rest, Some(user.clone())),
             "pattern" => rule(rest, None),
-            _ => Err(format!("\"{word}\" is none of user, topic and pattern")),
+            _ => Err(format!("unknown keyword \"{word}\": expected user, topic or pattern")),
         };
         match read {
             Err(why) => errors.push(format!("line {number}: {why}")),
             // They are no topics of anybody, and must not become rights to those of a user.
             Ok(rule) if rule.principal.is_some() && has_place(&rule.filter) => remarks.push(format!(
-                "line {number} has no effect: %u and %c are filled in where the line begins with \
-                 \"pattern\""
+                "line {number} has no effect: %u and %c are only substituted in lines that start \
+                 with \"pattern\""
             )),
             Ok(rule) => rules.push(rule),
         }
@@ -77,10 +79,14 @@ fn rule(text: &str, principal: Option<Principal>) -> Result<MqttRule, String> {
         "write" => (true, false, Permission::Allow),
         "readwrite" => (true, true, Permission::Allow),
         "deny" => (true, true, Permission::Deny),
-        _ => return Err(format!("\"{access}\" is none of read, write, readwrite and deny")),
+        _ => {
+            return Err(format!(
+                "unknown access type \"{access}\": expected read, write, readwrite or deny"
+            ));
+        }
     };
     if !filter_is_valid(filter) {
-        return Err(format!("\"{filter}\" is no MQTT topic filter"));
+        return Err(format!("\"{filter}\" is not a valid MQTT topic filter"));
     }
     Ok(MqttRule { principal, filter: filter.into(), publish, receive, permission })
 }

@@ -107,7 +107,7 @@ impl Files {
             if last.is_none_or(|bytes| files.parse(path, &bytes).is_err()) {
                 return Err(why);
             }
-            error!("{why}: its last valid version stays in force until it is corrected");
+            error!("{why}: the last valid version stays in force until the file is corrected");
         }
         files.write();
         Ok(Arc::new(files))
@@ -206,7 +206,7 @@ impl Files {
     fn take_again(&self, path: &Path) {
         match self.take(path) {
             Ok(()) => info!("{} was reloaded", path.display()),
-            Err(why) => error!("{why}: its previous version stays in force"),
+            Err(why) => error!("{why}: the previous version stays in force"),
         }
     }
 
@@ -272,7 +272,7 @@ impl Files {
             state.is_unwritten = false;
             if let Err(error) = state.kept.write(&self.settings.folder) {
                 let folder = self.settings.folder.display();
-                warn!("cannot keep logins in {folder}: {error}");
+                warn!("cannot store credentials in {folder}: {error}");
             }
         }
     }
@@ -313,8 +313,9 @@ impl State {
         self.kept.acl_users = users;
         (forgotten > 0).then(|| {
             format!(
-                "{forgotten} removed users are beyond the {FORMER_USERS_MAX} that are remembered. \
-                 If they are site users, auth.default now applies to them; set it to \"deny\""
+                "{forgotten} removed users were forgotten, because at most {FORMER_USERS_MAX} are \
+                 remembered. If they are site users, auth.default now applies to them; set it to \
+                 \"deny\""
             )
         })
     }

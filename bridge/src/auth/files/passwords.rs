@@ -29,7 +29,7 @@ pub fn read(text: &str) -> (BTreeMap<String, Secret>, Vec<String>) {
                 Err(why) => fail(&format!("{name} cannot log in: {why}")),
             }
         } else {
-            fail(&format!("{name} has a line already, and the first one counts"));
+            fail(&format!("{name} is listed more than once; the first entry is used"));
         }
     }
     (users, problems)

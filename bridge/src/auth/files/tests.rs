@@ -143,13 +143,13 @@ fn a_line_that_cannot_be_used_is_named_and_costs_nobody_else_the_login() {
     let (users, problems) = passwords::read(&lines.join("\n"));
     assert_eq!(users.keys().collect::<Vec<_>>(), ["bob"]);
     let told = [
-        "line 2: eve cannot log in: the password is not hashed: `mosquitto_passwd -U FILE`",
+        "line 2: eve cannot log in: the password is not hashed: run `mosquitto_passwd -U FILE`",
         "line 3: there is no name",
-        "line 4: fay cannot log in: \"$5$\" is no kind of hash",
-        "line 5: gus cannot log in: iterations go from 1",
-        "line 6: bob has a line already",
-        "line 7: hal cannot log in: the password's hash is cut off",
-        "line 8: ida cannot log in: each login would take 4096 MiB",
+        "line 4: fay cannot log in: \"$5$\" is not a hash type",
+        "line 5: gus cannot log in: the iteration count must be between 1",
+        "line 6: bob is listed more than once",
+        "line 7: hal cannot log in: the password hash is truncated",
+        "line 8: ida cannot log in: each login would need 4096 MiB",
     ];
     assert_eq!(problems.len(), told.len(), "{problems:?}");
     for (problem, told) in problems.iter().zip(told) {
@@ -190,8 +190,13 @@ fn rules_are_read_as_mosquitto_reads_them() {
         assert_eq!(found, (publishes, receives), "{user} {topic}");
     }
     let errors = acl::read("topic\nuser\ntopic write a/#/b\ntopic reed x\nusr x\n").unwrap_err();
-    let told =
-        ["\"\" is no MQTT", "a name is missing", "\"a/#/b\" is no", "\"reed\" is none", "\"usr\""];
+    let told = [
+        "\"\" is not a valid MQTT",
+        "a name is missing",
+        "\"a/#/b\" is not a valid MQTT",
+        "unknown access type \"reed\"",
+        "unknown keyword \"usr\"",
+    ];
     for (number, (error, told)) in (1..).zip(errors.iter().zip(told)) {
         assert!(error.starts_with(&format!("line {number}: {told}")), "{error}");
     }
@@ -202,7 +207,8 @@ fn what_could_be_used_last_holds_until_the_file_is_mended() {
     let folder = Folder::new("mended");
     folder.write("acl", "topic reed x");
     let error = folder.open().err().unwrap();
-    assert!(error.ends_with("acl: line 1: \"reed\" is none of read, write, readwrite and deny"));
+    let expected = "line 1: unknown access type \"reed\": expected read, write, readwrite or deny";
+    assert!(error.ends_with(&format!("acl: {expected}")), "{error}");
     let files = folder.write("acl", "topic read x").open().unwrap();
     let (tell, told) = mpsc::channel();
     files.watch(move |local| tell.send(local).unwrap()).unwrap();

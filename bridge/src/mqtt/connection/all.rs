@@ -198,7 +198,7 @@ impl Connections {
         if others > 0 && others + whole > max {
             weir_core::limit_reached!(
                 "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
-                 large ones wait until these have arrived",
+                 large packets must wait until these are complete",
                 max >> 20
             );
             return false;

@@ -91,8 +91,8 @@ impl Delivery {
         let backlog = subscriber.queue.backlog().map(|backlog| backlog.tally.bytes);
         if terms.qos == 0 && backlog.is_some_and(|bytes| bytes >= QOS_0_BACKLOG_BYTES_MAX) {
             weir_core::limit_reached!(
-                "mqtt: QoS 0 messages for client {:?} are dropped: more than {} MiB wait for it. \
-                 Use QoS 1 to get all",
+                "mqtt: QoS 0 messages for client {:?} are being dropped: more than {} MiB are \
+                 queued for it. Use QoS 1 to receive every message",
                 subscriber.client_id,
                 QOS_0_BACKLOG_BYTES_MAX >> 20
             );

@@ -110,7 +110,7 @@ pub(crate) fn each_record(
             _ => Ok(None),
         });
         let opened = opened.inspect_err(|error| {
-            log::warn!("mqtt: {}: {error}: subscribers miss these records", fetched.topic);
+            log::warn!("mqtt: {}: {error}: subscribers will miss these records", fetched.topic);
         });
         let Ok(Some((header, section))) = opened else { continue };
         for record in batch::records(&section, header.records_count).map_while(Result::ok) {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub(super) const OVER_BYTES: &str = "its queue has reached mqtt.session_queue_bytes";
 const OVER_AGE: &str = "they are older than mqtt.session_queue_seconds";
 pub(super) const DELETED: &str =
-    "the log has deleted them, because the disk is full or after mqtt.session_queue_seconds";
+    "the log has deleted them because the disk is full or mqtt.session_queue_seconds has passed";
 
 /// How long the log is still held for a session that has moved to another gateway.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(60);
@@ -211,7 +211,11 @@ impl Delivery {
                     (&history.scope, history.ranges.front())
             {
                 let count = (start.min(range.end) - range.start).max(0) as u64;
-                self.outlet.missed(&subscriber.client_id, count, "their topic has deleted them");
+                self.outlet.missed(
+                    &subscriber.client_id,
+                    count,
+                    "they were deleted from their topic",
+                );
             }
         }
     }

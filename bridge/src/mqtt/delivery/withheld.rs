@@ -33,7 +33,7 @@ impl Withheld {
         if !std::mem::replace(&mut self.is_logged, true) {
             log::warn!(
                 "mqtt: no member of {name} on this gateway may read {:?}. Such messages wait for \
-                 one that may; if none is going to join, subscribe with a narrower filter",
+                 an authorized member; if none will join, subscribe with a narrower filter",
                 topic
             );
         }

@@ -27,9 +27,9 @@ impl Hub {
         }
         if retained.reserved_count() >= max {
             limit_reached!(
-                "mqtt: the message for \"{topic:.100}\" is not retained: {max} topics have a \
-                 retained message, which is mqtt.retained_max. Clear unused ones with an empty \
-                 retained message, or raise the limit"
+                "mqtt: the message for \"{topic:.100}\" is not retained: the limit of {max} \
+                 retained topics (mqtt.retained_max) has been reached. Clear unused topics with \
+                 an empty retained message, or raise the limit"
             );
             return false;
         }
@@ -58,8 +58,8 @@ impl Hub {
 
     pub(super) fn log_connections_limit(&self) {
         limit_reached!(
-            "mqtt: {} connections are open, which is mqtt.connections_max: further clients are \
-             rejected",
+            "mqtt: the limit of {} connections (mqtt.connections_max) has been reached: new \
+             clients are rejected",
             self.settings.connections_max
         );
     }
@@ -71,8 +71,9 @@ impl Hub {
             return true;
         }
         limit_reached!(
-            "mqtt: there are {} persistent sessions, which is mqtt.sessions_max: a new one \
-             replaces an offline one for which no message waits, or is rejected if there is none",
+            "mqtt: the limit of {} persistent sessions (mqtt.sessions_max) has been reached: a \
+             new session replaces an offline session with no queued messages, or is rejected if \
+             there is none",
             self.settings.sessions_max
         );
         let unused = self.sessions.iter().filter(|(_, session)| {
@@ -105,6 +106,6 @@ impl Hub {
              memory. Use wills of at most {SMALL_WILL_BYTES} bytes, which always fit",
             max >> 20
         );
-        Err(Refusal::new(reason::QUOTA_EXCEEDED, "there is no memory for its will"))
+        Err(Refusal::new(reason::QUOTA_EXCEEDED, "there is not enough memory for its will"))
     }
 }

@@ -90,7 +90,7 @@ impl Hub {
         }
         // Its record would wait for room, and the device for an answer.
         if expiry > 0 && self.ingest.is_full(now) {
-            let why = "there is no room on the disk for a session that is kept";
+            let why = "there is no disk space for a persistent session";
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
         }
         Ok(())
@@ -129,7 +129,7 @@ impl Hub {
         if count == OFTEN + 1 {
             log::warn!(
                 "mqtt: two clients use the client identifier \"{client_id}\", from {} and {}, and \
-                 disconnect each other: give one of them another identifier",
+                 keep disconnecting each other: give one of them a different identifier",
                 address(old),
                 address(key)
             );
@@ -201,7 +201,7 @@ impl Hub {
             Version::V5 => true,
         };
         if !nameless {
-            let why = "it has no client identifier and wants its session kept";
+            let why = "a persistent session requires a client identifier";
             return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
         }
         Ok((format!("weir-{:016x}", self.sessions.next_id()).into(), true))
@@ -333,7 +333,9 @@ impl Hub {
             return Ok(());
         };
         if session.expiry == 0 {
-            return Err(Refusal::protocol("a session that was to end now gets an expiry"));
+            return Err(Refusal::protocol(
+                "DISCONNECT sets a session expiry interval, but it was 0 in CONNECT",
+            ));
         }
         session.expiry = expiry;
         if let Some(subscriber) = session.subscriber {

@@ -62,7 +62,7 @@ impl Hub {
         }
         let is_new = matches!(connection.phase, Phase::New) && source.is_none();
         if is_new && version.is_some() && !matches!(first >> 4, 14 | 15) {
-            return Err(Refusal::protocol("a packet in the middle of a login"));
+            return Err(Refusal::protocol("an unexpected packet during authentication"));
         }
         let before_login_max = connection.peer.bytes_max().map_or(u32::MAX, |max| max as u32);
         let bytes_max = self.settings.packet_bytes_max.min(before_login_max);

@@ -132,7 +132,7 @@ impl Hub {
             }
             (Some(user), _) => _ = self.judged(key, user, false, now),
             (None, _) => {
-                return Err(Refusal::new(reason::NOT_AUTHORIZED, "it has to log in"));
+                return Err(Refusal::new(reason::NOT_AUTHORIZED, "authentication is required"));
             }
         }
         Ok(false)
@@ -205,8 +205,8 @@ impl Hub {
             && !std::mem::replace(&mut self.auth.is_plain_logged, true)
         {
             log::warn!(
-                "mqtt: {address} sends its password unencrypted: set mqtt.listen_tls, and let \
-                 devices connect there"
+                "mqtt: {address} sends its password unencrypted: set mqtt.listen_tls and connect \
+                 devices to that port"
             );
         }
     }
@@ -224,7 +224,7 @@ impl Hub {
         });
         let gone: Vec<Key> = others.map(|(key, _)| key).collect();
         for key in gone {
-            let why = "its user does not exist any more, or has to log in now";
+            let why = "its user no longer exists, or authentication is now required";
             self.refuse(key, Refusal::new(reason::NOT_AUTHORIZED, why), now);
         }
         true

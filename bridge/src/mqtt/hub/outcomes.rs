@@ -29,7 +29,7 @@ impl Hub {
             if topic == LOG {
                 weir_core::limit_reached!(
                     "mqtt: a message of {bytes} bytes is too large for the delivery log, so only \
-                     subscribers that were ready for it get it. Raise flash.slot_bytes"
+                     subscribers that are ready for it will receive it. Raise flash.slot_bytes"
                 );
                 continue;
             }
@@ -84,7 +84,7 @@ impl Hub {
         match refused {
             None => self.answer(key, number),
             Some(reason) => {
-                self.refuse(key, Refusal::new(reason, "the log does not take its record"), now);
+                self.refuse(key, Refusal::new(reason, "the log rejected its record"), now);
             }
         }
     }
@@ -170,7 +170,7 @@ impl Hub {
         let connection = self.sessions.get(session_key).and_then(|session| session.connection);
         if let Some(key) = connection {
             let reason = reason::IMPLEMENTATION_SPECIFIC_ERROR;
-            self.refuse(key, Refusal::new(reason, "the log does not take its session"), now);
+            self.refuse(key, Refusal::new(reason, "the log rejected its session"), now);
         }
     }
 }

@@ -126,14 +126,14 @@ impl Hub {
     fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, Refusal> {
         let Some(alias) = publish.alias else { return Ok(None) };
         if alias > self.settings.topic_alias_maximum {
-            let why = "a topic alias is larger than is allowed";
+            let why = "a topic alias exceeds the Topic Alias Maximum";
             return Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, why));
         }
         let Some(connection) = self.connections.get_mut(key) else { return Ok(None) };
         let at = usize::from(alias) - 1;
         if publish.topic.is_empty() {
             let known = connection.extras.aliases.get(at).cloned().flatten();
-            return known.map(Some).ok_or(Refusal::protocol("a topic alias stands for nothing"));
+            return known.map(Some).ok_or(Refusal::protocol("a topic alias has not been defined"));
         }
         if connection.extras.aliases.len() <= at {
             connection.extras.aliases.resize(at + 1, None);
@@ -210,7 +210,7 @@ impl Hub {
             return Ok(None);
         }
         if version == Version::V5 || !full {
-            let why = "more publishes are in flight than Receive Maximum";
+            let why = "more publishes are in flight than Receive Maximum allows";
             return Err(Refusal::new(reason::RECEIVE_MAXIMUM_EXCEEDED, why));
         }
         Ok(Some(Step::Wait(Blocked::Window)))

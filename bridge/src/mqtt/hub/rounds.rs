@@ -105,7 +105,7 @@ impl Hub {
         if durable != expected {
             log::warn!(
                 "mqtt: the delivery log ends at {durable} instead of {expected}, so subscribers \
-                 that are catching up may miss messages or get them twice"
+                 that are catching up may miss messages or receive them twice"
             );
             self.rounds.log_base = durable - done;
             self.delivery.reset_log(durable, durable + self.delivery.log_end() - expected);

@@ -22,7 +22,7 @@ use weir_core::auth::Principal;
 use weir_core::auth::scram::{Failed, Mechanism};
 
 const MALFORMED: Refusal =
-    Refusal::new(reason::NOT_AUTHORIZED, "its authentication data are no SCRAM");
+    Refusal::new(reason::NOT_AUTHORIZED, "its authentication data is not a valid SCRAM message");
 
 impl Hub {
     /// A CONNECT that names a method.
@@ -33,7 +33,7 @@ impl Hub {
         asked: &Auth,
     ) -> Result<Step, Refusal> {
         let mechanism = asked.method.as_deref().and_then(Mechanism::named);
-        let why = "it wants to authenticate with a method that is no SCRAM";
+        let why = "its authentication method is not SCRAM-SHA-256 or SCRAM-SHA-512";
         let mechanism = mechanism.ok_or(Refusal::new(reason::BAD_AUTHENTICATION_METHOD, why))?;
         (connect.user, connect.password) = (None, None);
         let (answer, connect) = (Vec::new(), Some(Box::new(connect)));
@@ -65,10 +65,12 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
         let is_new = matches!(connection.phase, Phase::New);
         let Some(scram) = &mut connection.peer.scram else {
-            return Err(Refusal::protocol("an AUTH without an authentication method"));
+            return Err(Refusal::protocol("an AUTH packet has no authentication method"));
         };
         if said.method.as_deref() != Some(scram.mechanism.name()) {
-            return Err(Refusal::protocol("an AUTH with another method than in CONNECT"));
+            return Err(Refusal::protocol(
+                "an AUTH packet uses a different method than the CONNECT",
+            ));
         }
         let exchange = match (said.reason, scram.exchange.take()) {
             (reason::CONTINUE_AUTHENTICATION, Some(exchange)) => exchange,
@@ -76,7 +78,7 @@ impl Hub {
             // The packet comes again.
             (_, None) if connection.peer.login == Login::Refused => return Err(WRONG),
             (_, None) if is_new => return self.connects(key, now),
-            _ => return Err(Refusal::protocol("an AUTH that nobody has asked for")),
+            _ => return Err(Refusal::protocol("an unexpected AUTH packet")),
         };
         let (user, mechanism) = (exchange.user().to_string(), scram.mechanism);
         match exchange.finish(&said.data) {
@@ -96,7 +98,7 @@ impl Hub {
                 Ok(Step::Wait(Blocked::Login))
             }
             Err(Failed::Malformed) => Err(MALFORMED),
-            _ => Err(Refusal::new(reason::NOT_AUTHORIZED, "it could not log in again")),
+            _ => Err(Refusal::new(reason::NOT_AUTHORIZED, "re-authentication failed")),
         }
     }
 

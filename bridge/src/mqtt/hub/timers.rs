@@ -94,6 +94,6 @@ impl Hub {
             Phase::Open => reason::KEEP_ALIVE_TIMEOUT,
             _ => 0,
         };
-        self.refuse(key, Refusal::new(reason, "nothing was heard of it for too long"), now);
+        self.refuse(key, Refusal::new(reason, "it timed out"), now);
     }
 }

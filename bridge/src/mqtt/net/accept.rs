@@ -27,7 +27,7 @@ impl Net {
         loop {
             let accepted = listener.accept(&socket, readable).await;
             if let Err(error) = self.accepted(&listener, accepted, transport) {
-                log::debug!("mqtt: a connection is gone already: {error}");
+                log::debug!("mqtt: a connection closed while it was being accepted: {error}");
             }
         }
     }
@@ -43,7 +43,7 @@ impl Net {
         let admitted = listener.admit((&socket, from), hub.wants_logins(), authority);
         let Some(admitted) = admitted else { return Ok(()) };
         let Some(key) = hub.accepted(runtime::now()) else {
-            listener.refuse(from, "there are far more connections than mqtt.connections_max");
+            listener.refuse(from, "the number of connections is far above mqtt.connections_max");
             return Ok(());
         };
         hub.arrived(key, from.ip(), admitted);

@@ -134,7 +134,7 @@ pub(super) async fn end_of(
         match found {
             Ok(end) => return Some(end.max(0)),
             Err(error) if runtime::now() > patience || !error.is_retriable() => {
-                log::warn!("mqtt: {error}: subscribers may miss messages or get them twice");
+                log::warn!("mqtt: {error}: subscribers may miss messages or receive them twice");
                 return None;
             }
             Err(_) => runtime::sleep(PAUSE).await,

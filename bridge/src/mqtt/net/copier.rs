@@ -161,8 +161,8 @@ impl Copier {
                     hub.counters().nameless.fetch_add(1, Relaxed);
                     weir_core::limit_reached!(
                         "mqtt: the record at offset {offset} of {topic}-{} is not sent to \
-                         subscribers: what mqtt.downlink makes of its key and headers is no MQTT \
-                         topic",
+                         subscribers: mqtt.downlink cannot build a valid MQTT topic from its key \
+                         and headers",
                         fetched.partition
                     );
                 }

@@ -85,7 +85,7 @@ pub(crate) async fn run(context: Rc<Context>) {
             }
         };
         let level = if error.is_retriable() { log::Level::Debug } else { log::Level::Warn };
-        log::log!(level, "mqtt: copying records for subscribers: {error}; trying again");
+        log::log!(level, "mqtt: copying records for subscribers: {error}; retrying");
         runtime::sleep(PAUSE).await;
     }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     loop {
         match restore_once(client, node, patience).await {
             Ok(restored) => return restored,
-            Err(error) => log::warn!("mqtt: reading the sessions: {error}; trying again"),
+            Err(error) => log::warn!("mqtt: reading the sessions: {error}; retrying"),
         }
         runtime::sleep(Duration::from_millis(100)).await;
     }
@@ -65,7 +65,7 @@ pub(crate) async fn find_publishes(
         let each = |record| restored.publish(&topic, &record);
         match client.read_to_end(&topic, index, Some(offset), each).await {
             Err(error) if runtime::now() > patience => log::warn!(
-                "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the start may be \
+                "mqtt: {error}: QoS 2 publishes to {topic}-{index} from before the restart may be \
                  stored twice"
             ),
             result => {

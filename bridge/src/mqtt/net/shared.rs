@@ -66,14 +66,16 @@ pub(super) async fn serve(context: &Context, name: &str) {
         let Err(error) = group.serve().await else { continue };
         match error.code() {
             Some(ErrorCode::GROUP_MAX_SIZE_REACHED) => {
-                limit_reached!("mqtt: {name:.100} is rejected: its coordinator is at a limit");
+                limit_reached!(
+                    "mqtt: {name:.100} is rejected: its group coordinator has reached a limit"
+                );
                 let mut hub = context.hub();
                 hub.delivery().groups_mut().reject(name);
                 hub.unblock();
             }
             // Its members at gateways with an earlier release get all messages until they leave.
             Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => group.admit(),
-            _ => log::warn!("mqtt: shared subscription {name}: {error}; trying again"),
+            _ => log::warn!("mqtt: shared subscription {name}: {error}; retrying"),
         }
         runtime::sleep(PAUSE).await;
     }

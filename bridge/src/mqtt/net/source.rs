@@ -48,8 +48,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn wait_for_sessions(started: Receiver<()>) {
     if within(START_TIMEOUT, started.recv()).await.is_none() {
         log::warn!(
-            "mqtt: a source has no session yet, so it does not forward what is published until \
-             it has one. Check that all gateways have the same [[mqtt.source]]"
+            "mqtt: a source has no session yet, so messages published until then will not be \
+             forwarded. Check that all gateways have the same [[mqtt.source]]"
         );
     }
 }
@@ -170,7 +170,8 @@ async fn connect(source: &Source) -> io::Result<Async<TcpStream>> {
     if let Some(socket) = runtime::simulated::connect().await {
         return Async::new(socket);
     }
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut failure =
+        io::Error::new(io::ErrorKind::NotFound, "its host name does not resolve to an address");
     for address in step(async_net::resolve((&*source.host, source.port))).await? {
         match step(Async::<TcpStream>::connect(address)).await {
             Ok(socket) => {
@@ -187,7 +188,7 @@ async fn connect(source: &Source) -> io::Result<Async<TcpStream>> {
 }
 
 async fn step<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "the broker does not answer"));
+    let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "the broker does not respond"));
     within(STEP_TIMEOUT, step).await.unwrap_or_else(late)
 }
 

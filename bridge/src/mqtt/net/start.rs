@@ -35,7 +35,7 @@ pub(crate) async fn start(context: &Rc<Context>) {
     let log_end = loop {
         match client.log_end(LOG, 0).await {
             Ok(end) => break end,
-            Err(error) => log::warn!("mqtt: {error}; trying again"),
+            Err(error) => log::warn!("mqtt: {error}; retrying"),
         }
         runtime::sleep(PAUSE).await;
     };
@@ -68,7 +68,7 @@ async fn create_rule_topics(context: &Context) {
     missing.retain(|wanted| topics.iter().all(|topic| topic.name != wanted.name));
     for result in join_all(missing.iter().map(|wanted| topics::open(client, wanted))).await {
         if let Err(error) = result {
-            log::warn!("mqtt: {error}; trying again when the first message arrives");
+            log::warn!("mqtt: {error}; retrying when the first message arrives");
         }
     }
 }

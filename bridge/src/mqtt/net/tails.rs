@@ -43,7 +43,7 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
 /// Reads a tail up to where its partition ends now, however long that takes.
 pub(super) async fn catch_up(context: &Context, tail: Tail) {
     while let Err(error) = read_to_end(context, tail).await {
-        log::warn!("mqtt: {error}; trying again");
+        log::warn!("mqtt: {error}; retrying");
         runtime::sleep(PAUSE_MAX).await;
     }
 }

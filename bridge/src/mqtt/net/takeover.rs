@@ -137,8 +137,8 @@ pub(super) async fn check(context: &Rc<Context>) {
         context.client().forget(Broker::Any);
     }
     weir_core::limit_reached!(
-        "mqtt: the sessions of other gateways cannot be read, so a client that comes from one of \
-         them may not find its session. Check the site with `weir cluster status`"
+        "mqtt: the sessions of other gateways cannot be read, so a client that moves here may \
+         lose its session. Check the site with `weir cluster status`"
     );
     context.hub().sessions_checked(false, clock());
 }
@@ -164,7 +164,9 @@ pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead
         Some(Some(record)) if is_final => load(context, (client_id, &source), record).await,
         Some(Some(record)) => context.hub().write_claim(client_id, &record, clock()),
         Some(None) => {
-            log::error!("mqtt: the session of \"{client_id}\" cannot be read, so it starts anew");
+            log::error!(
+                "mqtt: the session of \"{client_id}\" cannot be read, so the client gets a new one"
+            );
             context.hub().remote().discard(client_id, &source);
             context.hub().reconcile_sessions();
         }
@@ -185,7 +187,7 @@ async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record
     if has_pages {
         let mut each = |record| restored.page(&record, |id| id == &**client_id);
         while let Err(error) = client.read_to_end(&topic, 0, None, &mut each).await {
-            log::warn!("mqtt: {error}; trying again");
+            log::warn!("mqtt: {error}; retrying");
             runtime::sleep(PAUSE).await;
         }
     }

@@ -69,9 +69,9 @@ pub(super) async fn learn(context: &Context, topics: &[Topic]) {
     };
     while let Err(error) = learn().await {
         if runtime::now() > patience {
-            return log::warn!("mqtt: {error}: clients may miss what downlinks had sent them");
+            return log::warn!("mqtt: {error}: clients may miss unacknowledged downlink messages");
         }
-        log::warn!("mqtt: {error}; trying again");
+        log::warn!("mqtt: {error}; retrying");
         runtime::sleep(CHECK_EVERY / 10).await;
     }
 }

@@ -133,7 +133,7 @@ pub(crate) fn decode(
 ) -> Result<Packet, (Option<Version>, Refusal)> {
     match (version, first >> 4) {
         (None, 1) => {
-            let silent = Refusal::new(0, "the first packet does not speak MQTT");
+            let silent = Refusal::new(0, "the first packet is not MQTT");
             // Who speaks another version understands 3.1.1's answer best: bridges try it next.
             let version = validate::version(body)
                 .ok_or((None, silent))?
@@ -185,7 +185,7 @@ fn library(version: Version, packet: &[u8]) -> Result<Packet, Refusal> {
         Version::V5 => v5::Packet::read(&mut bytes, None).ok().and_then(from_v5),
         _ => v4::Packet::read(&mut bytes, packet.len()).ok().and_then(|p| from_v4(version, p)),
     };
-    packet.ok_or(Refusal::malformed("a packet does not follow its version's layout"))
+    packet.ok_or(Refusal::malformed("a packet is malformed for its protocol version"))
 }
 
 fn from_v4(version: Version, packet: v4::Packet) -> Option<Packet> {

@@ -59,7 +59,7 @@ impl<'a> Fields<'a> {
         let text = std::str::from_utf8(self.binary()?)
             .map_err(|_| Refusal::malformed("a string is not UTF-8"))?;
         if text.as_bytes().contains(&0) {
-            return Err(Refusal::malformed("a string holds U+0000"));
+            return Err(Refusal::malformed("a string contains U+0000"));
         }
         Ok(text)
     }
@@ -68,7 +68,7 @@ impl<'a> Fields<'a> {
     pub fn topic_name(&mut self) -> Result<&'a str, Refusal> {
         let topic = self.string()?;
         if topic.bytes().any(|byte| byte == b'+' || byte == b'#') {
-            return Err(Refusal::malformed("a topic name holds a wildcard"));
+            return Err(Refusal::malformed("a topic name contains a wildcard"));
         }
         Ok(topic)
     }
@@ -84,7 +84,7 @@ impl<'a> Fields<'a> {
         if self.0.is_empty() {
             Ok(())
         } else {
-            Err(Refusal::malformed("bytes follow a packet's end"))
+            Err(Refusal::malformed("a packet has trailing bytes"))
         }
     }
 
@@ -97,10 +97,10 @@ impl<'a> Fields<'a> {
             let (id, value) = fields.property()?;
             let bit = 1u64 << id;
             if allowed.0 & bit == 0 {
-                return Err(Refusal::malformed("a property does not belong into its packet"));
+                return Err(Refusal::malformed("a property is not allowed in this packet type"));
             }
             if seen & bit != 0 && id != property::USER {
-                return Err(Refusal::protocol("a property stands twice in a packet"));
+                return Err(Refusal::protocol("a property appears twice in a packet"));
             }
             seen |= bit;
             check(id, value)?;
@@ -118,7 +118,7 @@ impl<'a> Fields<'a> {
             3 | 8 | 18 | 21 | 26 | 28 | 31 => Value::Text(self.string()?),
             9 | 22 => Value::Binary(self.binary()?),
             38 => Value::Pair(self.string()?, self.string()?),
-            _ => return Err(Refusal::malformed("a property is not one of MQTT's")),
+            _ => return Err(Refusal::malformed("a property identifier is unknown")),
         };
         Ok((id, value))
     }
@@ -134,7 +134,7 @@ fn check(id: u8, value: Value) -> Result<(), Refusal> {
             Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, "a topic alias is 0"))
         }
         (8, Value::Text(topic)) if topic.is_empty() || topic.contains(['+', '#']) => {
-            Err(Refusal::protocol("a response topic is empty or holds a wildcard"))
+            Err(Refusal::protocol("a response topic is empty or contains a wildcard"))
         }
         _ => Ok(()),
     }

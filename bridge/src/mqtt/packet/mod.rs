@@ -111,7 +111,10 @@ pub(crate) fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, R
     };
     let whole = at + len;
     if whole > packet_bytes_max as usize {
-        return Err(Refusal::new(reason::PACKET_TOO_LARGE, "a packet is larger than is allowed"));
+        return Err(Refusal::new(
+            reason::PACKET_TOO_LARGE,
+            "a packet exceeds the maximum packet size",
+        ));
     }
     match bytes.get(..whole) {
         Some(packet) => Ok(Framed::Whole { first: packet[0], body: &packet[at..], packet }),

@@ -42,7 +42,7 @@ impl<'a> Publish<'a> {
             return Err(Refusal::malformed("a PUBLISH has QoS 3"));
         }
         if dup && qos == 0 {
-            return Err(Refusal::malformed("a PUBLISH with QoS 0 has DUP"));
+            return Err(Refusal::malformed("a PUBLISH with QoS 0 has the DUP flag set"));
         }
         let mut fields = Fields(body);
         let topic = fields.topic_name()?;

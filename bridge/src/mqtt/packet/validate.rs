@@ -26,7 +26,7 @@ pub(super) fn version(body: &[u8]) -> Option<Result<Version, Refusal>> {
         ("MQTT", 4) => Some(Ok(Version::V4)),
         ("MQTT", 5) => Some(Ok(Version::V5)),
         ("MQTT" | "MQIsdp", _) => {
-            let why = "a protocol version that is none of 3.1, 3.1.1 and 5.0";
+            let why = "the protocol version is not 3.1, 3.1.1 or 5.0";
             Some(Err(Refusal::new(reason::UNSUPPORTED_PROTOCOL_VERSION, why)))
         }
         _ => None,
@@ -79,7 +79,7 @@ pub(super) fn packet(version: Version, first: u8, body: &[u8]) -> Result<(), Ref
         14 => disconnect(version, body),
         15 if version == Version::V5 => Ok(()),
         0 | 15 => Err(Refusal::malformed("a packet type is reserved")),
-        _ => Err(Refusal::protocol("a packet that only a server sends")),
+        _ => Err(Refusal::protocol("a packet type that only a server may send")),
     }
 }
 
@@ -117,7 +117,7 @@ pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<
             fields.properties(WILL)?;
         }
         if fields.topic_name()?.is_empty() {
-            return Err(Refusal::malformed("a will's topic is empty"));
+            return Err(Refusal::malformed("the will topic is empty"));
         }
         fields.binary()?;
     }
@@ -193,13 +193,13 @@ fn subscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
         let options = fields.u8()?;
         let reserved = if version == Version::V5 { 0xc0 } else { 0xfc };
         if options & reserved != 0 || options & 3 == 3 {
-            return Err(Refusal::malformed("subscription options are not MQTT's"));
+            return Err(Refusal::malformed("the subscription options are invalid"));
         }
         if options & 0x30 == 0x30 {
             return Err(Refusal::protocol("a retain handling option is 3"));
         }
         if options & 4 != 0 && filter.starts_with("$share/") {
-            return Err(Refusal::protocol("no local on a shared subscription"));
+            return Err(Refusal::protocol("No Local is set on a shared subscription"));
         }
     }
     Ok(())
@@ -230,6 +230,6 @@ fn topic_filter(filter: &str) -> Result<(), Refusal> {
     if crate::filter::filter_is_valid(filter) {
         Ok(())
     } else {
-        Err(Refusal::malformed("a topic filter is not MQTT's"))
+        Err(Refusal::malformed("a topic filter is invalid"))
     }
 }

@@ -82,10 +82,12 @@ impl Downlink {
         let pattern = settings.topic.as_str();
         if pattern.is_empty() || pattern.len() > TOPIC_NAME_BYTES_MAX || !pattern.chars().all(named)
         {
-            return Err("topic has to be the name of a Kafka topic, or a pattern with '*'".into());
+            return Err("topic must be the name of a Kafka topic, or a pattern with '*'".into());
         }
         if is_reserved(pattern) {
-            return Err("topics that begin with \"__\" are the gateway's own".into());
+            return Err(
+                "topics that start with \"__\" are reserved for the gateway's own use".into()
+            );
         }
         let to = pieces(&settings.to)?.into_iter().map(Part::new).collect::<Result<Vec<_>, _>>()?;
         let (mut levels, mut is_open) = (String::new(), false);
@@ -93,7 +95,7 @@ impl Downlink {
             match part {
                 Part::Text(text) if text.contains(['+', '#', '\0']) => {
                     return Err(format!(
-                        "to: \"{text}\" holds a wildcard; a message has one topic"
+                        "to: \"{text}\" contains a wildcard, which a topic name cannot have"
                     ));
                 }
                 Part::Text(text) if !is_open => levels.push_str(text),
@@ -102,10 +104,10 @@ impl Downlink {
             }
         }
         if matches!(to.first(), Some(Part::Text(text)) if text.starts_with("$SYS")) {
-            return Err("to: topics below \"$SYS\" are the gateway's own".into());
+            return Err("to: topics under \"$SYS\" are reserved for the gateway's own use".into());
         }
         if settings.qos > 2 {
-            return Err("qos has to be 0, 1 or 2".into());
+            return Err("qos must be 0, 1 or 2".into());
         }
         let mut levels: Vec<String> = levels.split('/').map(String::from).collect();
         if is_open {
@@ -152,9 +154,9 @@ impl Part {
             ("key", _) => Ok(Part::Key),
             ("topic", _) => Ok(Part::Topic),
             (_, Some(header)) if !header.is_empty() => Ok(Part::Header(header.into())),
-            _ => {
-                Err(format!("to: there are {{key}}, {{topic}} and {{header:name}}, no {{{name}}}"))
-            }
+            _ => Err(format!(
+                "to: unknown placeholder {{{name}}}; use {{key}}, {{topic}} or {{header:name}}"
+            )),
         }
     }
 }
@@ -260,8 +262,8 @@ mod tests {
             ("t", "", "empty"),
             ("t", "a/+/b", "wildcard"),
             ("t", "$SYS/{key}", "the gateway's own"),
-            ("t", "a/{line}", "{key}, {topic} and {header:name}"),
-            ("t", "a/{key", "no partner"),
+            ("t", "a/{line}", "{key}, {topic} or {header:name}"),
+            ("t", "a/{key", "unmatched brace"),
         ] {
             let error = downlink(topic, to).unwrap_err();
             assert!(error.contains("number 1") && error.contains(says), "{error}");

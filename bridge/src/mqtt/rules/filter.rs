@@ -47,7 +47,7 @@ impl Pattern {
                     Level::Rest
                 }
                 _ if text.contains(['{', '}']) => {
-                    return Err(format!("in \"{text}\" a capture is not the whole level"));
+                    return Err(format!("in \"{text}\", a capture must occupy a whole level"));
                 }
                 _ => Level::Is(text.into()),
             };
@@ -56,8 +56,8 @@ impl Pattern {
         }
         if !filter_is_valid(&plain) {
             return Err(
-                "not an MQTT topic filter: '+' and '#' stand for whole levels, '#' at the \
-                        end only"
+                "not an MQTT topic filter: '+' and '#' must each occupy a whole level, and '#' \
+                 must come last"
                     .into(),
             );
         }
@@ -128,14 +128,14 @@ fn named(name: &str, names: &Names) -> Result<(), String> {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     if name.is_empty() || !name.chars().all(word) {
         return Err(format!(
-            "\"{{{name}}}\": a capture is named with letters, digits, '_' and '-'"
+            "\"{{{name}}}\": a capture must be named with letters, digits, '_' and '-'"
         ));
     }
     if matches!(name, "topic" | "client_id") {
-        return Err(format!("{{{name}}} has a meaning already; name the capture otherwise"));
+        return Err(format!("{{{name}}} is a reserved name; choose another name for the capture"));
     }
     if names.iter().any(|other| other.as_deref() == Some(name)) {
-        return Err(format!("{{{name}}} stands twice in the filter"));
+        return Err(format!("{{{name}}} appears twice in the filter"));
     }
     Ok(())
 }

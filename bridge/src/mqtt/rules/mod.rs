@@ -143,13 +143,13 @@ impl Rule {
             topic_name(name, &mut allowed);
             if allowed != name {
                 return Err(format!(
-                    "\"{name}\" cannot be a Kafka topic: letters, digits, '.', '_', '-', at most \
-                     249, not beginning with \"__\"; \"{allowed}\" would do"
+                    "\"{name}\" cannot be a Kafka topic: use at most 249 letters, digits, '.', \
+                     '_' and '-', and do not start with \"__\"; for example \"{allowed}\""
                 ));
             }
         }
         if !(1..=1_000).contains(&settings.partitions) {
-            return Err("partitions has to be between 1 and 1000".into());
+            return Err("partitions must be between 1 and 1000".into());
         }
         Ok(Rule { pattern, topic, key, partitions: settings.partitions })
     }

@@ -39,7 +39,7 @@ pub(super) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
         let (name, after) = after
             .split_once('}')
             .filter(|_| brace == "{")
-            .ok_or_else(|| format!("a brace has no partner in \"{text}\""))?;
+            .ok_or_else(|| format!("unmatched brace in \"{text}\""))?;
         if !plain.is_empty() {
             pieces.push(Piece::Text(std::mem::take(&mut plain)));
         }
@@ -126,8 +126,8 @@ impl Part {
             ("client_id", _) => Ok(Part::ClientId),
             (_, Some(user)) if !user.is_empty() => Ok(Part::User(user.into())),
             _ => Err(format!(
-                "{{{name}}} is not in the filter; there are {{topic}}, {{client_id}}, \
-                 {{user:name}} and the filter's own captures"
+                "{{{name}}} is not in the filter; use {{topic}}, {{client_id}}, {{user:name}} or \
+                 one of the filter's captures"
             )),
         }
     }

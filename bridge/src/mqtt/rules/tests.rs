@@ -155,12 +155,12 @@ fn a_wrong_rule_is_named() {
         ("a/#/b", "t", "k", "not an MQTT topic filter"),
         ("a/x{b}", "t", "k", "whole level"),
         ("a/{b}/{b}", "t", "k", "twice"),
-        ("a/{topic}", "t", "k", "meaning already"),
+        ("a/{topic}", "t", "k", "reserved name"),
         ("a/{b c}", "t", "k", "named with letters"),
         ("a", "no spaces", "k", "no_spaces"),
         ("a", "__mqtt_sessions", "k", "cannot be a Kafka topic"),
         ("a", "t", "{line}", "not in the filter"),
-        ("a", "t", "{line", "no partner"),
+        ("a", "t", "{line", "unmatched brace"),
         ("a", "", "k", "empty"),
     ] {
         let error = wrong(filter, topic, key);

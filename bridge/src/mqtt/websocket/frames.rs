@@ -174,7 +174,7 @@ impl Frames {
         let [first, second, ..] = self.head;
         let refuse = |fault| Err(Closed { code: PROTOCOL_ERROR, fault: Some(fault) });
         if first & RESERVED != 0 {
-            return refuse("a WebSocket frame uses an extension that was not agreed on");
+            return refuse("a WebSocket frame uses an extension that was not negotiated");
         }
         if second & MASKED == 0 {
             return refuse("a WebSocket frame is not masked");
@@ -183,14 +183,17 @@ impl Frames {
             CONTINUATION if self.fragmented => Ok(()),
             BINARY if !self.fragmented => Ok(()),
             TEXT if !self.fragmented => {
-                let fault = Some("a WebSocket frame holds text: MQTT takes binary ones only");
+                let fault =
+                    Some("a WebSocket frame contains text, but MQTT requires binary frames");
                 Err(Closed { code: UNSUPPORTED_DATA, fault })
             }
-            CONTINUATION | BINARY | TEXT => refuse("fragments of WebSocket messages are mixed up"),
+            CONTINUATION | BINARY | TEXT => {
+                refuse("fragments of WebSocket messages are out of sequence")
+            }
             CLOSE | PING | PONG if first & LAST != 0 && second & !MASKED <= CONTROL_BYTES_MAX => {
                 Ok(())
             }
-            CLOSE | PING | PONG => refuse("a WebSocket control frame is too long or in fragments"),
+            CLOSE | PING | PONG => refuse("a WebSocket control frame is too long or fragmented"),
             _ => refuse("a WebSocket frame has an unknown opcode"),
         }
     }
@@ -208,7 +211,7 @@ impl Frames {
         };
         self.head_len = 0;
         if length >> 63 != 0 {
-            let fault = Some("a WebSocket frame is longer than frames can be");
+            let fault = Some("a WebSocket frame has an invalid length");
             self.closed = Some(Closed { code: PROTOCOL_ERROR, fault });
             return;
         }

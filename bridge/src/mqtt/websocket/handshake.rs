@@ -31,10 +31,13 @@ pub(crate) fn answer(request: &[u8], guard: &Guard) -> Option<Answer> {
     let mut parsed = httparse::Request::new(&mut headers);
     let accepted = match parsed.parse(request) {
         Ok(httparse::Status::Complete(len)) if len == request.len() => accept(&parsed, guard),
-        Ok(httparse::Status::Complete(_)) => Err(refusal(400, "nothing may follow the request")),
+        Ok(httparse::Status::Complete(_)) => Err(refusal(400, "unexpected data after the request")),
         Ok(httparse::Status::Partial) if request.len() < HEAD_BYTES_MAX => return None,
         Ok(httparse::Status::Partial) => Err(refusal(431, "the request is too long")),
-        Err(_) => Err(refusal(400, "MQTT over WebSocket is spoken here, which begins with HTTP")),
+        Err(_) => Err(refusal(
+            400,
+            "this port serves MQTT over WebSocket and expects an HTTP upgrade request",
+        )),
     };
     Some(match accepted {
         Ok(bytes) => Answer { bytes, lets_in: true },
@@ -45,10 +48,10 @@ pub(crate) fn answer(request: &[u8], guard: &Guard) -> Option<Answer> {
 fn accept(request: &httparse::Request, guard: &Guard) -> Result<Vec<u8>, Vec<u8>> {
     let path = request.path.unwrap_or("").split('?').next();
     if path != Some(PATH) {
-        return Err(refusal(404, "MQTT is at /mqtt"));
+        return Err(refusal(404, "the MQTT endpoint is /mqtt"));
     }
     if request.method != Some("GET") {
-        return Err(refusal(405, "a WebSocket begins with GET"));
+        return Err(refusal(405, "a WebSocket handshake must use GET"));
     }
     let visitor = Visitor {
         host: header(request, "host"),
@@ -60,18 +63,18 @@ fn accept(request: &httparse::Request, guard: &Guard) -> Result<Vec<u8>, Vec<u8>
     }
     let asks = |name, word| words(request, name).any(|said| said.eq_ignore_ascii_case(word));
     if !asks("upgrade", "websocket") || !asks("connection", "upgrade") {
-        return Err(refusal(426, "a WebSocket is wanted here"));
+        return Err(refusal(426, "this endpoint requires a WebSocket upgrade"));
     }
     if header(request, "sec-websocket-version") != "13" {
-        return Err(refusal(426, "version 13 of WebSocket is spoken here"));
+        return Err(refusal(426, "only WebSocket version 13 is supported"));
     }
     let key = header(request, "sec-websocket-key");
     if key.len() != 24 {
-        return Err(refusal(400, "Sec-WebSocket-Key has to be 16 bytes in base64"));
+        return Err(refusal(400, "Sec-WebSocket-Key must be 16 bytes in base64"));
     }
     let mut offered = words(request, "sec-websocket-protocol");
     let Some(protocol) = offered.find(|protocol| PROTOCOLS.contains(protocol)) else {
-        return Err(refusal(400, "the subprotocol \"mqtt\" is spoken here; ask for it"));
+        return Err(refusal(400, "the client must request the subprotocol \"mqtt\""));
     };
     let digest = Sha1::new().chain_update(key).chain_update(SUFFIX).finalize();
     let answer = format!(

@@ -76,7 +76,7 @@ impl Channel {
             }
             processed.map_err(invalid)?;
             if read > HANDSHAKE_BYTES_MAX {
-                return Err(invalid("too much is said before anything is proved"));
+                return Err(invalid("the handshake is too large"));
             }
         }
         let binding = tls::binding(&connection).map_err(io::Error::other)?;

@@ -88,7 +88,7 @@ impl Peers {
 
 fn ended(node: NodeId, end: io::Result<Infallible>) {
     let Err(error) = end;
-    debug!("peer: a connection for Kafka with gateway {} has ended: {error}", node.0);
+    debug!("peer: a Kafka connection with gateway {} has ended: {error}", node.0);
 }
 
 /// Writes what comes, and what has gathered at once.
@@ -106,7 +106,7 @@ async fn write<T>(
         }
         channel.write(frame).await?;
     }
-    Err(io::Error::other("it is not needed any more"))
+    Err(io::Error::other("it is no longer needed"))
 }
 
 /// The next frame, with its size in front.

@@ -42,7 +42,10 @@ pub enum Failed {
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failed::NoTls => f.write_str("it hung up when TLS began: is it of an older release?"),
+            Failed::NoTls => f.write_str(
+                "it closed the connection at the start of the TLS handshake: is it running an \
+                 older release?",
+            ),
             Failed::Other(why) => f.write_str(why),
         }
     }
@@ -129,7 +132,7 @@ async fn greet(
 }
 
 fn broken(error: io::Error) -> String {
-    format!("the connection broke while greeting: {error}")
+    format!("the connection failed during the handshake: {error}")
 }
 
 pub async fn within<T>(
@@ -138,7 +141,7 @@ pub async fn within<T>(
 ) -> io::Result<T> {
     let late = async {
         Timer::after(limit).await;
-        Err(io::Error::new(ErrorKind::TimedOut, "no answer in time"))
+        Err(io::Error::new(ErrorKind::TimedOut, "the handshake timed out"))
     };
     smol::future::or(work, late).await
 }

@@ -98,7 +98,7 @@ impl Queue {
             return;
         }
         if bytes > QUEUE_BYTES_MAX {
-            return self.close("it takes nothing");
+            return self.close("it has stopped reading");
         }
         self.bytes.set(bytes);
         let queue = if losable { &self.losable } else { &self.others };
@@ -155,7 +155,9 @@ impl Link {
         self.queue.close("it has ended");
         channel.shutdown();
         match end {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => "it hung up".into(),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                "it closed the connection".into()
+            }
             Err(error) => error.to_string(),
         }
     }
@@ -174,7 +176,7 @@ impl Link {
             };
             let (kind, payload) = read_frame(channel, PEER_FRAME_BYTES_MAX, count).await?;
             let message = Message::decode(kind, payload)
-                .map_err(|_| invalid(format!("a {kind:?} that is malformed")))?;
+                .map_err(|_| invalid(format!("a malformed {kind:?} message")))?;
             if message != Message::Ping {
                 receive(message, held.bytes.take()).await;
             }
@@ -200,7 +202,7 @@ impl Link {
         loop {
             let end = self.heard_at.get() + silence_max;
             if end <= Instant::now() {
-                let sentence = format!("nothing was heard for {} ms", silence_max.as_millis());
+                let sentence = format!("nothing was received for {} ms", silence_max.as_millis());
                 return Err(io::Error::new(ErrorKind::TimedOut, sentence));
             }
             Timer::at(end).await;
@@ -242,10 +244,12 @@ pub async fn read_frame(
 fn bad(bad: BadFrame) -> io::Error {
     invalid(match bad {
         BadFrame::Size(claimed) => {
-            format!("it claims a frame of {claimed} bytes: it speaks another protocol")
+            format!("invalid frame size of {claimed} bytes: it is using a different protocol")
         }
-        BadFrame::Checksum => "a frame was damaged on its way".into(),
-        BadFrame::Kind(kind) => format!("a message of kind {kind}, which this version lacks"),
+        BadFrame::Checksum => "a frame was corrupted in transit".into(),
+        BadFrame::Kind(kind) => {
+            format!("a message of kind {kind}, which this release does not support")
+        }
     })
 }
 

@@ -181,7 +181,7 @@ impl Peers {
         self.addresses.replace(site.addresses);
         let links = self.links.borrow();
         for link in links.values().filter(|link| link.hello.version < site.level) {
-            link.queue.close("it is of an older release than all others: upgrade it");
+            link.queue.close("its release is older than the cluster requires: upgrade it");
         }
         drop(links);
         if self.joined.get() {
@@ -247,7 +247,7 @@ impl Peers {
         known.retain(|node, _| {
             let stays = wanted.contains_key(node);
             if let Some(link) = self.links.borrow().get(node).filter(|_| !stays) {
-                link.queue.close("it is not one of the site any more");
+                link.queue.close("it is no longer a member of the site");
             }
             stays
         });
@@ -269,7 +269,9 @@ impl Peers {
         loop {
             let (stream, address) = listener.next(&socket).await;
             if self.greeting.get() >= GREETING_MAX {
-                debug!("peer: {address} refused: {GREETING_MAX} handshakes are going on");
+                debug!(
+                    "peer: {address} refused: {GREETING_MAX} handshakes are already in progress"
+                );
                 continue;
             }
             let Ok(stream) = TcpStream::try_from(stream) else { continue };
@@ -402,11 +404,11 @@ impl Peers {
         let held = self.links.borrow().get(&node).cloned();
         match held {
             Some(held) if held.hello.incarnation == hello.incarnation && !by_lower => {
-                return debug!("peer: gateway {} is connected already", node.0);
+                return debug!("peer: gateway {} is already connected", node.0);
             }
             Some(held) => self.end(&held),
             None if self.links.borrow().len() >= BROKERS_MAX => {
-                let why = format!("refused: {BROKERS_MAX} gateways are connected");
+                let why = format!("refused: {BROKERS_MAX} gateways are already connected");
                 return self.say(format!("gateway {}", node.0), why);
             }
             None => {}
@@ -431,7 +433,7 @@ impl Peers {
 
     /// Takes a link out of use, if it is; its peer is down then.
     fn end(&self, link: &Rc<Link>) {
-        link.queue.close("another takes its place");
+        link.queue.close("a new connection has replaced it");
         let node = link.hello.node;
         let mut links = self.links.borrow_mut();
         if links.get(&node).is_some_and(|held| Rc::ptr_eq(held, link)) {

@@ -34,7 +34,7 @@ pub struct Keys {
 impl Keys {
     /// An error is a sentence.
     pub fn new() -> Result<Keys, String> {
-        Keys::prefer(has_aes()).map_err(|error| format!("cannot make a key for TLS: {error}"))
+        Keys::prefer(has_aes()).map_err(|error| format!("cannot generate a TLS key: {error}"))
     }
 
     fn prefer(has_aes: bool) -> Result<Keys, Box<dyn std::error::Error>> {
@@ -109,7 +109,7 @@ impl ServerCertVerifier for Anybody {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".into()))
+        Err(Error::General("TLS 1.2 is not supported between gateways".into()))
     }
 
     fn verify_tls13_signature(

@@ -167,8 +167,8 @@ impl BrokerLink {
                 (state.window, state.paused_until) = (0, Some(now + pause));
                 state.pauses_in_a_row += 1;
                 weir_core::limit_reached!(
-                    "mqtt: source \"{name}\": the broker's quota is exceeded; messages wait and \
-                     are sent again in {} s",
+                    "mqtt: source \"{name}\": the broker's quota is exceeded; messages are queued \
+                     and will be retried in {} s",
                     pause.as_secs()
                 );
             }
@@ -177,7 +177,7 @@ impl BrokerLink {
             return true;
         }
         if reason >= reason::UNSPECIFIED_ERROR {
-            let why = format!("the broker rejects it: {}", describe(reason));
+            let why = format!("the broker rejected it: {}", describe(reason));
             self.dropped_with(&mut state, &topic, &why);
             return false;
         }

@@ -174,8 +174,8 @@ impl Sources {
             && state.record.client_id != own.client_id
         {
             log::warn!(
-                "mqtt: source \"{}\": another client uses the client identifier \"{}\": this site \
-                 uses \"{}\" from now on",
+                "mqtt: source \"{}\": another client is using the client identifier \"{}\"; this \
+                 site will use \"{}\" from now on",
                 settings.name,
                 state.record.client_id,
                 own.client_id
@@ -217,7 +217,7 @@ impl Sources {
             }
             Answer::Connack { reason, .. } => {
                 let why = state.on_rejected(reason);
-                self.fail(number, format!("the broker refuses the connection: {why}"))
+                self.fail(number, format!("the broker refused the connection: {why}"))
             }
             Answer::Suback { packet_identifier, reasons } => {
                 let reason = reasons.first().copied().unwrap_or(reason::UNSPECIFIED_ERROR);
@@ -234,7 +234,7 @@ impl Sources {
                 if reason == reason::SESSION_TAKEN_OVER {
                     state.short_connections = SHORT_CONNECTIONS_MAX;
                 }
-                self.fail(number, format!("the broker ends the connection: {}", describe(reason)))
+                self.fail(number, format!("the broker closed the connection: {}", describe(reason)))
             }
         }
     }
@@ -311,7 +311,7 @@ impl Sources {
             None => return Outcome::Nothing,
             Some((filter, None)) => _ = record.filters.remove(&filter),
             Some((filter, Some(_))) if reason >= reason::UNSPECIFIED_ERROR => {
-                let why = format!("the broker refuses the filter \"{filter}\"");
+                let why = format!("the broker refused the filter \"{filter}\"");
                 log::warn!("mqtt: source \"{name}\": {why}: {}", describe(reason));
                 self.counters.source(number, |status| status.error = Some(why));
                 record.filters.remove(&filter);
@@ -394,11 +394,11 @@ impl State {
             }
             UNACCEPTABLE_LEVEL => {
                 self.bridge_bit = BridgeBit::Off;
-                "the protocol level".into()
+                "unsupported protocol version".into()
             }
-            2 | 0x85 => "its client identifier".into(),
-            4 | 0x86 => "user name or password".into(),
-            5 | 0x87 => "it is not authorized".into(),
+            2 | 0x85 => "client identifier not valid".into(),
+            4 | 0x86 => "bad user name or password".into(),
+            5 | 0x87 => "not authorized".into(),
             reason => describe(reason),
         }
     }

@@ -41,22 +41,22 @@ impl Source {
             return Err("mqtt.source: every source needs a name".into());
         }
         let (has_tls, host, port) = read_url(&settings.url).ok_or_else(|| {
-            wrong(format!("url \"{}\" has to be mqtt://host:port or mqtts://...", settings.url))
+            wrong(format!("url \"{}\" must be mqtt://host:port or mqtts://...", settings.url))
         })?;
         let (incoming, outgoing) = directions(settings).map_err(wrong)?;
         if incoming.is_empty() && outgoing.is_empty() {
             return Err(wrong("filters is empty; [\"#\"] subscribes to everything".into()));
         }
         if settings.qos > 1 {
-            return Err(wrong("qos has to be 0 or 1; 1 takes QoS 2 messages, too".into()));
+            return Err(wrong("qos must be 0 or 1; QoS 2 messages are received with QoS 1".into()));
         }
         let version = match settings.version.as_str() {
             "3.1.1" | "4" => Version::V4,
             "5" | "5.0" => Version::V5,
-            other => return Err(wrong(format!("version \"{other}\" has to be 3.1.1 or 5"))),
+            other => return Err(wrong(format!("version \"{other}\" must be 3.1.1 or 5"))),
         };
         if (1..5).contains(&settings.keep_alive) {
-            return Err(wrong("keep_alive has to be 0 or at least 5 seconds".into()));
+            return Err(wrong("keep_alive must be 0 or at least 5 seconds".into()));
         }
         let tls = has_tls.then(|| Arc::new(Trust::new(settings.tls.clone())));
         Ok(Source { settings: settings.clone(), host, port, tls, version, incoming, outgoing })

@@ -62,7 +62,7 @@ pub(crate) fn directions(settings: &settings::Source) -> Result<(Direction, Dire
 impl Direction {
     fn new(filters: &[String], prefix: &str, qos: u8) -> Result<Direction, String> {
         if prefix.contains(['+', '#', '\0']) || prefix.starts_with('$') {
-            return Err(format!("the prefix \"{prefix}\" cannot begin a topic"));
+            return Err(format!("the prefix \"{prefix}\" is not valid at the start of a topic"));
         }
         let mut direction = Direction { default_prefix: prefix.into(), ..Direction::default() };
         filters.iter().try_for_each(|filter| direction.subscribe(filter, qos))?;
@@ -131,7 +131,9 @@ impl<'a> Entry<'a> {
             None => default_qos,
             Some("0") => 0,
             Some("1") => 1,
-            Some(_) => return Err("the QoS must be 0 or 1; 1 carries QoS 2 messages, too"),
+            Some(_) => {
+                return Err("the QoS must be 0 or 1; QoS 2 messages are forwarded with QoS 1");
+            }
         };
         let [pattern, local_prefix, remote_prefix] = [0, 3, 4].map(|at| word(at).unwrap_or(""));
         if [local_prefix, remote_prefix].iter().any(|prefix| prefix.contains(['+', '#', '\0'])) {

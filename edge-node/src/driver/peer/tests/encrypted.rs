@@ -87,7 +87,7 @@ fn who_keeps_two_gateways_from_tls_keeps_them_apart() {
         // Once the site is at that level, it is not even tried.
         one.level.set(TLS_VERSION);
         one.join_at(&[(2, middle.listen(&two.address, executor).await)], 1);
-        until(|| one.said("it hung up when TLS began")).await;
+        until(|| one.said("at the start of the TLS handshake")).await;
     });
 }
 
