@@ -1,4 +1,4 @@
-//! The four codecs of Kafka's record batches, each with a cap on what comes out.
+//! The four compression codecs of Kafka record batches, each with a limit on its output size.
 //!
 //! A hostile batch of a few bytes may claim or expand to gigabytes, so nothing is allocated by a
 //! claimed size and every decoder stops at the caller's limit. Records sections are small (a batch

@@ -1,8 +1,8 @@
 //! The names of the record headers that gateways write.
 //!
-//! Names that start with `mqtt.` or `weir.` are reserved, so that neither Weir nor a consumer takes
-//! a device's word for the gateway's. A user property with such a name is stored behind
-//! [`PROPERTY`], and subscribers get it back under its original name. Kafka clients may write any
+//! Names that start with `mqtt.` or `weir.` are reserved, so that a device cannot forge a header
+//! that Weir or a consumer trusts. A user property with such a name is stored with the prefix
+//! [`PROPERTY`], and subscribers receive it under its original name. Kafka clients may write any
 //! header; the leader marks their batches instead ([`weir_core::batch::Header::is_external`]).
 
 use std::borrow::Cow;

@@ -1,15 +1,15 @@
-//! From a listener to a connection of which it is known who is at its other end. Clients of Kafka,
-//! MQTT and HTTP all come in here, whichever thread serves them.
+//! Accepts connections and limits them until they have authenticated. Kafka, MQTT and HTTP clients
+//! all pass through here, whichever thread serves them.
 //!
-//! | step | what a client may have until then |
+//! | step | limit |
 //! |---|---|
-//! | [`Listener::accept`] | as many connections as the protocol serves |
-//! | [`Listener::admit`] | [`PENDING_LOGINS_MAX`] connections of an address |
-//! | TLS, which may show who it is ([`MaybeTls::principal`]) | 10 s ([`PATIENCE`]) |
+//! | [`Listener::accept`] | the protocol's maximum number of connections |
+//! | [`Listener::admit`] | [`PENDING_LOGINS_MAX`] connections per address |
+//! | TLS, which may identify the client ([`MaybeTls::principal`]) | 10 s ([`PATIENCE`]) |
 //! | the protocol's own login | the same 10 s and 16 KiB ([`BEFORE_LOGIN_BYTES_MAX`]) |
-//! | the answer | a pause after each failure ([`Failures`]) |
+//! | the response | a delay after each failure ([`Failures`]) |
 //!
-//! Other gateways are accepted here, and prove themselves by a handshake of their own.
+//! Other gateways are also accepted here, and authenticate with their own handshake.
 //!
 //! [`PENDING_LOGINS_MAX`]: weir_core::limits::PENDING_LOGINS_MAX
 //! [`BEFORE_LOGIN_BYTES_MAX`]: weir_core::limits::BEFORE_LOGIN_BYTES_MAX

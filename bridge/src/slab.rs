@@ -1,4 +1,4 @@
-//! A generational slab: a key of a removed value never finds a later one.
+//! A generational slab: the key of a removed value never matches a later value.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,5 @@
-//! Text files as people's programs save them: with a byte-order mark, in UTF-16, or in a code page.
+//! Decodes text files as common editors save them: with a byte-order mark, in UTF-16, or in a code
+//! page.
 
 use std::borrow::Cow;
 

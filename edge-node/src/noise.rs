@@ -1,4 +1,4 @@
-//! How much noise the tests of what clients send before their login have.
+//! Sets the amount of random input for the tests of unauthenticated clients.
 
 use std::env::{var, var_os};
 

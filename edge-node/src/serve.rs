@@ -1,4 +1,5 @@
-//! `weir serve`: joins configuration, data folder, driver, bridge and HTTP into a running gateway.
+//! `weir serve`: starts a gateway from its configuration, data directory, driver, bridge and HTTP
+//! server.
 
 use crate::config::{Address, Config};
 use crate::driver::{Driver, End, Handle, Limits, Progress};

@@ -1,9 +1,9 @@
-//! Users and rights for all listeners: the newest [`Rights`], and checking passwords.
+//! Authentication and authorization for all listeners: the current [`Rights`] and password checks.
 //!
-//! A password is checked by salting it again, which takes milliseconds on purpose: 4,096 rounds of
-//! HMAC. So it is done on threads beside, a few at a time, and the last password that was right is
-//! remembered for each user, as a MAC with a key of this run: devices that all connect again after
-//! a power cut cost one check each, and none the second time.
+//! Checking a password deliberately takes milliseconds (4,096 rounds of HMAC), so checks run on
+//! background threads, a few at a time. Each user's last correct password is cached as a MAC with a
+//! per-process key. Devices that all reconnect after a power cut cost one check each, and none the
+//! next time.
 
 pub mod files;
 pub mod pending;

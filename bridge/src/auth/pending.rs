@@ -1,7 +1,7 @@
-//! Clients that have to log in and have not: whoever only wants to be in the way gets little of the
-//! gateway, and not for long. One count serves all listeners.
+//! Limits the connections that have not authenticated yet, so that a hostile client can hold few
+//! resources, and only briefly. All listeners share one count.
 //!
-//! Clients on the gateway itself are not counted: there may be a proxy, through which all come.
+//! Local clients are not counted, because a proxy on the gateway may carry all connections.
 
 use crate::runtime;
 use std::collections::HashMap;

@@ -4,8 +4,8 @@
 //! EXPIRES.MAC.USER     in seconds, base64url, base64url
 //! ```
 //!
-//! Nothing is kept for it here. It ends with this run of the gateway, with its time, and when the
-//! password changes or the user is gone.
+//! Tokens are not stored. A token becomes invalid when it expires, the gateway restarts, the
+//! password changes or the user is deleted.
 
 use super::Authority;
 use super::secret::Secret;

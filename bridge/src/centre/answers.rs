@@ -1,4 +1,4 @@
-//! What a node answers: metadata, topics, records and offsets. Transactions are in `transactions`.
+//! Handles requests for metadata, topics, records and offsets. Transactions are in `transactions`.
 
 use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;

@@ -1,5 +1,4 @@
-//! A partition: its batches, what it remembers of producers, and which batches belong to a
-//! transaction that is still open.
+//! A partition: its batches, its producer state and its open transactions.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Logins as Kafka takes them: first of all on a connection, again before the session ends, and
-//! nothing else meanwhile.
+//! SASL as Kafka enforces it: first on each connection, again before the session expires, and with
+//! no other requests in between.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

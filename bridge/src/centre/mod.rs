@@ -1,17 +1,17 @@
-//! A simulated central Kafka for tests: it speaks the protocol on loopback, in this process, and
-//! has the bad days that the test writes down for it.
+//! A simulated central Kafka for tests. It serves the protocol on loopback, in this process, and
+//! injects the faults that a test scripts.
 //!
 //! ```text
-//! Centre      what a test holds: topics, the script, what has arrived
-//! logins      SASL, before and between the other requests
-//! socket      listeners, frames; the link: its rate, and quotas (KIP-219)
-//! answers, transactions    each request's answer
-//! log         a partition: batches, producers' sequences, open transactions
-//! coordinator transactional ids, their transactions, committed offsets
+//! Centre        the test's handle: topics, the script, the records received
+//! logins        SASL, before and between the other requests
+//! socket        listeners and frames; the link's rate, and quotas (KIP-219)
+//! answers, transactions    the request handlers
+//! log           a partition: batches, producer sequences, open transactions
+//! coordinator   transactional ids, their transactions, committed offsets
 //! ```
 //!
-//! Its time is the test's: transactions time out and offsets expire when the test says so. Only a
-//! slow link and a quota take real time, as little as the test gives them.
+//! The test controls time: transactions time out and offsets expire on its command. Only slow links
+//! and quotas take real time, as configured by the test.
 
 mod answers;
 mod coordinator;

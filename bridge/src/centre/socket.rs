@@ -1,4 +1,4 @@
-//! The nodes' listeners, frames, and what the link does to them.
+//! The nodes' listeners and framing, with simulated link conditions.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, Weak};

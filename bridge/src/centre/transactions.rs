@@ -1,4 +1,4 @@
-//! What a node answers to producers and to those who commit offsets.
+//! Handles the requests of producers, and offset commits.
 
 use bytes::Bytes;
 use weir_core::batch::{Header, next_batch};

@@ -1,4 +1,4 @@
-//! Topics: create, delete, grow.
+//! Creates and deletes topics, and adds partitions.
 
 use weir_core::error::ErrorCode;
 use weir_core::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};

@@ -1,4 +1,5 @@
-//! Kafka's range assignor: each topic's partitions, in order, in even runs over its subscribers.
+//! Kafka's range assignor: divides each topic's partitions into consecutive ranges of even size,
+//! one for each subscriber.
 
 use std::collections::BTreeMap;
 

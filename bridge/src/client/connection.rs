@@ -1,11 +1,11 @@
-//! One connection to one broker: requests pipelined by correlation id, over TCP or in memory.
+//! A connection to one broker, over TCP or in memory, with requests pipelined by correlation id.
 //!
-//! A task of its own writes and reads; it ends, and every waiting request with it, when either
-//! direction fails or when one request had no answer in time: a link that hangs is given up as a
-//! whole.
+//! A dedicated task reads and writes. When either direction fails or a request times out, the task
+//! ends and all pending requests fail, so a hung link is abandoned as a whole.
 //!
-//! Where the broker wants a login, it comes first, and again before the broker ends the session:
-//! no other request goes out meanwhile, as Kafka would take it for a part of the login.
+//! If the broker requires SASL, the connection authenticates first, and again before the session
+//! expires. No other request is sent meanwhile, because Kafka would treat it as part of the
+//! exchange.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
-//! Reads topics: as a member of a consumer group that shares them, or some partitions for oneself.
+//! Consumes topics, either as a member of a consumer group or with manually assigned partitions.
 //!
-//! Driven by [`Consumer::poll`], which joins, sends the heartbeats that are due, and fetches: there
-//! is no task in the background, so whoever stops polling for the session time-out loses its
-//! partitions. The classic group protocol with the eager range assignor; the group's leader looks
-//! for new partitions.
+//! [`Consumer::poll`] joins the group, sends heartbeats and fetches. There is no background task,
+//! so a caller that stops polling for longer than the session timeout loses its partitions. It uses
+//! the classic group protocol with the eager range assignor; the group leader checks for new
+//! partitions.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Record batches from the leaders of partitions, and which offsets there are.
+//! Fetches record batches from partition leaders, and lists offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Consumer groups, one request at a time: joining, staying, leaving, and committed offsets.
+//! Consumer group requests: joining, heartbeats, leaving and committed offsets.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! How the client handles each Kafka error code: one table, by the kind of request.
 //!
-//! The rows are what the Java client of Apache Kafka 4.3.1 does: `Sender` and `TransactionManager`
-//! for producers, `FetchCollector` and `OffsetFetcherUtils` for fetches, `AbstractCoordinator` and
-//! `ConsumerCoordinator` for groups. A code without a row is repeated when Kafka's `Errors` calls
-//! it retriable, and given up otherwise.
+//! The rows follow the Java client of Apache Kafka 4.3.1: `Sender` and `TransactionManager` for
+//! producers, `FetchCollector` and `OffsetFetcherUtils` for fetches, `AbstractCoordinator` and
+//! `ConsumerCoordinator` for groups. A code without a row is retried if Kafka's `Errors` marks it
+//! as retriable, and is fatal otherwise.
 
 use weir_core::error::ErrorCode;
 

@@ -1,4 +1,4 @@
-//! The cluster's metadata, cached until a broker answers that it is outdated.
+//! Cluster metadata, cached until a broker's response shows that it is stale.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Record batches to the leader of a partition.
+//! Produces record batches to the leader of a partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

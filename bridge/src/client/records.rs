@@ -1,5 +1,5 @@
-//! From fetched bytes to records: whole batches, decompressed within a limit, without what was
-//! aborted.
+//! Decodes fetched bytes into records: takes complete batches, decompresses them within a limit,
+//! and skips aborted transactions.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The client against a simulated cluster that has a bad day.
+//! Tests the client against a simulated cluster with injected faults.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,8 +1,8 @@
-//! Kafka's throttle time: how long a broker wants no requests after an answer (KIP-219).
+//! Kafka's throttle time: how long a client must pause after a response (KIP-219).
 //!
-//! A broker answers at once and then does not read the connection for `throttle_time_ms`. A client
-//! that goes on sending meanwhile takes the silence for a hung link, and what it repeats on a new
-//! connection counts against the quota again.
+//! The broker responds immediately and then stops reading the connection for `throttle_time_ms`. A
+//! client that keeps sending mistakes the silence for a hung link, and its retries on a new
+//! connection count against the quota again.
 
 use std::any::Any;
 use std::time::Duration;

@@ -10,11 +10,10 @@
 //! any       an error of a whole request                 dropped: start over
 //! ```
 //!
-//! What is refused of one partition concerns that one: it is named, and the next transaction can
-//! leave it out. After an error of a whole request there is no way back but to start over: what
-//! happened is then either committed or aborted by the coordinator, and the group's offsets tell
-//! which (KIP-98, KIP-447, KIP-618). This is the first transaction protocol, which every Kafka from
-//! 2.5 on speaks.
+//! An error for one partition affects only that partition: it is reported, and the next transaction
+//! can omit it. After an error for a whole request, the producer must start over. The coordinator
+//! then either commits or aborts the transaction, and the group's offsets show which (KIP-98,
+//! KIP-447, KIP-618). This is the original transaction protocol, supported by Kafka 2.5 and later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

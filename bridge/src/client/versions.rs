@@ -1,12 +1,11 @@
-//! Which version of each API a connection uses.
+//! Selects the version of each API for a connection.
 //!
-//! Why some APIs stay below what both sides know (2026-11): topics go by name (Fetch 13, Produce
-//! 13, OffsetCommit 10 and OffsetFetch 10 go by topic id; a reader that knows the ids asks for the
-//! newest version), and transactions go by the first
-//! protocol, in which the client adds partitions itself (KIP-890 came with Produce 12, EndTxn 5,
-//! TxnOffsetCommit 5 and AddPartitionsToTxn 4). So one code path works with every Kafka from 2.5
-//! on. Single-group forms of FindCoordinator, OffsetFetch and DeleteTopics are what this client
-//! asks anyway.
+//! Some APIs stay below the highest common version, so that one code path works with Kafka 2.5 and
+//! later. Topics are addressed by name (Fetch 13, Produce 13, OffsetCommit 10 and OffsetFetch 10
+//! use topic ids; a reader that knows the ids requests the newest version). Transactions use the
+//! original protocol, in which the client adds partitions itself (KIP-890 came with Produce 12,
+//! EndTxn 5, TxnOffsetCommit 5 and AddPartitionsToTxn 4). The client needs only the single-item
+//! forms of FindCoordinator, OffsetFetch and DeleteTopics.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,14 @@
-//! Records that follow others into the log.
+//! Records that must wait until another record is durable.
 //!
-//! A retained message is two records in two partitions, and nothing writes both at once: those who
-//! lead them may be different gateways, and either may be lost. So the copy among the retained
-//! messages comes first, and the message itself is sent when that is durable. Whoever finds the
-//! message in the log finds the copy, too; a publish of which only the copy is there was not
-//! acknowledged, and comes again.
+//! A retained message is two records in two partitions. They cannot be written atomically, because
+//! the partitions may have different leaders and either may fail. So the retained copy is written
+//! first, and the message itself is sent once the copy is durable. A reader that finds the message
+//! therefore also finds the copy. If only the copy exists, the publish was not acknowledged and the
+//! client sends it again.
 //!
-//! On a gateway by itself one request has both, the copy before the message, and they are one
-//! commit.
+//! On a standalone gateway, one request carries both, the copy first, in a single commit.
 //!
-//! What has the same key as a record that waits here waits behind it.
+//! A record with the same key as a waiting record is queued behind it.
 
 use super::partition::Partition;
 use super::{Ingest, PartitionHandle, REQUEST_BYTES, Record, Ticket, TopicNumber, murmur};

@@ -1,11 +1,11 @@
-//! A queue of Produce requests for each gateway that leads partitions, and how leaders are found.
+//! A queue of Produce requests for each gateway that leads partitions, and leader discovery.
 //!
-//! | event | then |
+//! | event | action |
 //! |---|---|
-//! | an answer says that another broker leads, or a connection ends | the leaders are looked up |
-//! | another leader is found, nothing is in flight | the partition moves to its queue |
-//! | another leader is found, batches are in flight | the old connection is closed |
-//! | the same leader is found, or none | sent again after the pause, then sought again |
+//! | a response reports another leader, or a connection closes | the leaders are looked up |
+//! | a new leader is found, nothing is in flight | the partition moves to its queue |
+//! | a new leader is found, batches are in flight | the old connection is closed |
+//! | the same leader is found, or none | retried after a backoff, then looked up again |
 
 use super::pace::Pace;
 use super::partition::Partition;

@@ -1,13 +1,12 @@
-//! The way into the log: records in, Produce requests out, and who is to be told when they are
-//! durable.
+//! Batches records into Produce requests, and reports when each record is durable.
 //!
-//! Everybody who has records (MQTT connections, sources, sessions) pushes them straight into the
-//! open batch of their partition, and leaves a [`Ticket`]. Nothing is copied or queued before that,
-//! and no timer runs: batches are sent when those who push have no more for now, so what arrives
-//! together goes together. [`Ingest`] itself does no input or output.
+//! MQTT connections, sources and sessions push records directly into the open batch of their
+//! partition, along with a [`Ticket`] that identifies the sender. Nothing is copied or queued
+//! before that, and there is no linger timer: batches are sent when the callers have nothing more
+//! to push, so records that arrive together are sent together. [`Ingest`] itself performs no I/O.
 //!
-//! Each gateway that leads partitions has a queue of requests, this one the first. A partition's
-//! batches go to one broker at a time: to another one only when none of them is in flight.
+//! There is one request queue for each gateway that leads partitions; the first is the local one. A
+//! partition's batches go to one broker at a time, and switch only when none is in flight.
 
 mod behind;
 mod brokers;

@@ -1,4 +1,4 @@
-//! Which partition a key belongs to: as Kafka's default partitioner says, so that all clients
+//! Maps a key to a partition exactly as Kafka's default partitioner does, so that all clients
 //! agree.
 
 /// MurmurHash2 with 32 bits, as in Kafka's `Utils.murmur2`.

@@ -1,17 +1,17 @@
-//! The state of topics that records are produced to, and the fallback to the default topic where
-//! one cannot be used.
+//! Tracks the state of the topics that records are produced to, and falls back to the default topic
+//! when one cannot be used.
 //!
-//! | state | event | then |
+//! | state | event | next |
 //! |---|---|---|
-//! | closed | a record for it | opening: created where it is missing, its partitions counted |
-//! | opening | it is there | open |
-//! | opening | creating it fails or hangs | the default topic takes its records for a minute |
-//! | open | the cluster no longer has it | opening; what waits is kept |
-//! | open | it refuses a record for good | the default topic takes its records for a minute |
-//! | open, in use for ten seconds | | somebody counts its partitions again: topics grow |
+//! | closed | a record arrives | opening: created if missing, its partitions are counted |
+//! | opening | the topic exists | open |
+//! | opening | creation fails or hangs | its records go to the default topic for a minute |
+//! | open | the topic was deleted | opening; queued records are kept |
+//! | open | a record is permanently rejected | its records go to the default topic for a minute |
+//! | open | in use for ten seconds | its partitions are counted again, since topics can grow |
 //!
-//! So a name that collides with another topic's, a policy or a limit holds up nobody for ever. Only
-//! the default topic itself and the gateway's own topics are waited for.
+//! A name collision, a policy or a limit therefore never blocks a client indefinitely. Records wait
+//! only for the default topic and the gateway's internal topics.
 
 use super::partition::Partition;
 use super::{Ingest, TopicNumber};

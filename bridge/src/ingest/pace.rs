@@ -1,19 +1,19 @@
-//! When the next request to a broker leaves: at once, or with more records in it.
+//! Decides whether the next request to a broker is sent immediately or waits for more records.
 //!
-//! Each request costs the node a wake, and mostly the disk a flush, whatever it holds. Devices that
-//! publish when they have something share one if it waits a moment.
+//! Each request wakes the node and usually causes a flush, regardless of its size. A short delay
+//! lets devices that publish independently share one request.
 //!
-//! | in flight | the newest records | the request leaves |
+//! | in flight | newest records | the request is sent |
 //! |---|---|---|
-//! | nothing | somebody waits for one of them, or there are many | at once |
-//! | nothing | are of devices that publish now and then | [`GATHER`] after the last one |
-//! | one or two | somebody waits for one of them, or there are many | at once |
-//! | more | | a quarter of the time after the last one that answers take |
+//! | none | a client is waiting for one, or there are many | immediately |
+//! | none | from devices that publish occasionally | [`GATHER`] after the previous one |
+//! | one or two | a client is waiting for one, or there are many | immediately |
+//! | more | | a quarter of the response time after the previous one |
 //!
-//! So a lone publish is never delayed, and a client that publishes again when it was answered is
-//! not either. A partition has five batches in flight at most: were they used up in the first
-//! moments of a slow flush, what comes then would wait for that flush, and for the next one before
-//! it was even sent. So the last ones are spread over the time that an answer takes.
+//! A lone publish is never delayed, and neither is a client that publishes again after each
+//! acknowledgement. A partition has at most five batches in flight. If they were all used at the
+//! start of a slow flush, later records could not even be sent until it ended, and would then wait
+//! for another flush. So the last ones are spread over the response time.
 
 use std::time::{Duration, Instant};
 

@@ -1,22 +1,21 @@
-//! One partition on its way into the log: the open batch, the batches that are sent, and what is
-//! done when one fails.
+//! The producer state of one partition: its open batch, its batches in flight, and error recovery.
 //!
 //! ```text
-//! state       event                                  then
+//! state       event                                  next
 //! well        a batch is sent                        well; at most five are in flight
-//! well        answered: durable                      its tickets are done
-//! well        answered: an error                     troubled; nothing more is sent
-//! troubled    the last batch in flight is answered   the error is dealt with, a pause begins
-//! troubled    the pause is over                      well; what is left is sent again, in order
+//! well        response: durable                      its tickets are completed
+//! well        response: an error                     troubled; nothing more is sent
+//! troubled    the last batch in flight is answered   the error is handled, a backoff starts
+//! troubled    the backoff ends                       well; the rest is resent in order
 //! ```
 //!
-//! Order is kept by an idempotent producer: when a batch fails, the node refuses those behind it. A
-//! batch that is sent again as it was keeps its sequence, so it is appended once. A batch that is
-//! changed (split, or without refused records) gets a new epoch and sequence 0, and so do those
-//! behind it; that happens only after errors which say that nothing was appended.
+//! An idempotent producer preserves order: when a batch fails, the node rejects the later ones. A
+//! batch that is resent unchanged keeps its sequence, so it is appended once. A modified batch
+//! (split, or with rejected records removed) gets a new epoch and sequence 0, and the later ones
+//! follow it. That happens only after errors which guarantee that nothing was appended.
 //!
-//! A full storage refuses nothing: what waits is sent again until there is room. MQTT has no way to
-//! say "later": a device forgets a publish that is answered with a failure (MQTT-4.4.0-2).
+//! When storage is full, queued records are retried until there is space. MQTT has no retriable
+//! error: a device discards a publish that is answered with a failure (MQTT-4.4.0-2).
 
 use super::rebuild::{rebuilt, restamped, untimed, without_value};
 use super::{Outcome, Ticket};

@@ -1,4 +1,4 @@
-//! Names, ends and counts of the partitions that records are produced to.
+//! The names, end offsets and counts of the partitions that records are produced to.
 
 use super::{Ingest, PartitionHandle, TopicNumber};
 use weir_core::types::TopicId;

@@ -1,23 +1,23 @@
-//! Bounds for records that wait for the log or for its answer, in total and for each partition.
+//! Limits the memory of records that are queued or in flight, in total and for each partition.
 //!
-//! A partition whose gateways are away may wait for hours. MQTT has no other way to hold a client
-//! back than not to acknowledge and not to read, so its clients wait as long, but those of other
-//! partitions shall not: half of what may wait is divided evenly, and such a share is held for its
-//! partition whatever others do. The other half is for whoever comes first.
+//! A partition whose gateways are offline may be blocked for hours. MQTT can apply backpressure
+//! only by withholding acknowledgements and not reading, so that partition's clients are blocked
+//! too, but other clients must not be. Half of the memory is therefore divided into equal shares,
+//! each reserved for one partition. The other half is a common pool, first come, first served.
 //!
-//! | partition | others | may push |
+//! | partition | common pool | may push |
 //! |---|---|---|
-//! | below its share | as they like | yes |
-//! | at its share | less than half is in use beyond all shares | yes |
-//! | at its share | that half is used up | no, until its own batches are answered, or others' |
+//! | below its share | any state | yes |
+//! | at its share | has space | yes |
+//! | at its share | exhausted | no, until its own or other batches are acknowledged |
 //!
-//! So the only partition of a gateway may hold all of it, one of four that does not move five of
-//! eight parts, and the three others still have one each, more than they have in flight. A
-//! connection that publishes to a partition without room is not read until there is some again,
-//! whatever it would publish next: its packets are taken in order.
+//! So a gateway's only partition may use all of the memory. One stalled partition out of four may
+//! use five eighths, which leaves each of the others one eighth, more than they have in flight. A
+//! connection that publishes to a full partition is not read until there is space again, whatever
+//! it would publish next, because its packets are processed in order.
 //!
-//! A share that has room takes a record of any size. Should large records for many partitions that
-//! do not move come to twice what may wait, nothing is taken any more.
+//! A share with any space left accepts a record of any size. If large records for many stalled
+//! partitions add up to twice the limit, no more records are accepted.
 
 use super::{Ingest, PartitionHandle};
 

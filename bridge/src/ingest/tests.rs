@@ -1,4 +1,4 @@
-//! A node that answers as it is told: what arrives, in which order, how often.
+//! Tests against a scripted node: which records arrive, in which order, and how often.
 
 #![allow(clippy::unwrap_used)]
 

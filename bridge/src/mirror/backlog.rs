@@ -1,5 +1,5 @@
-//! Measures the backlog of a route on the source's side alone, so that lag is known while the link
-//! is down, while a route is paused, and from the first seconds after a start.
+//! Measures a route's backlog using only the source, so that the lag is known while the link is
+//! down, while the route is paused, and right after startup.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

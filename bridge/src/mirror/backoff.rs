@@ -1,5 +1,5 @@
-//! How long to wait after a failure: from 1 s doubling to 2 min, with 25 % jitter, so that forty
-//! gateways behind one failed link do not come back in step.
+//! Exponential backoff from 1 s to 2 min, with 25 % jitter so that the gateways behind a failed
+//! link do not all reconnect at the same time.
 
 use std::time::Duration;
 

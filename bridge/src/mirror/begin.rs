@@ -1,17 +1,17 @@
-//! Decides from which offset a partition is mirrored: by what the target has committed, what the
-//! site has saved, and the topic's ids on both sides.
+//! Chooses the offset from which a partition is mirrored, based on the target's committed position,
+//! the site's saved position, and the topic ids on both sides.
 //!
 //! ```text
-//! source topic     target topic     committed there        goes on at
-//! the same         the same         a position             that position
-//! the same         the same         nothing                the saved or a later position
-//! the same         created again    (of the topic before)  the route's first offset, all again
-//! created again    any              (of the topic before)  offset 0, behind a gap marker
-//! new              any              nothing                offset 0
+//! source topic   target topic   committed on the target   resumes at
+//! unchanged      unchanged      a position                that position
+//! unchanged      unchanged      nothing                   the saved or a later position
+//! unchanged      recreated      (for the old topic)       the route's first offset; all is resent
+//! recreated      any            (for the old topic)       offset 0, after a gap marker
+//! new            any            nothing                   offset 0
 //! ```
 //!
-//! Offset 0, not the first that is still there: what retention took before the first contact
-//! becomes a gap like any other.
+//! It uses offset 0 rather than the log start offset, so that records deleted by retention before
+//! the first contact are reported as a gap like any other.
 
 use weir_core::types::TopicId;
 

@@ -1,4 +1,4 @@
-//! Gap markers: a record on the target that says which source offsets will never come, and why.
+//! Gap markers: records on the target that state which source offsets will never arrive, and why.
 //!
 //! ```text
 //! key       weir.gap

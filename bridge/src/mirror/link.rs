@@ -1,17 +1,17 @@
 //! Adapts request size, transaction size and timeouts to the measured speed of the link.
 //!
 //! ```text
-//! event                                   what follows
-//! a request was answered                  the next may take a quarter of the time-out at this rate
-//! a request had no answer in time         a quarter of its size; the rate was at most half of this
-//! a transaction timed out at the target   half as much in one, and twice the time
-//! a transaction arrived                   a little more in one again
-//! a batch was too large for its topic     no larger ones for that topic
-//! a codec was refused                     another one
+//! event                                   adjustment
+//! a request succeeded                     the next may take a quarter of the timeout at this rate
+//! a request timed out                     a quarter of the size; the rate was at most half of this
+//! a transaction timed out at the target   half the transaction size, and twice the timeout
+//! a transaction was committed             a slightly larger transaction size
+//! a batch was too large for its topic     smaller batches for that topic
+//! a codec was rejected                    another codec
 //! ```
 //!
-//! A route keeps it over all its sessions. Why not the time-out alone: a batch that takes longer
-//! than that would be sent again for ever, and nothing would arrive.
+//! A route keeps this state across sessions. A fixed timeout is not enough: a batch that takes
+//! longer would be retried forever, and nothing would arrive.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,8 +1,8 @@
-//! Refused logins at a target: a wrong password, say, or an untrusted CA.
+//! Handles authentication failures at a target, such as a wrong password or an untrusted CA.
 //!
-//! Only a person can help then, so the route asks rarely, and never loses its place: a centre is
-//! not flooded by forty gateways with yesterday's password, and does not lock them out. As soon as
-//! one of the files changes that the login is made of, it is tried at once.
+//! Only an operator can fix these, so the route keeps its position and retries rarely. That way,
+//! many gateways with an outdated password neither flood the target nor get locked out. When a
+//! credential file changes, the route retries immediately.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};

@@ -1,44 +1,44 @@
-//! The mirror: topics of this cluster to a central Kafka, each record once and in order.
+//! Mirrors topics of this cluster to a central Kafka, exactly once and in order.
 //!
 //! ```text
-//! Reader     the source: fetches, finds gaps, packs for the link (Rebatcher)     load
-//! Writer     the target: a transaction with a load and the positions behind it   committed
-//! Session    both, from fencing to the first error
-//! Running    a route: session after session, with waits in between
-//! RouteStore what the site itself saves of a route: positions, a pause, its identity
-//! Backlog    what waits for the link, looked at whether the link is up or not
+//! Reader      the source side: fetches, detects gaps, repacks batches (Rebatcher)
+//! Writer      the target side: writes records and their positions in one transaction
+//! Session     both sides, from fencing to the first error
+//! Running     a route: one session after another, with a backoff in between
+//! RouteStore  the state that the site saves for a route: positions, pause, identity
+//! Backlog     the records waiting to be mirrored, measured even while the link is down
 //! ```
 //!
-//! Outbound only. A transaction on the target holds the records *and* the source positions,
-//! committed as offsets of group `weir.<cluster>.<route>`, which is the transactional id, too. A
-//! session starts with InitProducerId, which fences whoever had the route before and ends what it
-//! left open, and then reads the positions back: so it does not matter what was lost on the way, an
-//! answer, a process, or the target's memory of producers. Errors have one way out: the next
-//! session.
+//! Mirroring is outbound only. A transaction on the target contains the records *and* the source
+//! positions, committed as offsets of the group `weir.<cluster>.<route>`, which is also the
+//! transactional id. A session starts with InitProducerId, which fences the previous producer and
+//! ends its open transaction, and then reads the positions back. So it does not matter whether a
+//! response, a process or the target's producer state was lost. Every error is handled by starting
+//! a new session.
 //!
-//! Two gateways with one identity, from a copied card or a backup that was restored, would go on at
-//! each other's positions. So each process marks its positions ([`position`]), and who finds a mark
-//! there that its site does not know takes an identity of its own and goes on at its own positions.
+//! Two gateways with the same identity, from a copied card or a restored backup, would resume at
+//! each other's positions. So each process marks its positions ([`position`]). A gateway that finds
+//! a mark unknown to its site takes a new identity and resumes at its own positions.
 //!
-//! Topics are known by their ids on both sides: one that was deleted and created again is another
-//! topic, and is carried, or written, from its start ([`begin`]).
+//! Topics are identified by their ids on both sides. A topic that was deleted and recreated is a
+//! different topic, and is read or written from its start ([`begin`]).
 //!
-//! Why one transactional id for a route and none for each partition (2026-11): a transaction costs
-//! four round trips and the coordinator two writes whatever it holds, so on a metered link all
-//! partitions share one. Why the id does not name the gateway: whichever gateway of a cluster runs
-//! the route fences the one before it, which is what keeps records single when a route moves.
+//! Why one transactional id per route, not per partition: each transaction costs four round trips
+//! and two coordinator writes regardless of its size, so on a metered link all partitions share
+//! one. The id does not name the gateway, so whichever gateway runs the route fences its
+//! predecessor. That prevents duplicates when a route moves.
 //!
-//! All gateways of a site have the same routes, and the first of those that serve runs them; the
-//! others wait. When it dies, the next one fences it and goes on at the positions on the target.
-//! Why not each its part (2026-11): the link to the target is what is scarce, and one transaction
-//! for all partitions is the cheapest on it. Two that both believe to be first, for as long as one
-//! of them is cut off from its site, fence each other; nothing is there twice, but both are slow.
+//! All gateways of a site have the same routes. The first serving gateway runs them, and the others
+//! stand by. If it fails, the next one fences it and resumes at the target's positions. The work is
+//! not divided because the link is the bottleneck, and one transaction for all partitions uses it
+//! best. While one gateway is cut off from its site, two may both consider themselves first. They
+//! then fence each other, which is slow but creates no duplicates.
 //!
-//! Why the positions stand under the *target's* topic names: Kafka 4 refuses offsets of topics that
-//! it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition is the same on both sides, and the
-//! name is the source's behind the prefix.
+//! Why positions are stored under the *target's* topic names: Kafka 4 rejects offsets for topics
+//! that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on both
+//! sides, and the name is the prefix followed by the source's name.
 //!
-//! Does not copy topic configs.
+//! Topic configs are not mirrored.
 
 mod backlog;
 mod backoff;

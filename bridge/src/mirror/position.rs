@@ -1,4 +1,4 @@
-//! The metadata beside a committed source position.
+//! The metadata that is committed with a source position.
 //!
 //! ```text
 //! weir1 <source topic id, 32 hex digits> <pair>,<pair>,… [<token> [e<epoch>]]
@@ -8,15 +8,15 @@
 //! epoch: the leader epoch of the last source batch before the position; likewise optional
 //! ```
 //!
-//! Each process that runs a route draws a token and has it saved at its site before it commits
-//! anything with it ([`super::store`]). A token at the target that the site does not know is that
-//! of another gateway with the same identity: a copied card, or this one before a backup came back.
+//! Each process that runs a route generates a token and saves it at its site before committing
+//! anything with it ([`super::store`]). A token on the target that the site does not know belongs
+//! to another gateway with the same identity: a copied card, or this gateway before it was
+//! restored.
 //!
-//! Why here (2026-11): the pairs of the newest transaction are exact, cost nothing but their bytes,
-//! and cannot disagree with the position, since they are the same record. Pairs of older
-//! transactions are in the records: every one that was packed here carries `weir.offset`. A topic
-//! of its own for pairs, as MirrorMaker 2 has it, would add a partition to each transaction for
-//! what is rarely asked.
+//! Why the pairs are stored here: those of the newest transaction are exact, cost only their bytes,
+//! and cannot disagree with the position, since they are in the same record. Older pairs can be
+//! derived from the records, because every repacked record carries `weir.offset`. A separate topic,
+//! as in MirrorMaker 2, would add a partition to every transaction for data that is rarely needed.
 
 use weir_core::types::TopicId;
 

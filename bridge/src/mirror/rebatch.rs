@@ -1,12 +1,12 @@
 //! Turns the source's batches into those that are sent to the target.
 //!
-//! Small batches are unpacked, get provenance headers and are packed again, larger and with zstd.
-//! Large compressed ones pass through as they came but for the header: packing them again would
-//! cost a gateway more than the link gains. They carry no provenance headers; the pairs of offsets
-//! that are committed with them say where they come from, so a loop through them cannot be seen.
-//! That is why nothing passes through on a route that keeps topic names, where a loop would turn on
-//! the spot. Nor does a batch whose records name this site: the target would hold a client's word
-//! about their origin as the last one.
+//! Small batches are unpacked, given provenance headers, and repacked into larger zstd batches.
+//! Large compressed batches pass through with only a new batch header, because repacking would cost
+//! the gateway more than it saves on the link. They carry no provenance headers (the committed
+//! offset pairs identify their origin), so a loop through them cannot be detected. Pass-through is
+//! therefore disabled on routes that keep topic names, where a loop would form immediately. It is
+//! also disabled for batches whose records name this site, since the target would otherwise see a
+//! client's claim about their origin as the last one.
 
 mod loops;
 

@@ -1,9 +1,9 @@
-//! Recovers a position that the target has forgotten, from the records that it has.
+//! Recovers an expired position from the records on the target.
 //!
-//! Kafka deletes offsets that were not renewed for seven days (`offsets.retention.minutes`), which
-//! a link that is down for a week cannot do. The records are still there, and those that were
-//! packed here say where they come from. Batches that passed through do not: what came behind the
-//! last packed record is then sent once more, and the log says so.
+//! Kafka deletes offsets that have not been committed for seven days (`offsets.retention.minutes`),
+//! which happens when the link is down for a week. The records remain, and repacked ones carry
+//! their source offset. Pass-through batches do not, so everything after the last repacked record
+//! is sent again, and a message is logged.
 
 use std::ops::Range;
 use std::time::Duration;

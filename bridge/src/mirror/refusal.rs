@@ -1,4 +1,4 @@
-//! Batches that the target refuses for good: which of their records are the cause, and why.
+//! Handles batches that the target permanently rejects: finds the offending records and the reason.
 
 use weir_core::batch::{self, Codec};
 use weir_core::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! Whole routes between two simulated clusters: UpstreamExactlyOnce and NoSilentGap, whatever
-//! happens to the gateway, the link, and the topics of either side.
+//! Tests complete routes between two simulated clusters: UpstreamExactlyOnce and NoSilentGap must
+//! hold whatever happens to the gateway, the link, or the topics on either side.
 
 #![allow(clippy::unwrap_used)]
 

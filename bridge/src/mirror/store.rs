@@ -3,23 +3,23 @@
 //! ```text
 //! key                     value: version 1, then postcard
 //! route <route>           RouteRecord: the route's name at the target, its processes, its patterns
-//! paused <route>          empty while the route is paused, a tombstone since it was resumed
-//! topic <route> <topic>   TopicRecord: the topic's ids on both sides, how far each partition is
+//! paused <route>          empty while the route is paused, a tombstone after it is resumed
+//! topic <route> <topic>   TopicRecord: the topic ids on both sides, each partition's position
 //! ```
 //!
-//! A route's and a topic's record are followed by their history, also in postcard. Releases that
-//! do not know it ignore it and do not write it.
+//! Route and topic records are followed by their history, also encoded with postcard. Earlier
+//! releases ignore the history and do not write it.
 //!
-//! The positions that the target has committed win, but a target forgets them after seven days
-//! (`offsets.retention.minutes`); then these say what it has confirmed. Like any topic it is
-//! replicated, so that the next gateway that runs the route knows as much.
+//! The target's committed positions take precedence, but they expire after seven days
+//! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic
+//! is replicated, so the next gateway to run the route has the same state.
 //!
-//! Why not committed offsets of a group at the gateway: those expire as well, and a pause and the
-//! route's identity need a place, too.
+//! Why not the offsets of a local consumer group: those expire too, and cannot hold the paused
+//! state or the route's identity.
 //!
 //! Confirmed positions are saved at the first transaction after a pause, then every
-//! [`SAVE_INTERVAL`], when the link fails, and at a stop: a flush for each transaction would double
-//! the flushes of a card that takes one reading a second.
+//! [`SAVE_INTERVAL`], when the link fails, and at shutdown. Saving them for every transaction would
+//! double the flushes of a card that receives one reading per second.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! What goes over the link for what stands in the source, batch by batch.
+//! Tests how the source's batches are converted for the target.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,19 +1,19 @@
-//! The target's side of a route: writes records and source positions in one transaction each.
+//! The target side of a route: writes records and their source positions in one transaction.
 //!
-//! A partition that the target refuses concerns no other one. Kafka aborts the whole transaction
-//! then; the next one goes without that partition, which has transactions of its own until one of
-//! them arrives.
+//! A partition that the target rejects does not block the others. Kafka aborts the whole
+//! transaction, so the next one omits that partition, which gets separate transactions until one of
+//! them is committed.
 //!
 //! ```text
-//! what comes of a part    what it means                                 what follows
-//! Committed               it arrived, with its source position
-//! Refused                 the target never takes this batch as it is    read again, made otherwise
-//! Later                   the target does not take the partition now    read again after a wait
-//! an error of the load    the link, the producer or the group failed    a new session
+//! outcome of a part   meaning                                       next
+//! Committed           it arrived, with its source position
+//! Refused             the target will never accept this batch       read again and rebuilt
+//! Later               the partition is temporarily unavailable      read again after a backoff
+//! a general error     the link, the producer or the group failed    a new session
 //! ```
 //!
-//! Whatever comes of it, [`Writer::written`] says from where a partition is read on. A load that
-//! the link takes long for is carried in several transactions, so that a cut costs little.
+//! In every case, [`Writer::written`] reports where reading resumes for each partition. On a slow
+//! link the data is split over several transactions, so that an interruption loses little work.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

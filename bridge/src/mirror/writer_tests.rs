@@ -1,4 +1,4 @@
-//! The writer against a simulated centre: what it makes of refusals and of a slow link.
+//! Tests the writer against a simulated target that rejects batches or has a slow link.
 
 #![allow(clippy::unwrap_used)]
 

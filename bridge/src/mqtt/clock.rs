@@ -1,4 +1,4 @@
-//! Time, as the callers of the hub tell it. Only [`super::net`] reads the clocks.
+//! The current time, as passed to the hub by its callers. Only [`super::net`] reads the clocks.
 
 use std::time::Instant;
 

@@ -1,14 +1,20 @@
-//! MQTT: listeners for 3.1.1 and 5.0, sessions, the way of a publish into the log, and the way of
-//! messages out to subscribers.
+//! The MQTT broker for 3.1.1 and 5.0: accepts clients, stores their publishes in the log, and
+//! delivers messages to subscribers.
 //!
 //! ```text
-//! packet      what may be in a packet            connection  one client's connection and its login
-//! session     what outlives a connection         delivery    subscriptions, retained messages, and
-//! websocket   packets inside of frames                       how messages get to their subscribers
-//! hub         what happens on each packet: everything but sockets and tasks
-//! net         sockets, and the tasks that talk to Kafka partitions' leaders for the hub
-//! notices     what gateways tell each other      topics      from a message to its Kafka topic
-//! status      counters for other threads         guard       rules that the simulation removes
+//! packet      encoding and validation of packets
+//! websocket   MQTT over WebSocket: handshake and frames
+//! rules       settings, and the rules that map between MQTT and Kafka topics
+//! topics      applies the rules to messages; the gateway's internal topics
+//! connection  the state of each connection, its login and its permissions
+//! session     persistent state: sessions, wills and sources
+//! delivery    subscriptions, retained messages and delivery to subscribers
+//! notices     coordination of the delivery log between gateways
+//! hub         the handlers for each packet and event, without I/O
+//! net         sockets, and the tasks that perform the hub's Kafka requests
+//! status      counters for other threads
+//! clock       the time, as passed to the hub
+//! guard       safeguards that the simulation disables to test its checkers
 //! ```
 
 mod clock;

@@ -1,4 +1,4 @@
-//! What the MQTT side is doing: counters that its thread writes and anyone may read.
+//! The status of the MQTT broker: counters that its thread updates and other threads read.
 
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! Maps messages to Kafka topics by the rules, and knows the gateway's own topics.
+//! Maps messages to Kafka topics using the rules, and tracks the gateway's internal topics.
 
 use super::connection::Blocked;
 use super::delivery::{LOG, RETAINED};

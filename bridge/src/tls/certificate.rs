@@ -1,4 +1,4 @@
-//! The names and the key that a certificate has, by which chains are put in order.
+//! Extracts a certificate's names and public key, which are used to order chains.
 
 use super::name::element;
 

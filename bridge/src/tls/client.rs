@@ -1,7 +1,7 @@
-//! TLS to other servers: which are trusted, and which client certificate they are shown.
+//! TLS for outgoing connections: trusted CAs and the client certificate.
 //!
-//! Servers are checked against one CA file, or against the CAs of the system, and have to have the
-//! name that they were reached by. There is no switch that leaves this out.
+//! Servers are verified against one CA file or the system's CAs, and their certificate must match
+//! the host name. Verification cannot be disabled.
 
 use super::{Clock, files};
 use crate::text::{UTF8_MARK, utf16};

@@ -1,8 +1,8 @@
-//! The time that certificates are judged by, also on a board that has no clock of its own.
+//! The time used to validate certificates, which also works on a board without a real-time clock.
 //!
-//! A Raspberry Pi that has no network yet believes that it is the day of its last shutdown, or of
-//! 1970: by its clock every certificate is from the future. It is at least as late as when its log
-//! was written last, and as when its program was built.
+//! Until it reaches the network, a Raspberry Pi's clock shows the time of its last shutdown, or
+//! 1970, so certificates appear not to be valid yet. The time is therefore assumed to be no earlier
+//! than the last write to the log and the build time of the program.
 
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;

@@ -1,8 +1,8 @@
-//! Certificates, keys and revocation lists out of PEM files as people have them.
+//! Reads certificates, keys and revocation lists from PEM files, leniently.
 //!
-//! Lines may end in any way and be indented, a byte-order mark may stand in front, other things
-//! between. A certificate may stand in one file with its key, and a chain in any order. An error is
-//! a sentence that names the file and what to do.
+//! Any line ending, indentation, a byte-order mark and text between blocks are accepted. A
+//! certificate may share a file with its key, and a chain may be in any order. Each error names the
+//! file and says what to do.
 
 use super::certificate::Certificate;
 use crate::text;

@@ -1,4 +1,4 @@
-//! What stands between a TCP socket and whoever reads and writes it: TLS, or nothing.
+//! An optional TLS layer over a TCP socket.
 
 use super::Session;
 use std::io::{self, IoSlice, Read, Write};

@@ -1,7 +1,7 @@
-//! TLS 1.2 and 1.3 by rustls with ring, for every listener and for the way out.
+//! TLS 1.2 and 1.3 for all listeners and outgoing connections, using rustls with ring.
 //!
-//! rustls does no input or output: [`Session`] joins it with a socket that does not block, whoever
-//! waits for that socket.
+//! rustls performs no I/O. [`Session`] connects it to a non-blocking socket, independently of the
+//! reactor that polls that socket.
 
 mod certificate;
 pub mod client;

@@ -1,5 +1,5 @@
-//! Who a certificate is of: its subject's common name, as Mosquitto's `use_identity_as_username`
-//! has it.
+//! Extracts the user name from a certificate: the subject's common name, as with Mosquitto's
+//! `use_identity_as_username`.
 //!
 //! ```text
 //! Certificate     SEQUENCE { tbsCertificate, ... }
@@ -8,8 +8,8 @@
 //! Name            SEQUENCE OF SET OF SEQUENCE { type OBJECT IDENTIFIER, value }
 //! ```
 //!
-//! Only certificates come here that the TLS library has checked. A subject with several common
-//! names is nobody: others might read another one of them.
+//! Only certificates that the TLS library has verified are parsed here. A subject with several
+//! common names has no user name, because other software might pick a different one.
 
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;

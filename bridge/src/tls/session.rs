@@ -1,11 +1,12 @@
-//! One side of a TLS connection over a socket that does not block.
+//! One side of a TLS connection over a non-blocking socket.
 //!
-//! It reads and writes as the socket itself would, `WouldBlock` included, so that whoever serves
-//! plain sockets serves these. One thing is new: what was written may be on its way still, which
-//! [`Session::wants_write`] says; [`Session::flush`] is called when the socket takes more.
+//! It reads and writes like the socket itself, including `WouldBlock`, so the same code can serve
+//! plain and TLS connections. The one difference is that written data may still be buffered:
+//! [`Session::wants_write`] reports that, and the caller must call [`Session::flush`] when the
+//! socket is writable.
 //!
-//! rustls by itself reads 4 KiB at a time, a fifth of a record. Here it gets them from a buffer
-//! that takes what the socket has, and that is there only while it is read.
+//! On its own, rustls reads 4 KiB at a time, a fraction of a record. Here it reads from a buffer
+//! that takes everything the socket has, and that exists only during the read.
 
 use super::common_name;
 use rustix::buffer::spare_capacity;

@@ -1,5 +1,5 @@
-//! `access.copy` in the data directory: the users and ACLs once more, for a start that finds the
-//! metadata in the log damaged. [`AccessCopy`] has the format.
+//! `access.copy` in the data directory: a second copy of the users and ACLs, used at startup if the
+//! metadata in the log is damaged. [`AccessCopy`] defines the format.
 
 use crate::driver::Handle;
 use crate::storage::{PRIVATE_FILE, replace};

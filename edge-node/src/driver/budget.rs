@@ -1,4 +1,4 @@
-//! One bound for the bytes of all requests that are being received or handled.
+//! A shared memory limit for all requests that are being received or handled.
 //!
 //! Unfinished frames count too, and a budget that is full of unfinished frames would let none of
 //! them finish. So one connection at a time may go beyond it to finish its frame, and the next one

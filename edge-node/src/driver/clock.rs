@@ -1,5 +1,4 @@
-//! The two clocks: the monotonic one that timers use, and the wall clock with whether it is
-//! trusted.
+//! The monotonic clock for timers, and the wall clock together with whether it can be trusted.
 
 mod ntp;
 

@@ -4,8 +4,8 @@
 //! Zeros are written with direct I/O: through the page cache, they would all be part of the next
 //! commit's flush. The log requests little at a time, just ahead of its own writes there.
 //!
-//! If the disk is full, a write waits for room: the kernel has taken nothing of it, so it may be
-//! repeated. A failed flush may not, as it leaves unknown which pages are on flash.
+//! If the disk is full, a write waits for space: the kernel has accepted none of it, so it can be
+//! retried. A failed flush cannot be retried, because it is unknown which pages reached the flash.
 
 use super::inbox::Inbox;
 use super::page_cache::UnreadWrites;

@@ -1,7 +1,7 @@
-//! Cuts a stream of bytes into Kafka frames: four bytes of size, then as many bytes.
+//! Splits a byte stream into Kafka frames: a four-byte size, followed by that many bytes.
 //!
-//! The buffer grows as bytes arrive and never by what a size claims. Between frames nothing is
-//! kept, so an idle connection costs no buffer.
+//! The buffer grows as bytes arrive, never from the declared size. It is released between frames,
+//! so an idle connection needs no buffer.
 
 use bytes::Bytes;
 

@@ -1,8 +1,8 @@
 //! The node's queue of inputs, from connections, the disk and the bridge.
 //!
-//! The queue has no bound of its own, because everything that enters it has one already: requests
-//! hold bytes of the [`super::budget::Budget`] and a place among their connection's requests in
-//! flight, disk results answer operations that the node asked for, and a connection is closed once.
+//! The queue is unbounded, because every input is already limited: requests count against the
+//! [`super::budget::Budget`] and their connection's in-flight limit, disk results correspond to
+//! operations that the node requested, and a connection closes only once.
 
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};

@@ -1,4 +1,4 @@
-//! Checks passwords for the node, and passes on changes of users and rights.
+//! Checks passwords for the node, and forwards changes to users and permissions.
 
 use super::access_copy::AccessFile;
 use super::{Driver, Handle};

@@ -1,6 +1,6 @@
-//! Connections of the bridge: Kafka frames over channels, no socket and no copy.
+//! In-memory connections for the bridge: Kafka frames over channels, without sockets or copies.
 //!
-//! Those to other gateways of the site are handed on to [`Peers`], which has the sockets.
+//! Connections to the site's other gateways are passed to [`Peers`], which owns the sockets.
 
 use super::peer::Peers;
 use super::{Route, Shared};

@@ -1,10 +1,9 @@
-//! The driver: performs what the node decides.
+//! The driver: runs the node and performs its I/O.
 //!
-//! One thread owns the [`Node`] and runs the clients' sockets, because handing each request to
-//! another thread and each reply back costs more than the node's own work on it. Everything that
-//! has gathered is handled before outputs are polled, so that what arrived together is committed
-//! together. The disk has threads of its own, and so has the bridge, whose connections are in
-//! memory.
+//! One thread owns the [`Node`] and serves the clients' sockets, because passing each request and
+//! response between threads costs more than handling it. All pending inputs are handled before
+//! outputs are polled, so requests that arrive together are committed together. The disk has its
+//! own threads, and so does the bridge, which connects in memory.
 
 mod access_copy;
 mod budget;

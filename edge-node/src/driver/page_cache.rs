@@ -1,4 +1,4 @@
-//! Keeps a fast producer from filling the page cache with records that nobody reads.
+//! Prevents a fast producer from filling the page cache with records that no consumer reads.
 //!
 //! Large groups leave the cache when they are [`CACHED_BYTES_MAX`] behind, so the next ones reuse
 //! their pages, and the files of other programs stay cached. In a virtual machine, where the first

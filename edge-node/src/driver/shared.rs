@@ -1,5 +1,5 @@
-//! What the connections of clients and the node's loop share: routes for replies, and bounds for
-//! what is received and unread.
+//! State shared between client connections and the node's loop: the routing of responses, and the
+//! limits on received requests and unread responses.
 
 use super::budget::Budget;
 use super::inbox::Inbox;

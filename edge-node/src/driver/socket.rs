@@ -2,15 +2,14 @@
 //!
 //! | state | event | next |
 //! |---|---|---|
-//! | new | it has logged in, or nobody has to | open |
-//! | new | 10 s, a request of more than 16 KiB | gone |
-//! | open | the node closes it | closing: reads no more, writes what is left |
-//! | open | end of stream, error, bad frame size | gone |
-//! | closing | everything is written, error | gone |
+//! | new | it has logged in, or no login is required | open |
+//! | new | 10 s pass, or a request exceeds 16 KiB | closed |
+//! | open | the node closes it | closing: stops reading, writes the remaining output |
+//! | open | end of stream, error, bad frame size | closed |
+//! | closing | everything is written, error | closed |
 //!
-//! One task reads and writes. While it waits it holds no buffer: bytes are read into a scratch
-//! buffer that all connections share, replies go out in one vectored write for all that have
-//! gathered.
+//! One task reads and writes. It holds no buffer while idle: bytes are read into a scratch buffer
+//! that all connections share, and pending responses are sent in one vectored write.
 
 use super::Shared;
 use super::frames::{BadSize, FrameReader};

@@ -1,4 +1,4 @@
-//! A client's TCP connection, plain or with TLS: whoever serves one serves the other.
+//! A client's TCP connection, with one interface for plain and TLS streams.
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use smol::Async;

@@ -1,4 +1,4 @@
-//! MQTT and the mirrors beside the node: starts them, asks them for their status, and stops them.
+//! Starts and stops the MQTT broker and the mirrors, and collects their status.
 
 use crate::config::Config;
 use async_channel::Sender;

@@ -1,4 +1,4 @@
-//! Users and rights of this gateway's own configuration, files included.
+//! The users and permissions from this gateway's configuration, including password and ACL files.
 
 use crate::config::Config;
 use crate::driver::Driver;

@@ -1,4 +1,4 @@
-//! Signals: those that stop the gateway as messages, and those that must not end it.
+//! Turns stop signals into messages, and handles the signals that must not terminate the gateway.
 
 use async_channel::Receiver;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};

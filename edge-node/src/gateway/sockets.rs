@@ -1,4 +1,4 @@
-//! The listeners of a gateway: binding them, and what others are told of their addresses.
+//! Binds a gateway's listeners and determines their advertised addresses.
 
 use crate::config::Address;
 use crate::driver::peer;

@@ -1,8 +1,8 @@
-//! How much memory there is for the gateway, and giving back what it no longer uses.
+//! Determines how much memory the gateway may use, and returns unused memory to the system.
 //!
-//! Raspberry Pi OS boots with the memory controller of cgroups off (`cgroup_disable=memory`), so
-//! `MemoryMax` of the unit does nothing there: the gateway holds its limits itself, and they follow
-//! from the memory that there is.
+//! Raspberry Pi OS boots with the cgroup memory controller disabled (`cgroup_disable=memory`), so
+//! the unit's `MemoryMax` has no effect there. The gateway enforces its own limits, which are
+//! derived from the available memory.
 
 use rustix::process::{Resource, getrlimit};
 use std::fs;

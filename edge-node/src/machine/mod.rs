@@ -1,5 +1,5 @@
-//! The names and addresses of this machine: under which browsers reach it, and for which its
-//! certificate is good.
+//! This machine's host names and addresses, which browsers use to reach it and its certificate must
+//! cover.
 
 pub mod memory;
 

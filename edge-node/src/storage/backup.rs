@@ -1,20 +1,20 @@
-//! Backups: what stands in their folder, and how a log is read from it.
+//! The layout of a backup directory, and reading a log from it.
 //!
 //! ```text
-//! backup.json             whose backup it is, and which slots it has; written last
-//! slots/SEG_SEQ-BYTES     what a slot held, as far as it counted
-//! slots/SEG_SEQ-BYTES.N   the same, if the backup before had other contents under that name
+//! backup.json             the gateway that was backed up, and the list of slots; written last
+//! slots/SEG_SEQ-BYTES     the valid contents of a slot
+//! slots/SEG_SEQ-BYTES.N   the same, if the previous backup had other contents under that name
 //! ```
 //!
-//! A use of a slot has a number, and its contents do not change. So the next backup into the same
-//! folder copies only what is new, and one that is interrupted leaves the one before as it was.
-//! The numbers do repeat after a restore or a rollback by hand, so a file is only kept if it
-//! matches the gateway's slot.
+//! Each use of a slot has a number, and its contents never change. So the next backup into the same
+//! directory copies only new data, and an interrupted backup leaves the previous one intact.
+//! Numbers can repeat after a restore or a manual rollback, so a file is kept only if it matches
+//! the gateway's slot.
 //!
 //! A backup has version 1 unless it has a file of the second form, which needs version 2.
 //!
-//! Why one file for each slot: sticks are often formatted with FAT, where a file has 4 GiB at most
-//! and no holes.
+//! Why one file per slot: USB sticks are often formatted with FAT, which limits files to 4 GiB and
+//! has no sparse files.
 
 use crate::storage::{self, read_up_to};
 use bytes::Bytes;

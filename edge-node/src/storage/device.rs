@@ -1,5 +1,5 @@
-//! Recognises the contents and users of a medium, so that `weir log format` does not overwrite data
-//! by mistake.
+//! Detects what a device contains and whether it is in use, so that `weir log format` does not
+//! overwrite data by mistake.
 //!
 //! Why a separate table: crates that know signatures read whole file systems or bind libblkid, a C
 //! library; the position of a signature is a fact of each format that never changes.

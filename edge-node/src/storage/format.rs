@@ -1,5 +1,5 @@
-//! `weir log format`: makes a file or a block device a flash log, and asks twice before it
-//! overwrites something.
+//! `weir log format`: formats a file or block device as a flash log, and requires confirmation
+//! before it overwrites data.
 
 use super::device::{self, Content};
 use super::{PRIVATE_FILE, advice, make_private, size};

@@ -1,8 +1,7 @@
-//! Makes a log larger when `flash.bytes` asks for more than it has.
+//! Grows a log when `flash.bytes` exceeds its size.
 //!
-//! Existing slots do not change, there are only more of them, which only the two superblocks
-//! record. A power cut between their writes leaves two that differ; the next restart completes the
-//! change.
+//! Existing slots do not change; only the slot count in the two superblocks does. A power cut
+//! between their writes leaves them different, and the next start completes the change.
 
 use super::{advice, device, folder_of, free_bytes, read};
 use crate::text::units::format_bytes;

@@ -1,13 +1,13 @@
-//! Small files in the data folder: the identity of the log, and counters of its life.
+//! Small files in the data directory: the log's identity and its lifetime counters.
 //!
 //! ```text
-//! identity.toml  node and store: written once; a log of another store is refused
-//! life.toml      counters of the wear governor, how long the log was, where the scrub is
-//! restored       left by `weir restore`, until the gateway has told its site and serves
+//! identity.toml  node and store ids, written once; a log of another store is rejected
+//! life.toml      counters of the wear governor, the log's length, the scrub position
+//! restored       left by `weir restore`, until the gateway has notified its site and is ready
 //! ```
 //!
-//! Each is replaced atomically: temporary file, `fsync`, rename, `fsync` of the folder. Unreadable
-//! counters start at zero; an unreadable identity is reported to the operator.
+//! Each is replaced atomically: temporary file, `fsync`, rename, `fsync` of the directory.
+//! Unreadable counters restart at zero; an unreadable identity is reported to the operator.
 
 use super::advice;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Finds the device under the data folder, in `/sys`.
+//! Finds the device that holds the data directory, using `/sys`.
 
 use super::device::is_block_device;
 use rustix::fs::{major, minor, stat};

@@ -1,9 +1,9 @@
-//! The data folder: its lock, its log, and its small files.
+//! The data directory: its lock, its log and its small files.
 //!
 //! ```text
-//! lock           held by whoever uses the folder; nothing stands in it but that process's number
-//! flash.log      the log, unless flash.path says otherwise
-//! flash.log.new  a log whose format was cut short; started again at the next start
+//! lock           held by the process that uses the directory; contains only its process id
+//! flash.log      the log, unless flash.path is set
+//! flash.log.new  a log whose formatting was interrupted; formatted again at the next start
 //! access.copy    see `driver::access_copy`
 //! identity.toml, life.toml    see `kept`
 //! ```

@@ -1,5 +1,5 @@
-//! Creates a data folder from a backup. Until that is complete, its log has the name of an
-//! unfinished one, which no gateway opens.
+//! Creates a data directory from a backup. Until the restore is complete, the log has a temporary
+//! name that no gateway opens.
 
 use super::{PRIVATE_FILE, advice, create_folder, has_room, kept, lock, new_name};
 use crate::storage::backup::Backup;

@@ -1,4 +1,4 @@
-//! The size of a new log, and the flush cap of its medium.
+//! Chooses the size of a new log, and the flush rate limit for its device.
 
 use super::{advice, folder_of, random_uuid};
 use crate::config::{self, Flushes};

@@ -1,4 +1,4 @@
-//! Data folders and their logs: what is taken, and what is refused and left as it was.
+//! Tests which data directories and logs are accepted, and which are rejected and left untouched.
 
 use super::*;
 use crate::config::{Flash, Flushes};

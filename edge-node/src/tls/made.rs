@@ -1,14 +1,14 @@
-//! A CA and a certificate for a gateway that was given none, in the folder `tls` of its data.
+//! Generates a CA and a certificate, in `tls` under the data directory, if none is configured.
 //!
 //! ```text
-//! ca.pem      what clients have to trust; stays the same for good
-//! ca.key      its key, for the owner only
-//! server.pem  certificate and key of this gateway, for the owner only
+//! ca.pem      the CA certificate that clients must trust; it never changes
+//! ca.key      the CA's key, readable only by the owner
+//! server.pem  this gateway's certificate and key, readable only by the owner
 //! ```
 //!
-//! The certificate is good for every name and address of the machine, and is made again when it
-//! gets another one. A gateway into which `ca.pem` and `ca.key` of another one were copied gets its
-//! certificate from that CA, so that the clients of a site need one file.
+//! The certificate covers every name and address of the machine, and is reissued when a new one
+//! appears. If `ca.pem` and `ca.key` are copied from another gateway, that CA issues the
+//! certificate, so the clients of a site need only one file.
 
 use crate::storage::replace;
 use rcgen::{

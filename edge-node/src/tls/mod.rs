@@ -1,9 +1,9 @@
-//! What listeners with TLS show and ask for: certificates from files or [`made`] here, followed
-//! while the gateway runs.
+//! The TLS configuration of the listeners: certificates from files or generated ([`made`]),
+//! reloaded when they change.
 //!
-//! Clients are asked for a certificate where there is a CA for them, and none has to have one: who
-//! shows none logs in with a password, or has the rights of those who do not log in. A certificate
-//! that is not valid ends the connection.
+//! If a client CA is configured, clients are asked for a certificate, but it is optional. A client
+//! without one logs in with a password or is anonymous. An invalid certificate closes the
+//! connection.
 
 mod made;
 #[cfg(test)]

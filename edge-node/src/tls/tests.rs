@@ -1,4 +1,4 @@
-//! Certificates as they are made, and as people bring them.
+//! Tests generated and user-supplied certificates.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,16 +1,16 @@
-//! `auth.acl_file`: who may use which MQTT topics, as Mosquitto's `acl_file` says it.
+//! Parses `auth.acl_file`: permissions for MQTT topics, in the format of Mosquitto's `acl_file`.
 //!
 //! ```text
-//! # ...                                        nothing
-//! user NAME                                    whom the `topic` lines that follow are for; those
-//!                                              before the first are for who does not log in
-//! topic [read|write|readwrite|deny] FILTER     a right; without a word it is `readwrite`
-//! pattern [read|write|readwrite|deny] FILTER   the same for everybody, with %u for the name and
-//!                                              %c for the client identifier
+//! # ...                                        a comment
+//! user NAME                                    the user that the following `topic` lines apply to;
+//!                                              lines before the first apply to anonymous clients
+//! topic [read|write|readwrite|deny] FILTER     a permission; the default is `readwrite`
+//! pattern [read|write|readwrite|deny] FILTER   the same for all clients, with %u for the user name
+//!                                              and %c for the client identifier
 //! ```
 //!
-//! Read as Mosquitto 2.1 does (`plugins/acl-file/acl_parse.c`): one bad line refuses the file. Two
-//! things are more lenient here: a comment may be indented, and a tab does for a space.
+//! As in Mosquitto 2.1 (`plugins/acl-file/acl_parse.c`), one invalid line rejects the whole file.
+//! This parser is more lenient in two ways: comments may be indented, and tabs count as spaces.
 
 use crate::filter::filter_is_valid;
 use crate::text::NOT_UTF8;

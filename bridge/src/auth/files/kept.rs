@@ -1,6 +1,6 @@
-//! The last valid version of the password and ACL files, in `logins` of the data folder, readable
-//! by the gateway alone: a file that has become invalid stops no start, and each password is salted
-//! once.
+//! The last valid version of the password and ACL files, stored as `logins` in the data directory
+//! and readable only by the gateway. It lets the gateway start when a file has become invalid, and
+//! avoids hashing each password again.
 //!
 //! ```text
 //! 32 bytes  SHA-256 of the rest
@@ -9,7 +9,7 @@
 //!
 //! Older releases do not write the last part, and ignore it.
 //!
-//! A file that cannot be read is written again, and passwords are salted again.
+//! If this file cannot be read, it is rewritten and the passwords are hashed again.
 
 use ring::digest;
 use serde::{Deserialize, Serialize};

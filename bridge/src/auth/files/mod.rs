@@ -1,13 +1,13 @@
-//! Mosquitto's password and ACL files, taken as they are and read again when they change.
+//! Loads Mosquitto's password and ACL files, and reloads them when they change.
 //!
-//! | a file | at the start | later |
+//! | file | at startup | later |
 //! |---|---|---|
-//! | can be used | it holds | it holds from the next look on |
-//! | cannot | what held last holds still; if nothing ever did, there is no start | the same |
+//! | valid | applied | applied at the next check |
+//! | invalid | the last valid version applies; without one, startup fails | the same |
 //!
-//! Passwords come in forms that only some clients can log in with: Kafka's Java client wants 4,096
-//! iterations, and `$6$` and Argon2 are nothing for SCRAM. So when a user first logs in with the
-//! password itself, as MQTT devices do, both of SCRAM's credentials are made of it and kept.
+//! Some hash formats do not work for every client: Kafka's Java client requires 4,096 iterations,
+//! and SCRAM cannot use `$6$` or Argon2. So when a user first logs in with the plain password, as
+//! MQTT devices do, both SCRAM credentials are derived from it and stored.
 
 mod acl;
 mod kept;

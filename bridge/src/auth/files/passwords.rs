@@ -1,8 +1,8 @@
-//! `auth.password_file`: who may log in, as `mosquitto_passwd` writes it.
+//! Parses `auth.password_file`: users and password hashes, as written by `mosquitto_passwd`.
 //!
-//! Read as Mosquitto 2.1 does (`plugins/password-file/password_parse.c`): `#` begins a comment, a
-//! line without `:` is nothing, the first line of a name counts, and a line that cannot be used
-//! costs its user the login and nobody else.
+//! As in Mosquitto 2.1 (`plugins/password-file/password_parse.c`), `#` starts a comment, a line
+//! without `:` is ignored, the first entry for a name wins, and an invalid line affects only its
+//! own user.
 
 use super::super::secret::Secret;
 use crate::text::NOT_UTF8;

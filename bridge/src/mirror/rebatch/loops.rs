@@ -1,20 +1,20 @@
-//! Ends mirror loops without letting a header hide a record.
+//! Breaks mirror loops without letting a forged header hide a record.
 //!
 //! A route appends `weir.cluster`, `weir.topic`, `weir.partition` and `weir.offset` to each record.
-//! Any Kafka client can write these headers, and applications copy them from their input, so naming
-//! this site or the target is not enough to be left out. For a record that names one of them:
+//! Any Kafka client can write these headers, and applications copy them from their input, so a
+//! record is not skipped merely because it names this site or the target. For such a record:
 //!
-//! | its last headers | it is | then |
+//! | its last headers | meaning | action |
 //! |---|---|---|
-//! | are another site's, for this topic and partition | delivered by that site's route | skipped |
-//! | are this site's, for this topic and partition | copied back by some tool | a gap marker |
-//! | are anything else | an application's own record | sent |
+//! | another site's, for this topic and partition | delivered by that site's route | skipped |
+//! | this site's, for this topic and partition | copied back by some tool | a gap marker |
+//! | anything else | an application's own record | sent |
 //!
-//! The last row ends too: each round adds this site's name, and [`VISITS_MAX`] of them make a gap
-//! marker. A marker that comes back is skipped.
+//! A loop in the last row also ends: each round adds this site's name, and after [`VISITS_MAX`]
+//! rounds the record becomes a gap marker. A marker that comes back is skipped.
 //!
-//! A client that imitates the first row exactly cannot be told from a route, which is a Kafka
-//! client too. Only the topic's ACLs prevent that. Its records are counted as loops.
+//! A client that imitates the first row exactly is indistinguishable from a route, which is also a
+//! Kafka client. Only the topic's ACLs can prevent that. Its records are counted as loops.
 
 use super::Origin;
 use super::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};

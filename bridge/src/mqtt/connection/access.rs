@@ -1,9 +1,9 @@
 //! Authorizes MQTT clients: each publish, subscription and delivery, by topic.
 //!
-//! Where topics have no rules, that is one look at a number. Elsewhere an answer is remembered, by
-//! topic and connection, until the rights change.
+//! If there are no topic ACLs, a check is a single comparison. Otherwise the result is cached per
+//! topic and connection until the permissions change.
 //!
-//! A message is also a record of a Kafka topic, so an ACL that denies that topic holds here, too:
+//! A message is also a record in a Kafka topic, so an ACL that denies that topic applies here too:
 //! see [`Rights::topic_denial`].
 
 use super::login::Peer;

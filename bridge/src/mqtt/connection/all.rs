@@ -1,5 +1,5 @@
-//! All MQTT connections: which have something to do or to write, which are blocked, and the memory
-//! of their incomplete packets.
+//! The set of MQTT connections: tracks which are ready, have output or are blocked, and the memory
+//! used by their incomplete packets.
 
 use super::{Blocked, Connection, Server};
 use crate::slab::{Key, Slab};

@@ -1,4 +1,4 @@
-//! The state that few connections have, or only for a moment.
+//! Connection state that is rarely or only briefly needed.
 
 use super::oversize::Oversize;
 use crate::rare::Empty;

@@ -1,4 +1,5 @@
-//! One MQTT connection as far as it is not a socket: what it waits for and what it is owed.
+//! The protocol state of one MQTT connection, including its pending acknowledgements, without the
+//! socket.
 
 pub(super) mod access;
 mod all;

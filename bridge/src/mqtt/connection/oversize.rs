@@ -1,10 +1,10 @@
-//! A PUBLISH above the size limit: its payload is read and thrown away in pieces, and a record with
-//! its headers says what was left out.
+//! Handles a PUBLISH above the size limit: its payload is read and discarded in chunks, and a
+//! record with its headers reports the dropped payload.
 //!
-//! Before MQTT 5 nobody can tell a client how large a packet may be. One that is disconnected sends
-//! the same packet again, for ever, and what stands behind it never comes. An MQTT 5 client was
-//! told (Maximum Packet Size), and is refused. Brokers that messages are taken over from are told
-//! nothing: they would leave out a message without a word.
+//! Before MQTT 5, a broker cannot announce a maximum packet size. A disconnected client would
+//! resend the same packet forever, and its later messages would never arrive. An MQTT 5 client
+//! knows the Maximum Packet Size, so it is rejected. No maximum is announced to the brokers of
+//! sources, because they would drop larger messages silently.
 
 use crate::mqtt::packet::{Fields, Publish, Refusal, Version, lengths};
 

@@ -1,13 +1,13 @@
-//! Repeats the commands of downlinks for clean sessions whose gateway was lost.
+//! Redelivers downlink commands to clean sessions after their gateway has failed.
 //!
 //! Most devices have no persistent session, and would miss a command that was in flight.
 //!
-//! | event | then |
+//! | event | result |
 //! |---|---|
 //! | all connected clients have acknowledged a command | the gateway's offset passes it |
-//! | the gateway restarts, and a client subscribes within a minute | it begins at that offset |
-//! | another gateway is lost, and a client subscribes here within a minute | at that one's |
-//! | a client connected here just before that was known | the same, for all its subscriptions |
+//! | the gateway restarts, and a client subscribes within a minute | it starts at that offset |
+//! | another gateway fails, and a client subscribes here within a minute | at that gateway's |
+//! | a client connected here just before the failure was detected | the same, for all its filters |
 //!
 //! [`crate::mqtt::net::unfinished`] stores the offsets.
 

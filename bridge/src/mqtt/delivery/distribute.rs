@@ -1,12 +1,12 @@
-//! Gives a new message to every subscriber that it matches.
+//! Distributes a new message to every matching subscriber.
 //!
-//! | the subscriber | the message | it is in the log |
+//! | the subscriber | the message | written to the delivery log |
 //! |---|---|---|
-//! | has an empty queue and room | is sent | for a persistent session, with QoS 1 or 2 |
-//! | has no backlog, and memory is left | joins the queue in memory | the same |
+//! | has an empty queue and capacity | is sent | for a persistent session, with QoS 1 or 2 |
+//! | has no backlog, and memory is available | joins the queue in memory | the same |
 //! | otherwise | joins the backlog | always |
 //!
-//! So a standalone gateway writes nothing more for clean sessions that keep up.
+//! So a standalone gateway writes nothing extra for clean sessions that keep up.
 
 use super::entry::{Arrival, Entry, Origin};
 use super::filters::Subscription;

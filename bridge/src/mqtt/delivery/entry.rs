@@ -1,4 +1,4 @@
-//! Entries of the delivery log: a message in one piece of bytes, on flash and in memory alike.
+//! Entries of the delivery log: one message as contiguous bytes, the same on flash and in memory.
 //!
 //! | bytes | content |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! All subscriptions, in a tree of the levels of their topic filters: one walk finds all that match
-//! a topic, whatever their number.
+//! A tree of all subscriptions, by topic level. One traversal finds every filter that matches a
+//! topic, however many there are.
 
 use crate::slab::Key;
 use std::collections::HashMap;

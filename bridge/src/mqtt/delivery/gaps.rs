@@ -1,8 +1,8 @@
-//! Messages that sessions have lost: counted for each, and reported to its client.
+//! Counts the messages that each session has lost, and reports them to its client.
 //!
-//! An MQTT 5 client gets the number as a user property of its next message, until it has
-//! acknowledged one that carries it. Older versions have no place for that; `$SYS`, the status and
-//! the log report it for all.
+//! An MQTT 5 client receives the count as a user property on its next messages, until it has
+//! acknowledged one of them. Older versions have no such field; `$SYS`, the status and the log
+//! report losses for all clients.
 
 use super::message::{Copy, Message};
 use super::properties::put_pair;

@@ -1,21 +1,21 @@
 //! Shared subscriptions, `$share/GROUP/FILTER`: each message goes to one of the members.
 //!
-//! | a message is | event | then |
+//! | message state | event | next |
 //! |---|---|---|
-//! | waiting | a member has room: they take turns | out; done, with QoS 0 |
+//! | waiting | a member has capacity (round robin) | in flight; done with QoS 0 |
 //! | waiting | no connected member may read it | withheld, see [`super::withheld`] |
 //! | withheld | a member joins, or the permissions change | read again |
-//! | out | PUBACK | done |
-//! | out | the member's connection ends | read again, for another member |
-//! | waiting, out | all members here are full and silent for a minute | another gateway's |
-//! | done | everything before it is done | the group's offset passes it |
+//! | in flight | PUBACK | done |
+//! | in flight | the member disconnects | read again, for another member |
+//! | waiting, in flight | all local members are full and silent for a minute | another gateway's |
+//! | done | all earlier messages are done | the group's offset passes it |
 //!
-//! A group reads the durable part of the delivery log. Only the offset of a message that is out is
+//! A group reads the durable part of the delivery log. Only the offset of a message in flight is
 //! kept, so a member that never acknowledges costs no more than its window.
 //!
 //! [`crate::mqtt::net::shared`] stores the offsets, and [`super::stripes`] divides the messages
-//! among gateways. QoS 2 is granted as 1: exactly once would tie a message to the member that it
-//! was sent to, however long that is offline (MQTT-4.8.2-4 and -5).
+//! among gateways. QoS 2 is granted as 1, because exactly-once delivery would tie a message to one
+//! member, however long that member is offline (MQTT-4.8.2-4 and -5).
 
 use super::entry::{Arrival, Entry};
 use super::filters::{FilterSet, Options, is_match};

@@ -1,7 +1,7 @@
-//! Jobs: messages that a subscriber gets from elsewhere than the end of the delivery log.
+//! Jobs: deliveries that do not come from the end of the delivery log, such as retained messages.
 //!
-//! A job has a place in the subscriber's queue, and later messages wait until it is done. So
-//! retained messages come after what was published before the subscription, and before the rest.
+//! A job occupies a position in the subscriber's queue, and later messages wait until it completes.
+//! So retained messages arrive after those published before the subscription, and before the rest.
 
 use super::entry::{Origin, Source};
 use super::filters::Options;

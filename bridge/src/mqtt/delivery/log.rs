@@ -1,9 +1,9 @@
 //! This gateway's view of the delivery log.
 //!
-//! On a site every gateway reads the end of the log, and delivers what it finds there. A standalone
-//! gateway is the only writer, so it knows the offset of a message before the flush and delivers it
-//! right away. Such an offset is given out again after a power cut, so none is stored or used for
-//! QoS 2 until it is durable.
+//! On a site, every gateway follows the end of the log and delivers the new entries. A standalone
+//! gateway is the only writer, so it knows a message's offset before the flush and delivers it
+//! right away. Such an offset may be reused after a power cut, so it is not stored or used for QoS
+//! 2 until it is durable.
 
 use super::entry::Entry;
 use std::collections::VecDeque;

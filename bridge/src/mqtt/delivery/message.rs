@@ -1,5 +1,5 @@
-//! A message on its way to subscribers, whether it was published a moment ago or is read from the
-//! log, and the packets that it becomes.
+//! A message being delivered, whether just published or read from the log, and its encoding as
+//! packets.
 
 use super::Outputs;
 use super::properties::{StoredProperties, is_topic_name, put_binary, put_pair};

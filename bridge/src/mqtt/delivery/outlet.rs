@@ -1,9 +1,9 @@
 //! Turns messages into packets for one subscriber: permissions, limits, the window, and packets
 //! that must wait for the session's record.
 //!
-//! A persistent session must know of a QoS 2 message, and of a subscription, before the client
-//! does. Such a packet is staged until the record is durable, and every later one is staged behind
-//! it, so that nothing overtakes it.
+//! A persistent session must record a QoS 2 message or a subscription before the client learns of
+//! it. Such a packet is staged until the record is durable, and all later packets are staged behind
+//! it to preserve their order.
 
 use super::capacity::Capacity;
 use super::entry::Arrival;

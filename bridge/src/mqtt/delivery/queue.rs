@@ -1,4 +1,4 @@
-//! Everything that waits for one subscriber, in the order in which it will be sent.
+//! The queue of one subscriber, in delivery order.
 //!
 //! ```text
 //! client <- window <- slots in memory <- backlog: a range of the delivery log <- new messages

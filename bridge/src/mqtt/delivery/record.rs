@@ -1,4 +1,4 @@
-//! A subscriber as its session's record stores it. Fields are encoded by position.
+//! The stored form of a subscriber, in its session's record. Fields are encoded by position.
 
 use super::entry::{self, Entry, Origin};
 use super::filters::Options;

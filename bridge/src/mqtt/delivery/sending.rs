@@ -1,5 +1,4 @@
-//! Sends what waits in a subscriber's queue as far as there is room, and handles its client's
-//! acknowledgements.
+//! Sends a subscriber's queued messages as capacity allows, and handles its acknowledgements.
 
 use super::entry::{Arrival, Origin};
 use super::jobs::Task;

@@ -1,11 +1,11 @@
-//! How the gateways of a site share the messages of a shared subscription.
+//! Divides the messages of a shared subscription among the gateways of a site.
 //!
-//! Each offset belongs to one of 60 stripes, and each stripe to one of the gateways that have
-//! members, in proportion to how many. All of them read the log, and each hands out what is
-//! in its own stripes. The offset that the group commits is the one below which everything is done;
-//! its metadata says how far each stripe is, and what a member has not acknowledged below that. So
-//! a stripe that moves to another gateway goes on where it was, and a member that never
-//! acknowledges makes nobody read again what others have done since.
+//! Each offset belongs to one of 60 stripes, and the stripes are assigned to gateways in proportion
+//! to their number of members. All of them read the log, and each delivers the messages of its own
+//! stripes. The group commits the offset below which everything is done. The commit's metadata
+//! holds the position of each stripe and the unacknowledged messages below it. So a stripe that
+//! moves to another gateway resumes where it was, and a member that never acknowledges does not
+//! cause completed messages to be read again.
 
 use crate::client::CommittedOffset;
 use std::collections::BTreeSet;

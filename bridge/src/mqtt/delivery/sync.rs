@@ -1,8 +1,8 @@
 //! Syncs: rounds after which this gateway has seen everything that was stored before they began.
 //!
-//! A subscription waits for one before it is added, so that it begins exactly where the delivery
-//! log ends, and for another before it is sent retained messages. The hub runs the rounds; all
-//! clients that ask at the same time share one.
+//! A subscription waits for one sync before it is added, so that it starts exactly at the end of
+//! the delivery log, and for another before it receives retained messages. The hub runs the rounds,
+//! and concurrent requests share one.
 
 #[derive(Debug, Default)]
 pub(crate) struct Syncs {

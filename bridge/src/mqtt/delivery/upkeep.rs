@@ -1,8 +1,8 @@
-//! Applies the limits of queues, reports losses, and finds how far the log can be trimmed.
+//! Enforces queue limits, reports losses, and determines how far the log can be trimmed.
 //!
-//! One command for a device that is off for a week would keep a week of everybody else's messages
+//! One command for a device that is offline for a week would keep a week of other clients' messages
 //! in the log, and would be lost with them when the disk fills up. So a session with only a few
-//! small messages *parks* them: they are copied into its own record, and it stops holding the log.
+//! small messages *parks* them: they are copied into its own record, and it no longer pins the log.
 
 use super::entry::{Origin, Source};
 use super::jobs::{Scope, Task};

@@ -1,8 +1,8 @@
 //! Messages of a shared subscription that no connected member may read.
 //!
-//! They wait for a member that may. Dropping them would let any user who can read a part of the
-//! filter, or who has lost a permission, drain the group while its workers are offline. Only their
-//! offsets are kept, and the group's other messages go past them.
+//! They wait for an authorized member. Dropping them would let any user who can read only part of
+//! the filter, or who has lost a permission, drain the group while its workers are offline. Only
+//! their offsets are kept, and they do not block the group's other messages.
 
 use crate::mqtt::connection::access::Access;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The I/O that the hub asks for besides sockets and Produce requests, and the results it gets.
+//! The I/O that the hub requests, other than sockets and Produce requests, and its results.
 
 use super::Hub;
 use super::login::Ask;

@@ -1,4 +1,4 @@
-//! The limits on what MQTT clients make the gateway keep: sessions, retained messages and wills.
+//! Limits on the state that MQTT clients can create: sessions, retained messages and wills.
 
 use super::Hub;
 use crate::mqtt::packet::{Connect, Publish, Refusal, reason, response};

@@ -1,4 +1,4 @@
-//! How connections begin and end, and what that means for their sessions.
+//! Handles CONNECT, DISCONNECT and lost connections, and their effect on sessions.
 
 use super::{Hub, Step};
 use crate::mqtt::connection::access::Owner;

@@ -1,8 +1,8 @@
-//! Takes the bytes of connections packet by packet, and stops reading those that have to wait.
+//! Splits incoming bytes into packets, and pauses connections that must wait.
 //!
-//! A packet gathers in memory until it is complete. Before a large one does, room for all of it is
-//! set aside, so that thousands of devices with a picture each do not fill the gateway, and whoever
-//! has begun can finish. The others wait; small packets need no room.
+//! A packet is buffered until it is complete. Memory for a large packet is reserved in full before
+//! it is read, so that thousands of devices sending a picture each cannot exhaust the gateway, and
+//! every packet that has started can finish. The others wait. Small packets need no reservation.
 
 use super::{Hub, Step};
 use crate::mqtt::clock::Clock;

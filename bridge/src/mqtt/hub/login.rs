@@ -1,19 +1,19 @@
-//! Who a client is: by its certificate, or by the user name and password of its CONNECT. And what
-//! somebody may take up of whom nothing is known yet.
+//! Authenticates a client by its certificate or by the user name and password of its CONNECT, and
+//! limits the resources of unauthenticated clients.
 //!
-//! | login | event | then |
+//! | login | event | next |
 //! |---|---|---|
-//! | unknown | a certificate, or nobody has to log in | known |
-//! | unknown | CONNECT with a name and a password: it waits | asked |
-//! | asked | the password is right | right, or known if nobody has failed there lately |
-//! | asked | it is wrong | wrong |
-//! | right | the pause after earlier failures is over | known |
+//! | unknown | a certificate, or no authentication is required | known |
+//! | unknown | CONNECT with a user name and password; the client waits | asked |
+//! | asked | the password is correct | right, or known if there were no recent failures |
+//! | asked | the password is wrong | wrong |
+//! | right | the delay after earlier failures has passed | known |
 //! | wrong | the same | refused |
 //!
-//! A password takes milliseconds to check, so that is done on threads beside, a few at a time. A
-//! name that is not a user's takes as long to be refused as a wrong password. Who is waited for is
-//! found by its key: 10,000 devices may wait at once. [`super::scram`] is the way to log in without
-//! telling the password.
+//! A password check takes milliseconds, so checks run on background threads, a few at a time. An
+//! unknown user takes as long to reject as a wrong password. Waiting clients are looked up by key,
+//! since 10,000 devices may wait at once. With [`super::scram`], a client can log in without
+//! sending its password.
 
 use super::Hub;
 use crate::auth::Authority;

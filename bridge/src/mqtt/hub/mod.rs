@@ -1,8 +1,9 @@
 //! The MQTT broker without its I/O: bytes in, packets out, records to the log.
 //!
-//! One thread owns the hub. It passes what a socket has read to [`Hub::bytes`], and results to the
-//! method that their [`Action`] names. Then it calls [`Hub::settle`], writes the connections that
-//! have output, and performs the new actions. So the acknowledgements of one moment share a write.
+//! One thread owns the hub. It passes bytes from sockets to [`Hub::bytes`], and results to the
+//! method that their [`Action`] names. Then it calls [`Hub::settle`], writes to the connections
+//! that have output, and performs the new actions. So acknowledgements that are ready together
+//! share a write.
 //!
 //! The hub only connects its components, each of which owns its state and never sees the hub.
 //!
@@ -10,14 +11,14 @@
 //! sockets    accepting and writing        input      bytes to packets
 //! connect    CONNECT and DISCONNECT       login      user names and passwords; scram: AUTH
 //! publish    PUBLISH; store: its records  outcomes   from a durable record to PUBACK
-//! subscribe  SUBSCRIBE, acknowledgements  sys        messages below `$SYS`
-//! wills      when a client vanishes       timers     time-outs, and sessions that expire
-//! restore    sessions after a start       takeover   sessions that move between gateways
-//! actions    the I/O that it asks for     tails      partitions that it follows
+//! subscribe  SUBSCRIBE, acknowledgements  sys        messages under `$SYS`; stats: counters
+//! wills      will messages                timers     timeouts and session expiry
+//! restore    sessions after a restart     takeover   sessions that move between gateways
+//! actions    the I/O that it requests     tails      partitions that it follows
 //! rounds     syncs and trimming           downlinks  messages from users' topics
 //! source     subscriptions at brokers     republish  messages to those brokers
 //! presence   clients without a stored session, on a site
-//! capacity   limits of sessions, retained messages and wills
+//! capacity   limits on sessions, retained messages and wills
 //! ```
 
 mod actions;

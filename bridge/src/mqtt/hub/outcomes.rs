@@ -1,4 +1,4 @@
-//! What the log says about records, told to those who wait for it.
+//! Passes the results of Produce requests to the clients and sessions that are waiting for them.
 
 use super::Hub;
 use crate::ingest::{LeftOut, NotAnAnswer, Outcome, Ticket};

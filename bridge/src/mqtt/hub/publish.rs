@@ -1,4 +1,4 @@
-//! From a PUBLISH to a record in the open batch.
+//! Handles a PUBLISH and turns it into a record in the open batch.
 
 use super::store::Storing;
 use super::{Hub, Step};

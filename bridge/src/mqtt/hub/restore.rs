@@ -1,4 +1,4 @@
-//! Takes up the state of an earlier run: sessions from their topic, and their unreleased QoS 2
+//! Restores the state of an earlier run: sessions from their topic, and their unreleased QoS 2
 //! publishes from the partitions that they were writing to. See [`crate::mqtt::session`].
 
 use super::Hub;

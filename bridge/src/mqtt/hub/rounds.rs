@@ -1,17 +1,17 @@
-//! The hub's recurring work on the delivery log: syncs for new subscriptions, and the upkeep that
-//! lets the log be trimmed.
+//! The hub's recurring work on the delivery log: syncs for new subscriptions, and the maintenance
+//! that allows the log to be trimmed.
 //!
-//! | step of a sync | waits until |
+//! | sync step | waits until |
 //! |---|---|
-//! | announcing | this gateway's writes are durable, and all gateways log what it has covered |
-//! | asking, on a site | the leaders have said where the log and the retained messages end |
-//! | reading | this gateway has read both up to there |
+//! | announcing | this gateway's writes are durable, and all gateways log its announced filters |
+//! | asking, on a site | the leaders have reported the ends of the log and the retained messages |
+//! | reading | this gateway has read both up to those offsets |
 //!
-//! | step of the upkeep | waits until |
+//! | maintenance step | waits until |
 //! |---|---|
 //! | old messages expire, small backlogs are parked | the sessions' records are durable |
 //! | its notice names the lowest offset that it needs | the trimming gateway has read it |
-//! | that one's notice names where it trims, so no session takes it for a loss | it is durable |
+//! | that gateway announces the trim offset, so no session counts it as a loss | it is durable |
 //! | the records are deleted | |
 
 use super::{Action, Hub};

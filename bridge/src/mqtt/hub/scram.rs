@@ -1,5 +1,5 @@
-//! MQTT 5's enhanced authentication (4.12): SCRAM in AUTH packets, so that a client logs in with
-//! the password that it has anyway, and tells it to nobody.
+//! MQTT 5 enhanced authentication (section 4.12): SCRAM in AUTH packets, so that a client can log
+//! in with its usual password without sending it.
 //!
 //! | client | gateway |
 //! |---|---|
@@ -7,9 +7,9 @@
 //! | AUTH 0x18 with the third | CONNACK with the last, or a refusal |
 //! | AUTH 0x19 at any time later, to log in again | the same, but AUTH 0x00 is the end |
 //!
-//! Methods are the names of RFC 7677: `SCRAM-SHA-256` and `SCRAM-SHA-512`. User name and password
-//! of such a CONNECT do not count. While the last AUTH packet waits for a place in the sessions, it
-//! comes again as a CONNECT does.
+//! The method names follow RFC 7677: `SCRAM-SHA-256` and `SCRAM-SHA-512`. The user name and
+//! password of such a CONNECT are ignored. If the last AUTH packet must wait for its session, it is
+//! processed again later, like a CONNECT.
 
 use super::login::WRONG;
 use super::{Hub, Step};

@@ -1,4 +1,4 @@
-//! What the MQTT thread counts: the shared counters of the status, and its own totals for `$SYS`.
+//! Statistics of the MQTT thread: the shared counters for the status, and the totals for `$SYS`.
 
 use crate::mqtt::status::Counters;
 use std::sync::Arc;

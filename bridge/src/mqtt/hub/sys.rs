@@ -1,14 +1,14 @@
-//! `$SYS/broker/...`: what a gateway tells of itself by MQTT, under the names that Mosquitto has
-//! for it, which dashboards and exporters read.
+//! Publishes broker statistics under `$SYS/broker/...`, with Mosquitto's topic names, which
+//! existing dashboards and exporters read.
 //!
-//! These messages are in no log, and clients cannot publish any, but for one: a Mosquitto that is
-//! a bridge to this gateway tells whether it is connected, by itself and by its will. They are made
-//! when a client subscribes, and then every ten seconds while one that has is connected; otherwise
-//! nothing is computed but the sums of [`Traffic`]. A load is a moving average a minute, as that of
-//! Unix: one step takes in all that happened since the last one, however long ago that was.
+//! These messages are not stored, and clients cannot publish them, with one exception: a Mosquitto
+//! bridge to this gateway reports its connection state, directly and through its will. They are
+//! generated when a client subscribes, and then every ten seconds while a subscriber is connected.
+//! Otherwise only the sums of [`Traffic`] are updated. A load is a moving average per minute, like
+//! the Unix load average; each update covers all the time since the previous one.
 //!
-//! Mosquitto's `heap/...` and `store/messages/bytes` are not there: what waits for subscribers is
-//! in the log, not in memory.
+//! Mosquitto's `heap/...` and `store/messages/bytes` are omitted, because queued messages are in
+//! the log, not in memory.
 
 use super::Hub;
 use crate::mqtt::packet::is_sys;

@@ -1,4 +1,4 @@
-//! Takes the new records of the partitions whose ends the gateway follows.
+//! Handles new records of the partitions that the gateway follows.
 
 use super::Hub;
 use crate::client::Fetched;

@@ -1,4 +1,4 @@
-//! Everything that is due by the clock: keep-alive, delayed wills, session expiry.
+//! Handles timers: keep-alive, delayed wills and session expiry.
 
 use super::Hub;
 use crate::mqtt::clock::{Clock, earlier};

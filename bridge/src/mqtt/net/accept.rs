@@ -1,4 +1,4 @@
-//! From a listener to a connection.
+//! Accepts MQTT connections.
 
 use super::Net;
 use super::reactor::Transport;

@@ -1,4 +1,4 @@
-//! What the tasks around the hub share: the hub, a Kafka client, and the executor.
+//! The state that the hub's tasks share: the hub, a Kafka client and the executor.
 
 use super::signal::Signal;
 use crate::client::{Client, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Topic};

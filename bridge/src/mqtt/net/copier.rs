@@ -1,8 +1,8 @@
 //! Copies records of users' topics into the delivery log and the retained messages.
 //!
-//! A standalone gateway hands them to the hub like publishes. On a site, a gateway that was cut off
-//! does not know that another one copies by now, and what it sent may arrive late. So each copier
-//! is a producer whose epoch is higher than its predecessor's, and the leaders reject that one.
+//! A standalone gateway passes them to the hub like publishes. On a site, a gateway that was cut
+//! off does not know that another has taken over, and its writes may arrive late. So each copier is
+//! a producer with a higher epoch than its predecessor, which the leaders then fence.
 
 use super::clock;
 use super::context::Context;

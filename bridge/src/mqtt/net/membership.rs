@@ -1,6 +1,6 @@
-//! A gateway's place in the consumer group of a shared subscription. To Kafka's tools it is a
-//! member like any other, but each member reads the delivery log, and the group's leader divides
-//! its stripes, see [`crate::mqtt::delivery::stripes`].
+//! A gateway's membership in the consumer group of a shared subscription. Kafka's tools see an
+//! ordinary member, but every member reads the delivery log, and the group leader assigns stripes
+//! of it: see [`crate::mqtt::delivery::stripes`].
 //!
 //! All members commit the same partition, so simultaneous commits overwrite each other. Each member
 //! therefore reports its last commit when it joins, and the leader sends everyone the combination.

@@ -1,22 +1,22 @@
 //! Sockets and channels around the [`Hub`]: one thread, one executor.
 //!
-//! All sockets are read into one buffer, and only what is left of a packet is kept.
-//! Acknowledgements gather in the connections while one answer of the node is taken, and go out
-//! with one write each.
+//! All sockets are read into one buffer, and only incomplete packets are kept. Acknowledgements
+//! accumulate while a response from the node is processed, and are then sent with one write per
+//! connection.
 //!
 //! ```text
-//! accept     new connections, TLS             serve       connections, one after the other
-//! reactor    which sockets are ready          websocket   MQTT over WebSocket
-//! produce    records to partitions' leaders   source      connections to existing brokers
+//! accept     new connections, TLS             serve       reads and writes all connections
+//! reactor    socket readiness                 websocket   MQTT over WebSocket
+//! produce    records to partition leaders     source      connections to other brokers
 //! ```
 //!
 //! The other modules need no sockets, only a [`Context`]:
 //!
 //! ```text
 //! start      from the log to a running hub    restore     sessions of an earlier run
-//! actions    what the hub asks for            tails       partitions that it follows
+//! actions    the hub's I/O requests           tails       partitions that it follows
 //! shared     shared subscriptions             membership  how gateways divide their messages
-//! feeds      downlinks; copier: their copies  unfinished  who has not acknowledged them
+//! feeds      downlinks; copier: their copies  unfinished  unacknowledged downlink commands
 //! takeover   sessions of other gateways       clients     the status, for other threads
 //! ```
 

@@ -1,7 +1,7 @@
-//! Carries the ingest's requests to those who lead the partitions, and their answers back: over
-//! memory to the node in this process, by it to other gateways of the site.
+//! Sends the ingest's Produce requests to partition leaders and returns the responses: in memory to
+//! the local node, and through it to the site's other gateways.
 //!
-//! A gateway by itself is the only broker, and has no other task than that.
+//! A standalone gateway is the only broker, so it needs only one such task.
 
 use super::Net;
 use super::clock;

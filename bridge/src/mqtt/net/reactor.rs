@@ -1,11 +1,11 @@
-//! Which sockets are ready, and how the MQTT thread sleeps.
+//! The MQTT thread's `epoll` reactor: waits for sockets to become ready.
 //!
-//! Why not `async-io` (2026-11): its one reactor serves all threads of the process. Whichever
-//! sleeps in it wakes the others for their sockets, and each wait of a socket costs a system call
-//! to ask again. At 2,000 publishes a second on 50 connections, 40 % of the process's time went
-//! into switching threads. Here one thread owns its `epoll`, sockets are registered once,
-//! edge-triggered, and only the node's answers come from another thread. Timers stay with
-//! `async-io`, as there are few, but for one that may be set for each message.
+//! Why not `async-io`: its single reactor serves all threads of the process. The thread that waits
+//! in it wakes the others for their sockets, and every wait on a socket costs a system call to
+//! re-arm it. At 2,000 publishes per second on 50 connections, 40 % of the CPU time went on thread
+//! switches. Here one thread owns its `epoll`, sockets are registered once, edge-triggered, and
+//! only the node's responses come from another thread. The few timers stay with `async-io`, except
+//! for one that may be set for each message.
 
 use crate::runtime;
 use crate::slab::Key;

@@ -1,7 +1,7 @@
-//! Serves the connections: reads what comes on their sockets, and writes what they are owed.
+//! Reads from and writes to the sockets of MQTT connections.
 //!
-//! One task does it for all of them, one thing for each in turn: an idle connection has neither a
-//! task nor a buffer.
+//! One task serves all connections in turn, so an idle connection needs neither a task nor a
+//! buffer.
 
 use super::{Net, READ_BYTES, clock};
 use crate::mqtt::connection::login::Login;

@@ -1,22 +1,22 @@
 //! The consumer groups of shared subscriptions.
 //!
-//! Each is a Kafka consumer group with the subscription's name, `$share/GROUP/FILTER`. The gateways
-//! that have its clients are the members, and divide its messages: see [`super::membership`]. Its
-//! offset in the delivery log is its place, which outlasts clients, restarts and single gateways.
+//! Each is a Kafka consumer group named after the subscription, `$share/GROUP/FILTER`. Its members
+//! are the gateways that have subscribers, and they divide the messages: see [`super::membership`].
+//! Its committed offset in the delivery log survives disconnects, restarts and gateway failures.
 //!
-//! | event | then |
+//! | event | action |
 //! |---|---|
 //! | the first client ever subscribes | the end of the log is committed, then SUBACK is sent |
-//! | a client subscribes, or comes back | the gateway joins the group, if it has not |
+//! | a client subscribes or reconnects | the gateway joins the group, unless it is a member |
 //! | messages are done | their offset is committed within five seconds |
-//! | the last client of a gateway goes | the same at once, and the gateway leaves |
-//! | a gateway joins or leaves | messages are divided again, after a moment for PUBACKs |
-//! | a gateway has many more clients, or fewer | the same |
-//! | all clients of a gateway are full, and silent for a minute | the same: it counts as none |
-//! | a gateway dies | the same after six seconds; what was out there is sent once more |
+//! | a gateway's last client leaves | it is committed immediately, and the gateway leaves |
+//! | a gateway joins or leaves | a rebalance, after a short wait for PUBACKs |
+//! | a gateway's number of clients changes a lot | the same |
+//! | all clients of a gateway are full, and silent for a minute | the same: it counts as empty |
+//! | a gateway fails | the same after six seconds; its messages in flight are redelivered |
 //!
 //! A group may also have offsets in users' topics, from an earlier release or from
-//! `kafka-consumer-groups`. The messages from there on are copied into the log for that group.
+//! `kafka-consumer-groups`. Messages from those offsets onward are copied into the log for it.
 
 use super::context::{Context, end_of, fetch_one};
 use super::copier::{Copier, Purpose};

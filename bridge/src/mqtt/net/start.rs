@@ -1,4 +1,4 @@
-//! Brings the hub to where the last run stopped, and starts the tasks that feed it.
+//! Restores the hub's state from the last run, and starts the tasks that feed it.
 
 use super::context::{Context, all_topics, end_of};
 use super::copier::Purpose;

@@ -1,8 +1,9 @@
-//! Stores how far connected clients are with the commands of downlinks: each gateway has an offset
-//! in the delivery log, in the consumer group `weir.mqtt.downlink.N`, where N is its node id.
+//! Stores how far connected clients have acknowledged downlink commands. Each gateway commits an
+//! offset in the delivery log to the consumer group `weir.mqtt.downlink.N`, where N is its node id.
 //!
-//! A gateway that starts reads its own group, and all gateways read that of one that is lost. A
-//! minute later it is deleted, so that a gateway that comes back after a week sends nothing old.
+//! A gateway reads its own group at startup, and all gateways read the group of one that has
+//! failed. The offset is deleted a minute later, so that a gateway that returns after a week sends
+//! no stale commands.
 
 use super::context::{Context, offset_at};
 use super::copier::Purpose;

@@ -1,4 +1,4 @@
-//! Lets WebSockets in; they are connections like any other then.
+//! Accepts WebSocket connections, which are then served like any other.
 
 use super::Net;
 use crate::mqtt::packet::Refusal;

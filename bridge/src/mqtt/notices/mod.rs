@@ -1,16 +1,16 @@
-//! What the gateways of a site tell each other about the delivery log, through a compacted topic:
-//! which messages it must get, how far it can be trimmed, and how far downlinks have been read.
+//! Notices that the gateways of a site exchange through a compacted topic: which messages the
+//! delivery log must store, how far it can be trimmed, and how far downlinks have been read.
 //!
-//! A gateway logs only publishes that match the filters in somebody's notice. So a new filter must
+//! A gateway logs only publishes that match a filter in some gateway's notice. So a new filter must
 //! be known everywhere before its SUBACK is sent:
 //!
 //! 1. The subscriber's gateway announces the filter, and reads its announcement back.
 //! 2. Every other gateway reads it, and acknowledges it with a notice of its own.
 //! 3. The announcement is in effect once all have done so, or have let [`LEASE`] pass.
 //!
-//! In turn a gateway logs *every* publish unless it has read this topic to its end within the last
-//! [`LEASE`] and owes no acknowledgement. A gateway that was frozen or cut off therefore cannot
-//! skip a message for a subscription that it has not heard of.
+//! In turn, a gateway logs *every* publish unless it has read this topic to its end within the last
+//! [`LEASE`] and has no acknowledgement pending. A gateway that was frozen or cut off therefore
+//! cannot skip a message for a subscription that it has not seen yet.
 
 mod coverage;
 mod records;

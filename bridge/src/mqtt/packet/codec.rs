@@ -1,6 +1,7 @@
-//! The one file that knows the MQTT library: packets in and out, for all versions alike.
+//! Decodes and encodes packets of all MQTT versions. This is the only file that uses the MQTT
+//! library.
 //!
-//! Answers of a few fixed bytes are written here by hand; the library would want a value for each.
+//! Short fixed-size responses are encoded directly, which avoids building a library value for each.
 
 use super::fields::{property, put_length, put_text};
 use super::subscribe::{self, Acknowledgement, Filter};

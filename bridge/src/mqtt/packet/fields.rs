@@ -1,4 +1,4 @@
-//! The fields that MQTT packets are made of, read strictly: a cursor over one packet's bytes.
+//! A cursor over one packet's bytes that parses MQTT's field types strictly.
 
 use super::{Refusal, reason};
 

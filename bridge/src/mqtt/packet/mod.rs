@@ -1,11 +1,11 @@
-//! MQTT packets: what may be in them, checked strictly, and what they say.
+//! MQTT packets: their types, strict validation and decoding.
 //!
-//! Why two readers (2026-11): the library `rumqttc::mqttbytes` reads and writes every packet but
-//! the incoming PUBLISH, and is lenient: reserved bits, `a/#/b`, U+0000, trailing bytes, packet
-//! identifiers of 0 and others pass it. So each packet is checked by [`validate`] first. For a
-//! PUBLISH that check has found every field already, borrowed from the socket's buffer, and the
-//! record is built from it: 65 ns for one with 100 bytes, where the library takes 220 to copy its
-//! topic and count references.
+//! Why two parsers: the library `rumqttc::mqttbytes` reads and writes every packet except an
+//! incoming PUBLISH, but is lenient: it accepts reserved bits, `a/#/b`, U+0000, trailing bytes,
+//! packet identifier 0 and more. So [`validate`] checks each packet first. For a PUBLISH, that
+//! check already finds every field, borrowed from the socket's buffer, and the record is built from
+//! those. This takes 65 ns for 100 bytes, against 220 ns for the library, which copies the topic
+//! and counts references.
 
 pub(crate) mod client;
 mod codec;

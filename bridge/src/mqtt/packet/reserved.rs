@@ -1,4 +1,4 @@
-//! MQTT topics that are the broker's own.
+//! MQTT topics that are reserved for the broker.
 
 /// Whether a topic or a filter is of the gateway's own figures.
 pub(crate) fn is_sys(topic: &str) -> bool {

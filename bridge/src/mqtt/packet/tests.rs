@@ -1,4 +1,4 @@
-//! Each packet that MQTT forbids and the library lets pass, and some that it does not.
+//! Tests packets that MQTT forbids but the library accepts, and some that it rejects.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! From a Kafka record to an MQTT topic: `[[mqtt.downlink]]`, the first whose topic matches.
+//! Maps a Kafka record to an MQTT topic, using the first `[[mqtt.downlink]]` whose topic matches.
 //!
-//! A record is never sent to a topic that was not meant. Where the template asks for a key or a
-//! header that the record does not have, or that holds a wildcard, there is no topic at all.
+//! A record is never sent to an unintended topic. If the template needs a key or header that is
+//! missing or contains a wildcard, the record is not sent.
 
 use super::filter::Pattern;
 use super::template::{Piece, pieces};

@@ -1,4 +1,4 @@
-//! MQTT topic filters, with names for the levels that they leave open.
+//! MQTT topic filters with named captures for their wildcard levels.
 
 use crate::filter::filter_is_valid;
 

@@ -1,10 +1,10 @@
-//! From an MQTT message to its Kafka topic and key: ordered rules, the first match wins.
+//! Maps an MQTT message to its Kafka topic and key, using ordered rules: the first match wins.
 //!
-//! A message is never dropped for its name. What Kafka does not allow in a topic's name is
-//! replaced: `/` by `.`, anything else by `_`, a name longer than 249 bytes is cut, an empty one is
-//! `_`, and one that begins with `__`, as the gateway's own topics do, gets `mqtt` in front. Two
-//! MQTT topics that so come to share a Kafka topic are told apart by the key and by the header
-//! `mqtt.topic`.
+//! A message is never dropped because of its topic name. Names that Kafka does not allow are
+//! adjusted: `/` becomes `.`, any other invalid character becomes `_`, a name longer than 249 bytes
+//! is truncated, an empty name becomes `_`, and a name that starts with `__`, like the internal
+//! topics, gets the prefix `mqtt`. If two MQTT topics end up in one Kafka topic, the key and the
+//! header `mqtt.topic` distinguish them.
 
 mod downlink;
 mod filter;

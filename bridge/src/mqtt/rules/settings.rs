@@ -1,4 +1,4 @@
-//! What the configuration says about MQTT: `[mqtt]` and its lists of sections.
+//! The MQTT settings: `[mqtt]` and its lists of sections.
 
 use crate::tls::client::ClientTls;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Templates of topics and keys: text with captures in it.
+//! Templates for topics and keys: text with placeholders for captures.
 
 use super::Message;
 use super::filter::Names;

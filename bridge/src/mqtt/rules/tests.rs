@@ -1,4 +1,4 @@
-//! Which topic and key a message gets.
+//! Tests the mapping of messages to topics and keys.
 
 #![allow(clippy::unwrap_used)]
 

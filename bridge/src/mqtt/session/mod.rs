@@ -1,46 +1,46 @@
-//! A session: the state of a client that outlives its connection, and how that is stored.
+//! Sessions: the state of a client that outlives its connection, and how it is stored.
 //!
-//! A QoS 2 publish must be stored once, whatever is killed when. A record and the memory of its
-//! packet identifier lie in different partitions, and nothing writes two partitions at once; so the
-//! record itself carries its identity (header `mqtt.exchange`: session, sequence, packet
-//! identifier), and the session's record in `__mqtt_sessions-N` says from which offsets on
-//! such records have to be looked for:
+//! A QoS 2 publish must be stored exactly once, whenever a crash happens. The record and the state
+//! of its packet identifier are in different partitions, which cannot be written atomically. So the
+//! record carries its own identity (header `mqtt.exchange`: session, sequence, packet identifier),
+//! and the session's record in `__mqtt_sessions-N` holds the offsets from which to search for such
+//! records:
 //!
 //! ```text
-//! event                                 durable before it is answered         answer
-//! first QoS 2 publish to a partition    session with the partition's position (goes on)
+//! event                                 durable before the response           response
+//! first QoS 2 publish to a partition    session with the partition's position (continues)
 //! QoS 2 publish                         the record, with its identity         PUBREC
 //! PUBREL                                session without the identifier        PUBCOMP
 //! end of the connection                 session without positions, later      none
-//! will that is due                      session with the partition's position (goes on)
+//! will that is due                      session with the partition's position (continues)
 //! will                                  the record, with its identity         none
-//! start of the gateway                  positions are read on to the end: what is there and is
-//!                                       not older than the session's record is an open identifier
+//! startup                               partitions are read from the positions: a record that is
+//!                                       not older than the session's is an open identifier
 //! ```
 //!
-//! The publish may also have an entry in the delivery log, with the same identity. If a start finds
-//! only one of the two, the other is written when the client repeats the publish.
+//! The publish may also have an entry in the delivery log, with the same identity. If recovery
+//! finds only one of the two, the other is written when the client repeats the publish.
 //!
-//! A position is the partition's end as acknowledged when the session's record was made; everything
-//! that was not acknowledged then lies above. Each session's record carries new ones, so the start
-//! reads what came since the last PUBREL of each session that was connected at the cut. A session
-//! of one connection (clean, no expiry) ends with the gateway and needs none of this. A topic that
-//! was recreated since the record was made is read from its start.
+//! A position is the partition's acknowledged end offset at the time the session's record was
+//! written, so every unacknowledged record lies above it. Each session record carries new
+//! positions, so recovery reads only what arrived since the last PUBREL of each session that was
+//! connected at the crash. A clean session without expiry ends with the gateway and needs none of
+//! this. A topic that was recreated since the record was written is read from its start.
 //!
-//! The start looks at what the leader of a partition has, and that may be another gateway. What
-//! was on its way there when this one was killed must not arrive later: the record would be in the
-//! log, its identifier not open, and the publish that the device repeats be stored again. So the
-//! connection is reset by the end of the process, and its kernel sends nothing more; no more
-//! requests are under way than a leader reads at once; and a leader that was frozen leads nothing
-//! when it goes on. What remains is a leader that has so little memory for requests that it leaves
-//! the last ones unread while this gateway dies, starts and looks: what it reads then is stored
-//! twice. To close that, it would have to refuse what an earlier life of a gateway has sent, once
-//! it was asked by the next.
+//! Recovery reads from the partition's leader, which may be another gateway. A request that was in
+//! flight when this gateway was killed must not arrive later: its record would be in the log
+//! without an open identifier, and the device's retry would be stored again. Three things prevent
+//! that: the connection is reset when the process ends, so its kernel sends nothing more; no more
+//! requests are in flight than a leader reads at once; and a frozen leader has lost its leadership
+//! when it resumes. One case remains: a leader so short of request memory that it leaves the last
+//! requests unread while this gateway dies, restarts and recovers. Those records are stored twice.
+//! Closing that gap would require the leader to reject requests from a gateway's previous run once
+//! the new run has queried it.
 //!
-//! Each gateway of a site has a topic of its own for them, and only that one writes and trims it. A
-//! session is where its client connected last; when that goes to another gateway, the session moves
-//! there: see [`super::hub::takeover`]. The topic is replicated like any other: a gateway that was
-//! wiped finds it again.
+//! Each gateway of a site has its own session topic, which only that gateway writes and trims. A
+//! session lives where its client last connected, and moves when the client connects to another
+//! gateway: see [`super::hub::takeover`]. The topic is replicated like any other, so a gateway that
+//! was wiped gets its sessions back.
 
 mod checks;
 mod copies;

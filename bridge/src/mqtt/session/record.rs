@@ -1,7 +1,7 @@
 //! A session as it is stored in `__mqtt_sessions-N`. The key is the client identifier.
 //!
-//! The value begins with a format byte; the rest is encoded with postcard, by position. A gateway
-//! leaves a record alone whose format it does not know.
+//! The value starts with a format byte; the rest is encoded with postcard, by position. A gateway
+//! leaves records of an unknown format untouched.
 //!
 //! | format | followed by |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The sessions on this gateway, and the bookkeeping of their topic: which have to be written, and
+//! The sessions on this gateway, and the state of their topic: which sessions must be written, and
 //! when the topic can be trimmed.
 
 use super::Session;

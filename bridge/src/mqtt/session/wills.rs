@@ -1,4 +1,4 @@
-//! Wills that are due, until they are in the log.
+//! Tracks wills from when they are due until they are durable.
 
 use crate::mqtt::connection::access::Owner;
 use crate::mqtt::packet::Version;

@@ -1,4 +1,4 @@
-//! What a client is sent that was behind: all that it missed, and nothing else.
+//! A lagging client receives everything that it missed, and nothing else.
 
 use super::site::numbers;
 use super::subscribing::{puback, subscribe};

@@ -1,8 +1,6 @@
-//! What clients send before their login where everybody has to log in: packets that are almost
-//! MQTT.
+//! Sends nearly valid MQTT packets before login to a gateway that requires authentication.
 //!
-//! `SIM_FROM` and `SIM_RUNS` choose the runs, of 1,000 packets each; a long run of the tests has
-//! 10^8.
+//! `SIM_FROM` and `SIM_RUNS` select the runs, of 1,000 packets each; a long test run sends 10^8.
 
 use super::scram;
 use super::seeds::seeds;

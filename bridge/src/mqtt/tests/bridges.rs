@@ -1,4 +1,4 @@
-//! What Mosquitto's bridges need.
+//! Tests the features that Mosquitto's bridges need.
 
 use super::subscribing::{messages, puback, subscribe, subscribed, told};
 use super::wire::{packet, packets, publish, text};

@@ -1,4 +1,4 @@
-//! What the delivery log holds, and when it is trimmed.
+//! Tests which messages the delivery log stores, and when it is trimmed.
 
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow, take_all};
 use super::cluster::Delays;

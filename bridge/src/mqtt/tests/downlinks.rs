@@ -1,4 +1,4 @@
-//! What Kafka clients write, as subscribers get it.
+//! Tests the delivery of Kafka clients' records to MQTT subscribers.
 
 use super::listener::Listener;
 use super::subscribing::{messages, puback, subscribe, subscribed, told};

@@ -1,4 +1,4 @@
-//! ACLs of Kafka topics, and hosts, as MQTT clients meet them.
+//! Tests how ACLs for Kafka topics and hosts apply to MQTT clients.
 
 use super::downlinks::FIND_SECONDS;
 use super::rights::{enters, gets};

@@ -1,4 +1,4 @@
-//! Messages that are larger than is taken: what stands in their place, and what comes behind them.
+//! Tests oversized messages: the records that replace them, and the messages that follow.
 
 use super::wire::{packet, packets, publish, text};
 use super::world::{World, header};

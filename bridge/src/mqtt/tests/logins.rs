@@ -1,4 +1,4 @@
-//! Who is let in, and as whom.
+//! Tests which clients are accepted, and as which user.
 
 use super::rights::world;
 use super::users::{Site, login};

@@ -1,4 +1,4 @@
-//! What a device may rely on, tested against whole gateways in simulated time.
+//! Tests the guarantees for devices against complete gateways, in simulated time.
 //!
 //! [`cluster`] runs the nodes, [`world`] adds their MQTT brokers and the devices, and [`wire`]
 //! encodes packets. The other modules are tests.

@@ -1,4 +1,4 @@
-//! Topics that cannot be had: a device goes on, and its messages are in the default topic.
+//! If a topic cannot be created, the device continues and its messages go to the default topic.
 
 use super::wire::publish;
 use super::world::World;

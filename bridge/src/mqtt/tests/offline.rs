@@ -1,4 +1,4 @@
-//! What sessions cost whose clients are away.
+//! Tests the cost of offline sessions.
 
 use super::subscribing::{SUBACK, subscribe};
 use super::wire::{connect, packets};

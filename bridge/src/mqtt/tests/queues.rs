@@ -1,4 +1,4 @@
-//! What may wait for a session, and how a loss is reported.
+//! Tests the limits of session queues, and how losses are reported.
 
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow};
 use super::connected;

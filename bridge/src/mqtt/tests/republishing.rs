@@ -1,4 +1,4 @@
-//! Sources that get what is published here, too.
+//! Tests sources that forward local messages to their broker.
 
 use super::sources::{let_in, settings};
 use super::subscribing::{message, puback};

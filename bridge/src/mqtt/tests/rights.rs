@@ -1,4 +1,4 @@
-//! What users may do with topics, and whose sessions are whose.
+//! Tests topic permissions and session ownership.
 
 use super::subscribing::{SUBACK, messages, puback, subscribe, told};
 use super::users::{Site, login};

@@ -1,4 +1,4 @@
-//! A partition whose gateways are away: who waits for it, and who does not.
+//! Tests which clients are blocked by a partition whose gateways are offline.
 
 use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
 use super::wire::{packet, packets, publish, text};

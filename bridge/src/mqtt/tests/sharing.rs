@@ -1,4 +1,4 @@
-//! What members of a shared subscription may rely on, with the consumer group that it is.
+//! Tests the guarantees of shared subscriptions and their consumer groups.
 
 use super::connected;
 use super::subscribing::{SUBACK, messages, puback, subscribe, subscribed, told};

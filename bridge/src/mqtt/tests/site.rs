@@ -1,4 +1,4 @@
-//! Several gateways of a site: what a client may rely on when it goes from one to another.
+//! Tests the guarantees for clients that move between the gateways of a site.
 
 use super::listener::Listener;
 use super::seeds::for_each_seed;

@@ -1,5 +1,5 @@
-//! Shared subscriptions of a site: each message reaches one of the members, wherever they are, and
-//! another one if that goes, whatever gateway is killed.
+//! Shared subscriptions on a site: each message reaches one member, on any gateway, and another
+//! member if that one leaves, whichever gateway is killed.
 
 use super::listener::Listener;
 use super::seeds::for_each_seed;

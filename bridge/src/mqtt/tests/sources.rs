@@ -1,4 +1,4 @@
-//! What a source says to its broker, and when it says nothing.
+//! Tests which packets a source sends to its broker, and when.
 
 use super::PUBACK;
 use super::wire::{packet, packets, publish, text};

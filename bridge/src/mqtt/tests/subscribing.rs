@@ -1,4 +1,4 @@
-//! What a subscriber may rely on.
+//! Tests the guarantees for subscribers.
 
 use super::wire::{connect, packet, packets, publish, text};
 use super::world::{Device, World};

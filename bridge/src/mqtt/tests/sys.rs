@@ -1,4 +1,4 @@
-//! What a gateway tells of itself.
+//! Tests the `$SYS` topics.
 
 use super::connected;
 use super::subscribing::{SUBACK, message, messages, subscribe};

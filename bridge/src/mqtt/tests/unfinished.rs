@@ -1,5 +1,4 @@
-//! Commands for devices whose sessions end with their connections: what they had not acknowledged
-//! when the gateway was killed comes again.
+//! Commands that clean sessions had not acknowledged when the gateway was killed are redelivered.
 
 use super::listener::Listener;
 use super::seeds::for_each_seed;

@@ -1,4 +1,4 @@
-//! Users and rights for the tests, as short texts.
+//! Builds users and permissions for tests from short texts.
 
 use super::wire::{packet, text};
 use super::world::World;

@@ -1,4 +1,4 @@
-//! Wills: published once the connection is over, whatever becomes of the gateway meanwhile.
+//! Wills are published after the connection ends, whatever happens to the gateway meanwhile.
 
 use super::wire::{Connect, Will, packet, packets, publish, text};
 use super::world::{Device, World, defaults};

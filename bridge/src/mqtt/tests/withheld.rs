@@ -1,4 +1,4 @@
-//! A member of a shared subscription costs the group none of the messages that it may not read.
+//! A member of a shared subscription cannot make the group lose messages that it may not read.
 
 use super::rights::{SITE, enters, gets, world};
 use super::subscribing::subscribe;

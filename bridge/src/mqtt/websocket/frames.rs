@@ -1,5 +1,5 @@
-//! WebSocket's frames (RFC 6455, 5.2) as a value: what a client's socket brings becomes MQTT's
-//! bytes, where it stands, and output becomes frames.
+//! WebSocket framing (RFC 6455, 5.2) without I/O: decodes incoming frames in place into MQTT bytes,
+//! and wraps output in frames.
 //!
 //! | byte | what |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | 2 to 3, or 2 to 9 | the length, where byte 1 says 126 or 127 |
 //! | the next 4 | the mask; clients send one, servers do not |
 //!
-//! MQTT takes binary frames only, and none of its packets need to begin with one (MQTT-6.0.0-2): so
-//! messages are not put together, and no length that a client claims makes this side allocate.
+//! MQTT uses only binary frames, and packets need not be aligned with them (MQTT-6.0.0-2). So
+//! messages are never reassembled, and nothing is allocated from a length that a client claims.
 
 /// Opcodes, of data and of control frames.
 const CONTINUATION: u8 = 0;

@@ -1,8 +1,8 @@
-//! MQTT over WebSocket, for browsers and for networks that let only HTTP through: another listener,
-//! and a layer below the same connections.
+//! MQTT over WebSocket, for browsers and for networks that allow only HTTP. It adds a listener and
+//! a framing layer to ordinary connections.
 //!
-//! A client asks over HTTP ([`handshake`]); then its socket is served as any other, and [`Frames`]
-//! stand between that and what is read and written. Does not compress.
+//! After the HTTP upgrade ([`handshake`]), the socket is served like any other, with [`Frames`]
+//! applied to its input and output. Compression is not supported.
 
 mod frames;
 pub(super) mod handshake;

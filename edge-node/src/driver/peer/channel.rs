@@ -1,10 +1,9 @@
-//! A connection to another gateway: TLS over TCP, or TCP alone with one of an older release.
+//! A connection to another gateway: TLS over TCP, or plain TCP if it runs an older release.
 //!
-//! One task reads and another writes, or one does both. A channel that is idle holds no buffer of
-//! ours.
+//! Reading and writing may be done by one task or by two. An idle channel holds no buffer of its
+//! own.
 //!
-//! Does not say goodbye when it ends (`close_notify`): every frame has its size, so that one that
-//! was cut off is noticed all the same.
+//! No `close_notify` is sent: every frame carries its size, so truncation is detected anyway.
 
 use super::tls::{self, Keys};
 use bytes::{Buf, Bytes};

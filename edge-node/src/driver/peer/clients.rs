@@ -1,11 +1,11 @@
-//! Gateways as each other's Kafka clients, over the port of peers.
+//! Kafka connections between gateways, over the peer port.
 //!
-//! MQTT and mirrors of a gateway write to partitions that other gateways lead, and read from them.
-//! That goes over connections of their own, encrypted and proved as the one between the two
-//! gateways is, and is served as what comes from inside of the gateway: no login, no quota.
+//! A gateway's MQTT broker and mirrors read and write partitions that other gateways lead. They use
+//! separate connections, encrypted and authenticated like the peer connection, and are treated as
+//! internal clients: no login and no quota.
 //!
-//! A gateway of an older release is asked at its Kafka listener, in the clear, as it expects. It
-//! has proved which release it is of, so nobody between the two can pretend that.
+//! A gateway with an older release is contacted unencrypted on its Kafka listener, as it expects.
+//! Its release is authenticated, so an attacker cannot force this downgrade.
 
 use super::Peers;
 use super::channel::Channel;

@@ -1,12 +1,12 @@
-//! The handshake over a socket: what is said and when is [`weir_core::peer::handshake`]'s.
+//! Runs the peer handshake over a socket. [`weir_core::peer::handshake`] defines the protocol.
 //!
-//! | who | begins with |
+//! | peer | first bytes |
 //! |---|---|
-//! | a gateway that knows TLS | a TLS ClientHello: its first byte is 0x16 |
-//! | one of an older release | the size of its hello, whose first byte is 0 |
+//! | a gateway that supports TLS | a TLS ClientHello, whose first byte is 0x16 |
+//! | an older release | the size of its hello, whose first byte is 0 |
 //!
-//! An older listener hangs up on the first, and is dialed without TLS then. That two gateways that
-//! know TLS never end up without it is for the handshake to prevent.
+//! An older listener closes the connection on a ClientHello, and is then dialed without TLS. The
+//! handshake ensures that two gateways that support TLS never end up without it.
 
 use super::channel::Channel;
 use super::link::read_frame;

@@ -1,16 +1,15 @@
-//! One connection to a peer that has proved itself.
+//! A connection to an authenticated peer.
 //!
 //! | state | event | next |
 //! |---|---|---|
-//! | new | the node has heard of the peer | open |
-//! | new, open | it breaks, says nothing or takes nothing; another takes its place | closed |
+//! | new | the node has been notified of the peer | open |
+//! | new, open | it fails, goes silent, stops reading, or is replaced | closed |
 //!
-//! A side that has nothing to say pings each second, and one that hears nothing for three seconds
-//! takes the peer for dead: the same time as the session of a gateway at the controller. That costs
-//! an idle pair 9 bytes a second. Any byte is a sign of life, since a large frame takes its time.
+//! An idle side sends a ping every second, which costs a pair 9 bytes per second. A peer that sends
+//! nothing for three seconds is considered dead, which matches a gateway's session timeout at the
+//! controller. Any byte counts as a sign of life, since a large frame takes time.
 //!
-//! Messages that may get lost, which are those of the quorum, overtake the others: an election must
-//! not wait for records.
+//! Quorum messages, which may be lost, overtake the others: an election must not wait for records.
 
 use super::Times;
 use super::channel::Channel;

@@ -1,20 +1,19 @@
-//! Connections to the other gateways of the site: one a pair, dialed again for ever.
+//! Connections to the site's other gateways: one for each pair, redialed indefinitely.
 //!
-//! | who dials | why |
+//! | the side that dials | why |
 //! |---|---|
-//! | the gateway with the lower id | one of the two has to |
-//! | a gateway that its `cluster.voters` does not name | it may not be known there yet |
+//! | the gateway with the lower id | one of the two must |
+//! | a gateway that is not in its own `cluster.voters` | the other side may not know it yet |
 //!
-//! When both have dialed, the connection that the lower id dialed stays. A peer that has started
-//! again is known by its incarnation: its new connection takes the place of the old one, which is
-//! dead though nobody has said so.
+//! If both dial, the connection from the lower id is kept. A restarted peer is recognized by its
+//! incarnation: its new connection replaces the old one, which is dead even if it still looks open.
 //!
-//! Connections are encrypted, but to gateways of older releases ([`greet`]). The same port takes
-//! those that a gateway makes as a Kafka client ([`clients`]).
+//! Connections are encrypted, except to gateways with older releases ([`greet`]). The same port
+//! accepts the Kafka connections of other gateways ([`clients`]).
 //!
-//! The node hears of a connection's begin, of what comes by it, and of its end, in this order and
-//! of one connection a peer at a time. What it says leaves by the connection that it was told of
-//! last, so an answer never goes to a later one.
+//! The node is notified of a connection's start, its messages and its end, in that order, and of
+//! one connection per peer at a time. Its output goes to the connection that it was last notified
+//! of, so a response is never sent on a later connection.
 
 mod channel;
 mod clients;

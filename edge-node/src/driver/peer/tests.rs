@@ -1,4 +1,4 @@
-//! Gateways on loopback: who is connected with whom, and what ends that.
+//! Tests how gateways on loopback connect to each other and disconnect.
 
 mod encrypted;
 

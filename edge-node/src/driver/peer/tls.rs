@@ -1,12 +1,12 @@
-//! The keys of this run, with which gateways speak TLS 1.3.
+//! The ephemeral keys for TLS 1.3 between gateways.
 //!
-//! Both sides know each other by the site's secret ([`weir_core::peer::handshake`]), so the key and
-//! its certificate are made at each start, name nobody, and are not checked: there is nothing to
-//! hand out, to renew, or that could expire where the clock is wrong. Sessions are not resumed:
-//! connections are few and long.
+//! Peers authenticate each other with the site's secret ([`weir_core::peer::handshake`]), so the
+//! key and certificate are generated at each start, carry no name, and are not verified. There is
+//! nothing to distribute or renew, and nothing expires if the clock is wrong. Sessions are not
+//! resumed, because connections are few and long-lived.
 //!
-//! A CPU without instructions for AES is several times faster with ChaCha20, so a gateway that has
-//! none asks for that, whoever dials.
+//! Without AES instructions, ChaCha20 is several times faster, so a gateway that lacks them
+//! requests it, whichever side dials.
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

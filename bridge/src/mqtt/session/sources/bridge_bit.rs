@@ -1,4 +1,4 @@
-//! Finds out whether an MQTT 3.1.1 broker accepts Mosquitto's bridge bit in the protocol level.
+//! Detects whether an MQTT 3.1.1 broker accepts Mosquitto's bridge bit in the protocol level.
 //!
 //! The bit asks the broker not to echo a bridge's messages (`try_private` in mosquitto.conf(5)).
 //! Most brokers that do not know it reject the protocol level, but some just close the connection

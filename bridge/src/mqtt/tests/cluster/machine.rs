@@ -1,4 +1,4 @@
-//! One computer: a node, its medium, and what can go wrong with them.
+//! One simulated machine: a node, its flash device and their faults.
 
 use super::link::Delays;
 use super::medium::Medium;

@@ -1,4 +1,4 @@
-//! The promises, each with a name.
+//! The named checkers, one for each guarantee.
 
 /// What a client may rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! A client that keeps to MQTT: its connection, its memory, and what it may expect.
+//! A conforming MQTT client: its connection, its state and its expectations.
 
 use super::checks::{Checker, Violation, require};
 use super::history::{History, Name, Tick};

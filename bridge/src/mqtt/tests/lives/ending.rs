@@ -1,4 +1,4 @@
-//! The end of a life: all faults end, all clients connect, and the promises are checked.
+//! Ends a run: all faults stop, all clients connect, and the guarantees are checked.
 
 use super::checks::{Checker, Violation, require};
 use super::client::Session;

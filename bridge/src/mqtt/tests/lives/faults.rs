@@ -1,5 +1,4 @@
-//! Checks that cannot fail are worth nothing: each fault here must be found, and by the right
-//! checker.
+//! Tests the checkers themselves: each injected fault must be detected by the right one.
 
 use super::checks::{Checker, Violation};
 use super::outcome;

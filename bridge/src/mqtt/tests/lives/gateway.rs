@@ -1,4 +1,4 @@
-//! What happens to the gateways, their configuration and their topics.
+//! Random events that affect the gateways, their configuration and their topics.
 
 use super::checks::Violation;
 use super::faults::Fault;

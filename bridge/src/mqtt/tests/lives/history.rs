@@ -1,4 +1,4 @@
-//! What clients have published and when, as far as they can know it.
+//! The history of publishes, as observed by the clients.
 //!
 //! Time is a counter of events at the clients. The checkers use nothing else, so they hold for any
 //! design of the broker.

@@ -1,4 +1,4 @@
-//! What happens to a gateway and its clients, drawn from a seed.
+//! One run: random events for a gateway and its clients, generated from a seed.
 
 use super::checks::{Checker, Violation, require};
 use super::client::{Asked, Client, Outgoing, Subscription, matches};

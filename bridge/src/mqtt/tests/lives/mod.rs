@@ -1,13 +1,13 @@
-//! Lives of clients that publish and subscribe, while the gateway is killed at any step: what MQTT
-//! promises has to hold in all of them. Everything follows from a seed.
+//! Randomized runs in which clients publish and subscribe while the gateway may be killed at any
+//! step. MQTT's guarantees must hold in every run, and each run is determined by its seed.
 //!
 //! ```text
-//! life     what clients do               client   one's side of the protocol, and its memory
-//! gateway  what happens to the gateways  history  what was published, and when
-//! ending   the final checks              store    what the Kafka topics have
-//! checks   the promises, with names      order    the order of arrivals
-//! faults   what the checkers must find   wills    what is to become of wills
-//! users    the same for permissions, in lives of their own
+//! life     the clients' actions          client   a client's protocol state
+//! gateway  events at the gateways        history  the publishes and their times
+//! ending   the final checks              store    the contents of the Kafka topics
+//! checks   the named guarantees          order    the order of arrivals
+//! faults   faults to be detected         wills    the expected outcome of wills
+//! users    separate runs for permissions
 //! ```
 //!
 //! [`super::seeds`] says how to choose seeds. `SIM_TRACE=1` prints what happens.

@@ -1,4 +1,4 @@
-//! What the users' Kafka topics have, or had before they were trimmed or deleted.
+//! The contents of the users' Kafka topics, including records that were since trimmed or deleted.
 
 use super::checks::{Checker, Violation, require};
 use super::history::{History, Name};

@@ -1,6 +1,5 @@
-//! Lives of users whose rights change, while the gateway is killed now and then. Between two
-//! moments everybody takes and acknowledges everything, so what comes is judged by the rights of
-//! now.
+//! Runs in which permissions change and the gateway is occasionally killed. All clients receive and
+//! acknowledge everything between steps, so deliveries are checked against the current permissions.
 
 use super::checks::{Checker, Violation, require};
 use super::client::matches;

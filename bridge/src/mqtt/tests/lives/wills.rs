@@ -1,4 +1,4 @@
-//! What is to become of each will.
+//! The expected outcome of each will.
 
 use super::checks::{Checker, Violation, require};
 use std::collections::BTreeMap;

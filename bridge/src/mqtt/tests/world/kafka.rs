@@ -1,4 +1,4 @@
-//! What Kafka clients and operators do to the topics, through the product's own client.
+//! Acts on topics as Kafka clients and operators do, through Weir's own client.
 
 use super::World;
 use crate::client::read::walk;

@@ -1,4 +1,4 @@
-//! What stands between two gateways: somebody who listens, or an older release on one side.
+//! Tests peer encryption against an eavesdropper, and with an older release on one side.
 
 use super::*;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
