@@ -138,7 +138,7 @@ fn a_tls_error_names_the_option_or_key_that_fixes_it() {
     let other = weir_tests::pki::Pki::new(&folder("connect-ca")).ca();
     for (ca, expected) in [(other.to_str().unwrap(), "connect.ca"), (ca, "responded with 404")] {
         let mut gateway = Gateway::new("connect-tls-client")
-            .set(&format!("connect.url=https://{address}"))
+            .set(&format!("connect.url=https://{address}/none"))
             .set(&format!("connect.ca={ca}"));
         gateway.start();
         let error = gateway.weir(&["connector", "list"]).stderr;
