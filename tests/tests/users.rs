@@ -191,7 +191,7 @@ fn mqtt_js_logs_in_without_telling_its_password() {
     assert_eq!(answer("SCRAM-MD5", "s3cret"), "140", "bad authentication method");
 }
 
-/// After a power cut all devices come back at once. How long that takes is in tests/README.md.
+/// After a power cut all devices come back at once. How long that takes is in the benchmarks.
 #[test]
 fn devices_that_all_log_in_at_once_are_let_in() {
     let count = if weir_tests::long() { 10_000 } else { 300 };
