@@ -101,8 +101,10 @@ impl Network {
     /// What runs a program where the gateway of this number is.
     pub fn enter(&self, number: usize) -> Vec<OsString> {
         let Some(spaces) = &self.spaces else { return Vec::new() };
-        let space = format!("{}-{number}", spaces.prefix);
-        ["ip", "netns", "exec", &space].map(OsString::from).to_vec()
+        // `ip netns exec` would also copy all mounts, and so keep the file systems of other tests
+        // alive after those have unmounted them.
+        let space = format!("--net=/var/run/netns/{}-{number}", spaces.prefix);
+        ["nsenter", &space].map(OsString::from).to_vec()
     }
 
     /// Bytes that were sent from where this gateway is to a port elsewhere, and not received there.
