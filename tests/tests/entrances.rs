@@ -182,6 +182,31 @@ fn a_visitor_behind_a_proxy_is_not_on_the_gateway() {
 }
 
 #[test]
+fn a_proxy_with_its_own_login_serves_an_open_gateway_and_opens_no_closed_one() {
+    let gateway = Gateway::started("closed-proxy-login");
+    let (users, jar) = (gateway.folder().join("users"), gateway.folder().join("cookies"));
+    fs::write(&users, "ann:{PLAIN}proxy\n").unwrap();
+    let basic = format!("auth_basic plant; auth_basic_user_file {};", users.display());
+    let (login, jar) = (["-u", "ann:proxy"], jar.display().to_string());
+    {
+        let (_nginx, port) = nginx(&gateway, &basic);
+        assert_eq!([curl(port, "/metrics", &login), curl(port, "/", &login)], ["200"; 2]);
+        let json = ["-H", "Content-Type: application/json", "-d", r#"{"partitions": 2}"#];
+        assert_eq!(curl(port, "/api/v1/topics/a/create", &[&login[..], &json].concat()), "200");
+    }
+    add_administrator(&gateway);
+    let (_nginx, port) =
+        nginx(&gateway, &format!("{basic} proxy_set_header Forwarded proto=https;"));
+    assert_eq!(curl(port, BACKUP, &login), "401");
+    let form = ["-d", "username=chief&password=water", "-c", &jar];
+    assert_eq!(curl(port, "/login", &[&login[..], &form].concat()), "303");
+    // The cookie is marked Secure, and this proxy only claims to use TLS.
+    let cookies = fs::read_to_string(&jar).unwrap();
+    let cookie = format!("weir={}", cookies.trim_end().rsplit('\t').next().unwrap());
+    assert_eq!(curl(port, BACKUP, &[&login[..], &["-b", &cookie]].concat()), "200");
+}
+
+#[test]
 fn other_users_of_the_machine_cannot_read_a_log() {
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let mut gateway = Gateway::started("closed-files");

@@ -268,9 +268,11 @@ fn the_console_takes_logins_and_lets_administrators_change() {
     for path in ["/", "/metrics", "/api/v1/status", "/nothing"] {
         assert_eq!(code(&[], path), "401", "{path}");
     }
-    assert!(secured.curl(&["-i"], "/metrics").success().contains("WWW-Authenticate: Basic"));
+    let challenge = secured.curl(&["-i"], "/metrics").success().to_lowercase();
+    assert!(challenge.contains("www-authenticate: basic"), "{challenge}");
     let page = secured.curl(&["-i", "-H", "Accept-Language: en"], "/").success();
-    assert!(page.contains("current-password") && !page.contains("WWW-Authenticate"), "{page}");
+    assert!(page.contains("current-password"), "{page}");
+    assert!(!page.to_lowercase().contains("www-authenticate"), "{page}");
 
     assert_eq!(code(&["-u", "bob:ann's: secret"], "/metrics"), "401");
     assert_eq!(code(&bob, "/metrics"), "200");

@@ -1,13 +1,13 @@
-//! Protects the console against requests from pages of other sites.
+//! Protects the console against requests from other websites.
 //!
-//! A browser that reaches the gateway runs pages of the whole web. Such a page can send a POST
-//! anywhere, which its `Origin` gives away; and it can let its own host name point to the gateway
-//! (DNS rebinding), which the `Host` gives away. An address in `Host` is harmless, and so is a name
-//! that nobody can register: then no foreign page was loaded from there. Tools that send neither
-//! header are served; so are health checks, under every name.
+//! A browser that can reach the gateway also runs pages from the rest of the web. Such a page can
+//! send a POST anywhere, which its `Origin` reveals. It can also point its own host name at the
+//! gateway (DNS rebinding), which the `Host` reveals. An IP address in `Host` is harmless, and so
+//! is a name that cannot be registered, because no foreign page can have been loaded from there.
+//! Tools that send neither header are served, and so are health checks under any name.
 //!
-//! That is why forms carry no token: browsers send the `Origin` of every form, and cookies of the
-//! console only with its own.
+//! Forms therefore need no CSRF token: browsers send the `Origin` of every form, and send the
+//! console's cookies only with its own requests.
 
 use crate::config::Config;
 use crate::machine;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use weir_bridge::mqtt;
 
-/// Suffixes under which nobody can register a name: RFC 6761, RFC 6762, RFC 8375, and those that
+/// Suffixes under which names cannot be registered: RFC 6761, RFC 6762, RFC 8375, and those that
 /// ICANN keeps free for private networks.
 const PRIVATE: [&str; 9] = [
     "local",
@@ -30,23 +30,23 @@ const PRIVATE: [&str; 9] = [
     "intranet",
     "test",
 ];
-/// Refusals are said so often at most.
-const SAY_EVERY: Duration = Duration::from_secs(60);
+/// The shortest interval between two warnings about rejected requests.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 pub struct Guard {
     /// In lower case.
     names: Vec<String>,
-    /// Those that were configured (`http.host_names`): of proxies, whose pages are ours.
+    /// `http.host_names`: the names of proxies that serve the console.
     proxies: Mutex<Vec<String>>,
-    said_at: Mutex<Option<Instant>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
-/// What a request says of where it comes from; empty where it says nothing.
+/// The headers that show where a request comes from. A missing header is empty.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Sender {
     pub host: String,
     pub origin: String,
-    /// `X-Forwarded-Host`, which proxies set. A page of another site cannot.
+    /// The host that a proxy reports. A page from another site cannot set it.
     pub forwarded_host: String,
 }
 
@@ -62,17 +62,17 @@ impl Guard {
 
     fn of(names: &[String], configured: &[String]) -> Guard {
         let names = names.iter().map(|name| host_of(name)).collect();
-        let guard = Guard { names, proxies: Mutex::default(), said_at: Mutex::default() };
+        let guard = Guard { names, proxies: Mutex::default(), warned_at: Mutex::default() };
         guard.set_host_names(configured);
         guard
     }
 
-    /// `http.host_names`, which may change.
+    /// Applies `http.host_names`, which can be reloaded.
     pub fn set_host_names(&self, names: &[String]) {
         *lock(&self.proxies) = names.iter().map(|name| host_of(name)).collect();
     }
 
-    /// The code and the sentence that refuse a request, if it is refused.
+    /// The status code and error message for a request that must be rejected.
     pub fn refusal(&self, path: &str, sender: &Sender) -> Option<(u16, String)> {
         let name = host_of(&sender.host);
         let (code, name) = if !self.is_own_page(sender) {
@@ -83,19 +83,19 @@ impl Guard {
         } else {
             (421, name)
         };
-        let sentence = format!(
-            "requests of pages from \"{name}\" are refused: if that is this gateway, or a proxy in \
+        let message = format!(
+            "requests from pages at \"{name}\" are refused: if that is this gateway, or a proxy in \
              front of it, add the name to http.host_names"
         );
-        let mut said_at = lock(&self.said_at);
-        if said_at.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
-            *said_at = Some(Instant::now());
-            warn!("http: {sentence}");
+        let mut warned_at = lock(&self.warned_at);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            *warned_at = Some(Instant::now());
+            warn!("http: {message}");
         }
-        Some((code, sentence + "\n"))
+        Some((code, message + "\n"))
     }
 
-    /// The same for the MQTT side's WebSockets.
+    /// The same check for MQTT over WebSocket.
     pub fn websocket(self: &Arc<Guard>) -> mqtt::Guard {
         let guard = self.clone();
         Box::new(move |visitor| {
@@ -108,8 +108,8 @@ impl Guard {
         })
     }
 
-    /// WebSockets have an address that serves no pages: those of this host are its own, whatever
-    /// port they come from. Who sends no `Origin` is no browser (RFC 6455, 4.1).
+    /// The WebSocket port serves no pages, so pages from any port of this host are accepted. A
+    /// client that sends no `Origin` is not a browser (RFC 6455, 4.1).
     fn websocket_refusal(&self, sender: &Sender) -> Option<(u16, String)> {
         let (scheme, page) = sender.origin.split_once("://").unwrap_or((&sender.origin, ""));
         if scheme.is_empty() {
@@ -123,7 +123,7 @@ impl Guard {
         self.refusal("/mqtt", &without_ports)
     }
 
-    /// Whether the page that asks was served here, as far as a browser says.
+    /// Whether the requesting page was served by this gateway, according to the browser.
     fn is_own_page(&self, sender: &Sender) -> bool {
         let Sender { host, origin, forwarded_host } = sender;
         if origin.is_empty() {

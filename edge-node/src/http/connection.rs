@@ -1,232 +1,317 @@
-//! A client's connection: its requests, one after the other.
+//! Serves one client's connection with hyper, and enforces the limits that hyper does not have.
+//!
+//! | the connection is | deadline |
+//! |---|---|
+//! | waiting for a request head | 10 s before login, 30 s after it |
+//! | handling a request | none; `body` limits the time to send a body |
+//! | writing a response, or one chunk of it | 30 s |
+//!
+//! No request is handled and no chunk is produced until the previous output has been written. A
+//! client that does not read therefore holds one response at most, and a failed write never cancels
+//! an operation halfway.
 
-use super::login::{self, Access, Visitor};
+use super::login::Visitor;
 use super::proxy::Ends;
-use super::request::{self, Head, Query, Request};
-use super::response::{Response, json, redirect, text};
-use super::status::Status;
-use super::{State, backup, browse, console, events, export, metrics, operate};
+use super::response::{Chunks, Response};
+use super::{State, dispatch};
 use crate::driver::stream::Stream;
-use futures_lite::{AsyncWriteExt, FutureExt};
+use bytes::{Buf, Bytes};
+use futures_lite::future::{poll_fn, yield_now};
+use futures_lite::{AsyncRead, AsyncWrite, FutureExt, StreamExt};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use log::{debug, info};
 use smol::Timer;
-use std::io::{self, ErrorKind};
+use smol_hyper::rt::FuturesIo;
+use std::cell::{Cell, RefCell};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 use weir_bridge::auth::pending::{self, Permit};
-use weir_bridge::tls::MaybeTls;
+use weir_bridge::tls::{self, MaybeTls};
+use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
 
-const IDLE: Duration = Duration::from_secs(30);
-/// Bytes of answers that clients have not read, beyond which others are asked to come back. The
-/// metrics of 10,000 partitions are 3 MB.
-const UNREAD_BYTES_MAX: usize = 8 << 20;
-/// The login form has room for a name and the longest password, with every byte percent-encoded.
-const LOGIN_BYTES_MAX: usize = 13 << 10;
-const FORM_BYTES_MAX: usize = 256 << 10;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the rest of a rejected request is discarded. Closing a socket with unread input resets
+/// the connection, and the client may then miss the response (RFC 9112, 9.6).
+const LINGER: Duration = Duration::from_secs(2);
+/// The size of a read before login, which limits how far hyper reads beyond the current request.
+const READ_BYTES_BEFORE_LOGIN: usize = 1 << 10;
 
-pub struct Connection<'a> {
-    pub state: &'a State,
-    stream: Stream,
+/// The state that a connection's socket, requests and responses share.
+pub struct Connection {
+    state: Rc<State>,
+    stream: RefCell<Stream>,
     ends: Ends,
-    /// Among those of its address that have not logged in, until something that it has asked for is
-    /// served.
-    place: Option<Permit>,
-    /// What has been read and not been used.
-    buffer: Vec<u8>,
+    /// Counts the connection against the limit for its address until a request is authenticated.
+    permit: RefCell<Option<Permit>>,
+    is_handling: Cell<bool>,
+    idle_since: Cell<Instant>,
+    /// Set while hyper holds output that the socket has not taken.
+    writing_since: Cell<Option<Instant>>,
+    has_unread_input: Cell<bool>,
 }
 
-impl Connection<'_> {
-    pub async fn serve(
-        state: &State,
-        (stream, tls): (TcpStream, MaybeTls),
-        peer: SocketAddr,
-        place: Option<Permit>,
-    ) -> io::Result<()> {
-        let ends = Ends { client: peer, gateway: stream.local_addr()? };
-        let stream = Stream::new(stream, tls)?;
-        let mut connection = Connection { state, stream, ends, place, buffer: Vec::new() };
-        loop {
-            let patience = connection.patience();
-            let read = request::read(&mut connection.stream, &mut connection.buffer);
-            let timeout = async {
-                Timer::after(patience).await;
-                Ok(Request::Gone)
-            };
-            let is_kept = match read.or(timeout).await? {
-                Request::Gone => return Ok(()),
-                Request::Bad(code) => {
-                    connection.write(&text(code, "").encode(false, true)).await?;
-                    false
-                }
-                Request::Whole(mut head) => connection.answer(&mut head).await?,
-            };
-            if !is_kept {
-                return connection.stream.close().await;
-            }
+/// Serves requests until the client disconnects or misses a deadline.
+pub async fn serve(
+    state: Rc<State>,
+    (socket, tls): (TcpStream, MaybeTls),
+    client: SocketAddr,
+    permit: Option<Permit>,
+) -> io::Result<()> {
+    let connection = Rc::new(Connection {
+        state,
+        ends: Ends { client, gateway: socket.local_addr()? },
+        stream: RefCell::new(Stream::new(socket, tls)?),
+        permit: RefCell::new(permit),
+        is_handling: Cell::new(false),
+        idle_since: Cell::new(Instant::now()),
+        writing_since: Cell::new(None),
+        has_unread_input: Cell::new(false),
+    });
+    let service = service_fn(|request| handle(connection.clone(), request));
+    let served = protocol().serve_connection(FuturesIo::new(Socket(connection.clone())), service);
+    let served = async {
+        if let Err(error) = served.await {
+            debug!("http: {client}: {error}");
+            connection.has_unread_input.set(error.is_parse());
         }
-    }
-
-    /// Says whether another request may follow.
-    async fn answer(&mut self, head: &mut Head) -> io::Result<bool> {
-        if head.path == "/login" && head.body_bytes <= LOGIN_BYTES_MAX {
-            self.read_form(head).await?;
-        }
-        let response = match self.admit(head).await {
-            Err(response) => response,
-            Ok(_) if head.body_bytes > FORM_BYTES_MAX => text(413, "that is too large\n"),
-            Ok(access) => {
-                self.read_form(head).await?;
-                if head.method == "GET" {
-                    if let Some(page) = head.path.strip_prefix("/events") {
-                        return events::send(self, page, head).await.map(|()| false);
-                    }
-                    if let Some(export) = export::Export::read(&access, head) {
-                        return export.send(self, head).await.map(|()| false);
-                    }
-                }
-                self.respond(&access, head).await
-            }
-        };
-        // What was not read of a request is no other one.
-        let is_kept = head.keep && head.body_bytes == 0;
-        let bytes = response.encode(is_kept, head.method != "HEAD");
-        drop(response);
-        self.write(&bytes).await?;
-        Ok(is_kept)
-    }
-
-    /// What the client may do, or the answer to one that may not ask.
-    pub async fn admit(&mut self, head: &Head) -> Result<Access, Response> {
-        let parts = &self.state.parts;
-        if let Some((code, sentence)) = parts.guard.refusal(&head.path, &head.sender) {
-            return Err(text(code, &sentence));
-        }
-        let visitor = Visitor {
-            ends: self.ends,
-            is_encrypted: self.stream.is_encrypted(),
-            principal: self.stream.principal(),
-        };
-        // Whoever watches over gateways has no password for each. Whether one serves is asked by
-        // what has started it, from this machine.
-        let is_local = visitor.is_local(head);
-        match &*head.path {
-            "/healthz" => return Err(healthy(self.state).await),
-            "/readyz" if is_local => return Err(ready(self.state).await),
-            path => {
-                if let Some(file) = console::file(path) {
-                    return Err(file);
-                }
-            }
-        }
-        self.state.starting.check(&parts.node, head, is_local).await?;
-        let now = self.state.started.elapsed().as_secs();
-        let access = login::check(&parts.door, &visitor, head, now).await?;
-        self.place = None;
-        match self.state.unread_bytes.get() >= UNREAD_BYTES_MAX {
-            true => Err(text(503, "other clients do not read their answers: try again\n")),
-            false => Ok(access),
-        }
-    }
-
-    fn patience(&self) -> Duration {
-        if self.place.is_some() { pending::PATIENCE } else { IDLE }
-    }
-
-    async fn read_form(&mut self, head: &mut Head) -> io::Result<()> {
-        let patience = self.patience();
-        while self.buffer.len() < head.body_bytes {
-            let missing = head.body_bytes - self.buffer.len();
-            let read = request::read_more(&mut self.stream, &mut self.buffer, missing);
-            let timeout = async {
-                Timer::after(patience).await;
-                Err(ErrorKind::TimedOut.into())
-            };
-            read.or(timeout).await?;
-        }
-        let body: Vec<u8> = self.buffer.drain(..head.body_bytes).collect();
-        head.form = Query::read(&String::from_utf8_lossy(&body));
-        head.body_bytes = 0;
         Ok(())
+    };
+    served.or(connection.timed_out()).await?;
+    if connection.has_unread_input.get() {
+        connection.closed().or(async { _ = Timer::after(LINGER).await }).await;
+    }
+    Ok(())
+}
+
+/// Hyper's settings.
+pub fn protocol() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(BEFORE_LOGIN_BYTES_MAX).max_header_size(BEFORE_LOGIN_BYTES_MAX);
+    // Hyper's timeout cannot change at login, and it runs while a response is still being written.
+    builder.header_read_timeout(None);
+    // An operation runs to its end even if the client disconnects.
+    builder.half_close(true);
+    // Hyper queues chunks instead of copying them, and drops each one when it has been written.
+    builder.writev(true);
+    // A server without a reliable clock must not send a date (RFC 9110, 6.6.1).
+    builder.auto_date_header(false).title_case_headers(true);
+    builder
+}
+
+async fn handle(
+    connection: Rc<Connection>,
+    request: http::Request<Incoming>,
+) -> http::Result<http::Response<Outgoing>> {
+    poll_fn(|_| connection.poll_written()).await;
+    connection.is_handling.set(true);
+    let response = dispatch::respond(&connection, request).await;
+    let head = response.head(connection.has_unread_input.get());
+    let Response { body, rest, .. } = response;
+    head.body(Outgoing { first: Some(connection.chunk(body)), rest, connection })
+}
+
+impl Connection {
+    pub fn state(&self) -> &State {
+        &self.state
     }
 
-    async fn respond(&self, access: &Access, head: &Head) -> Response {
-        let (state, path) = (self.state, &*head.path);
-        match (&*head.method, path.strip_prefix("/api/v1/backup")) {
-            ("GET", Some(piece)) => match access.refusal() {
-                Some(response) => response,
-                None => backup::get(state, piece, &head.query).await,
-            },
-            ("GET" | "HEAD", _) => {
-                if let Some(page) = console::page(state, access, path, &head.query).await {
-                    return page;
-                }
-                // These are authorized by topic.
-                let has_records = path == "/api/v1/last" || path.starts_with("/api/v1/topics/");
-                if !has_records && path != "/readyz" && !access.may_see_status() {
-                    return text(403, &format!("{}\n", login::NO_STATUS));
-                }
-                match browse::get(state, access, path, &head.query).await {
-                    Some(response) => response,
-                    None => get(state, path).await,
-                }
-            }
-            ("POST", _) => match (access.refusal(), path.starts_with("/api/")) {
-                (Some(response), _) => response,
-                (None, true) => operate::post(state, access, path, &head.all()).await,
-                (None, false) => match operate::form(state, access, head).await {
-                    Ok(address) => redirect(&address),
-                    Err(refused) => console::refused(state, access, head, &refused).await,
-                },
-            },
-            _ => text(405, "only GET, HEAD and POST are served here\n"),
+    pub fn visitor(&self) -> Visitor {
+        let stream = self.stream.borrow();
+        let (is_encrypted, principal) = (stream.is_encrypted(), stream.principal());
+        Visitor { ends: self.ends, is_encrypted, principal }
+    }
+
+    /// Lifts the limits that apply before login.
+    pub fn mark_authenticated(&self) {
+        self.permit.take();
+    }
+
+    /// Closes the connection after the response, because the request's body was not read.
+    pub fn mark_input_unread(&self) {
+        self.has_unread_input.set(true);
+    }
+
+    /// How long the client may take to send something.
+    pub fn read_timeout(&self) -> Duration {
+        if self.permit.borrow().is_some() { pending::PATIENCE } else { IDLE_TIMEOUT }
+    }
+
+    /// Discards input until the client disconnects. No further request can be served after this.
+    pub async fn closed(&self) {
+        let mut bytes = [0; 1 << 10];
+        while let Ok(1..) = poll_fn(|cx| self.poll_read(cx, &mut bytes)).await {
+            yield_now().await;
         }
     }
 
-    /// Waits until the client has closed the connection.
-    pub async fn gone(&mut self) {
-        while let Ok(1..) = request::read_more(&mut self.stream, &mut Vec::new(), 1).await {}
+    /// Fails when the current deadline passes. It must be polled after hyper, in the same task.
+    async fn timed_out(&self) -> io::Result<()> {
+        let (mut timer, mut armed) = (Timer::never(), None);
+        poll_fn(|cx| {
+            let deadline = match self.writing_since.get() {
+                Some(since) => since + WRITE_TIMEOUT,
+                None if self.is_handling.get() => return Poll::Pending,
+                None => self.idle_since.get() + self.read_timeout(),
+            };
+            if armed.replace(deadline) != Some(deadline) {
+                timer.set_at(deadline);
+            }
+            timer.poll(cx).map(|_| Err(ErrorKind::TimedOut.into()))
+        })
+        .await
     }
 
-    pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let unread = &self.state.unread_bytes;
-        unread.set(unread.get() + bytes.len());
-        let stream = &mut self.stream;
-        let written = async {
-            stream.write_all(bytes).await?;
-            stream.flush().await
+    /// Ready once all output has been written. [`Socket::poll_flush`] wakes the task.
+    fn poll_written(&self) -> Poll<()> {
+        if self.writing_since.get().is_some() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    fn poll_read(&self, cx: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.stream.borrow_mut()).poll_read(cx, bytes)
+    }
+
+    /// Counts output as unread and starts its write timeout.
+    fn chunk(&self, bytes: Vec<u8>) -> Chunk {
+        self.writing_since.set(Some(Instant::now()));
+        let (state, counted_bytes) = (self.state.clone(), bytes.len());
+        state.unread_bytes.set(state.unread_bytes.get() + counted_bytes);
+        Chunk { bytes: bytes.into(), counted_bytes, state }
+    }
+}
+
+/// Hyper's view of the connection.
+struct Socket(Rc<Connection>);
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        let len = match *self.0.permit.borrow() {
+            Some(_) => bytes.len().min(READ_BYTES_BEFORE_LOGIN),
+            None => bytes.len(),
         };
-        let timeout = async {
-            Timer::after(IDLE).await;
-            Err(ErrorKind::TimedOut.into())
-        };
-        let written = written.or(timeout).await;
-        unread.set(unread.get() - bytes.len());
-        written
+        let read = ready!(self.0.poll_read(cx, &mut bytes[..len]));
+        // Hyper takes an error before the first request for a normal close, so it is logged here.
+        if let Err(error) = &read
+            && error.kind() == ErrorKind::InvalidData
+        {
+            info!("http: {}: closed: {}", self.0.ends.client, tls::explain(error));
+        }
+        Poll::Ready(read)
     }
 }
 
-/// The broker's thread has to answer: it is what lives.
-async fn healthy(state: &State) -> Response {
-    state.parts.node.ask(|_| ()).await;
-    text(200, "alive\n")
-}
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
 
-async fn ready(state: &State) -> Response {
-    match state.parts.node.ask(|node| node.is_serving()).await {
-        true => text(200, "serving\n"),
-        false => text(503, "not serving yet, or no more\n"),
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        // Hyper also writes by itself: `100 Continue`, and the end of a chunked body.
+        self.0.writing_since.set(self.0.writing_since.get().or_else(|| Some(Instant::now())));
+        let stream = self.0.stream.borrow();
+        loop {
+            match stream.write(slices) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                written => return Poll::Ready(written),
+            }
+            ready!(stream.poll_writable(cx))?;
+        }
+    }
+
+    /// Hyper calls this once it has written everything that it holds.
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.0.stream.borrow().poll_sent(cx))?;
+        if self.0.writing_since.take().is_some() {
+            self.0.idle_since.set(Instant::now());
+            cx.waker().wake_by_ref();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.stream.borrow_mut()).poll_close(cx)
     }
 }
 
-async fn get(state: &State, path: &str) -> Response {
-    match path {
-        "/metrics" => Response::new(
-            200,
-            "text/plain; version=0.0.4; charset=utf-8",
-            metrics::render(&Status::ask(state).await).into_bytes(),
-        ),
-        "/readyz" => ready(state).await,
-        "/api/v1/status" => json(&Status::ask(state).await),
-        "/api/v1/mirror" => json(&state.parts.bridge.mirror_status()),
-        _ => text(404, "there are /, /metrics, /healthz, /readyz and /api/v1/status\n"),
+/// The body of a response. Its request counts as being handled until hyper drops it.
+struct Outgoing {
+    first: Option<Chunk>,
+    rest: Option<Chunks>,
+    connection: Rc<Connection>,
+}
+
+impl Body for Outgoing {
+    type Data = Chunk;
+    type Error = io::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Chunk>>>> {
+        let Outgoing { first, rest, connection } = self.get_mut();
+        if let Some(chunk) = first.take() {
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
+        }
+        let Some(rest) = rest else { return Poll::Ready(None) };
+        ready!(connection.poll_written());
+        rest.poll_next(cx).map_ok(|bytes| Frame::data(connection.chunk(bytes)))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let len = self.first.as_ref().map_or(0, Chunk::remaining);
+        if self.rest.is_some() { SizeHint::new() } else { SizeHint::with_exact(len as u64) }
+    }
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        self.connection.is_handling.set(false);
+        self.connection.idle_since.set(Instant::now());
+    }
+}
+
+/// Output that counts towards the limit on unread responses until it has been written.
+struct Chunk {
+    bytes: Bytes,
+    counted_bytes: usize,
+    state: Rc<State>,
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.state.unread_bytes.set(self.state.unread_bytes.get() - self.counted_bytes);
     }
 }

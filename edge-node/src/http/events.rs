@@ -1,79 +1,87 @@
-//! Keeps a page up to date by one stream for everything that stands on it (`text/event-stream`).
+//! Keeps an open console page up to date with server-sent events (`text/event-stream`).
 //!
-//! The page is made again as for a request, and the parts that have changed are sent: so what is on
-//! it has one source, and the script in the browser only puts parts in their place. A stream ends
-//! when its user is not let in any more; browsers come back by themselves after a restart.
+//! The page is rendered again as for a request, and the parts that changed are sent. Its content
+//! therefore has one source, and the browser's script only swaps parts. A stream ends when its user
+//! is no longer allowed in. Browsers reconnect by themselves after a restart.
 
-use super::connection::Connection;
-use super::request::Head;
-use super::response::text;
-use super::{State, console};
-use futures_lite::FutureExt;
+use super::console;
+use super::dispatch::{Call, authenticate};
+use super::response::{Reply, Response, error};
+use futures_lite::{FutureExt, stream};
 use smol::Timer;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
 use std::time::{Duration, Instant};
 
-/// Of the 64 connections. Tabs that nobody looks at have none.
-const WATCHED_MAX: usize = 24;
-/// A proxy or a router forgets connections on which nothing is said.
+/// Leaves most of the 64 connections to other clients. Hidden tabs close their streams.
+const STREAMS_MAX: usize = 24;
+/// Proxies and routers drop connections that stay silent.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
-const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
-    Cache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n\r\nretry: 2000\n\n";
-
-/// One of the pages that are kept up to date.
-struct Watched<'a>(&'a State);
-
-impl Drop for Watched<'_> {
-    fn drop(&mut self) {
-        self.0.watched.set(self.0.watched.get() - 1);
-    }
-}
-
-/// `page`: its path.
-pub async fn send(connection: &mut Connection<'_>, page: &str, head: &Head) -> io::Result<()> {
-    let state = connection.state;
-    if state.watched.get() >= WATCHED_MAX {
+/// Streams the changes of the page that the path names.
+pub async fn stream(call: Call) -> Reply {
+    let count = &call.state().event_streams;
+    if count.get() >= STREAMS_MAX {
         weir_core::limit_reached!(
-            "{WATCHED_MAX} console pages are open, which is the limit: further ones do not update \
+            "{STREAMS_MAX} console pages are open, which is the limit: further ones do not update \
              by themselves. Close unused tabs"
         );
-        let refusal = text(503, "too many pages are open\n");
-        return connection.write(&refusal.encode(false, true)).await;
+        return Err(error(503, "too many pages are open"));
     }
-    state.watched.set(state.watched.get() + 1);
-    let _watched = Watched(state);
-    connection.write(HEAD).await?;
-    let (mut sent, mut memory, mut said_at) =
-        (Vec::new(), console::Memory::of_stream(), Instant::now());
-    while let Ok(access) = connection.admit(head).await {
-        let parts = console::parts(state, &access, page, &head.query, &mut memory).await;
-        let changed = changed(&parts, &mut sent);
-        if !changed.is_empty() {
-            let event = serde_json::to_string(&changed).unwrap_or_default();
-            connection.write(format!("data: {event}\n\n").as_bytes()).await?;
-            said_at = Instant::now();
-        } else if said_at.elapsed() >= HEARTBEAT {
-            connection.write(b":\n\n").await?;
-            said_at = Instant::now();
-        }
-        let pause = async {
-            Timer::after(memory.pause()).await;
-            false
-        };
-        let gone = async {
-            connection.gone().await;
-            true
-        };
-        if pause.or(gone).await {
-            return Ok(());
-        }
-    }
-    Ok(())
+    count.set(count.get() + 1);
+    let memory = console::Memory::of_stream();
+    let page = Page { call, memory, sent_hashes: Vec::new(), is_started: false };
+    let events = stream::unfold(page, |mut page| async move {
+        let event = page.next_event().await?;
+        Some((Ok(event.into_bytes()), page))
+    });
+    let response = Response::new(200, "text/event-stream", "retry: 2000\n\n".into());
+    // This header turns off nginx's response buffering.
+    Ok(response.with("X-Accel-Buffering: no").followed_by(events))
 }
 
-/// Of the parts, each with its name, those that differ from what was sent.
+/// A page that is being kept up to date.
+struct Page {
+    call: Call,
+    memory: console::Memory,
+    sent_hashes: Vec<u64>,
+    is_started: bool,
+}
+
+impl Page {
+    /// Waits for a change or a heartbeat. Returns `None` when the stream must end.
+    async fn next_event(&mut self) -> Option<String> {
+        let Call { connection, head, name, .. } = &self.call;
+        let (state, path, since) = (connection.state(), format!("/{name}"), Instant::now());
+        loop {
+            if std::mem::replace(&mut self.is_started, true) {
+                let pause = async { Some(Timer::after(self.memory.pause()).await) };
+                let closed = async {
+                    connection.closed().await;
+                    None
+                };
+                pause.or(closed).await?;
+            }
+            let access = authenticate(connection, head, None).await.ok()?;
+            let parts = console::parts(state, &access, &path, &head.query, &mut self.memory).await;
+            let changed = changed(&parts, &mut self.sent_hashes);
+            if !changed.is_empty() {
+                return Some(format!("data: {}\n\n", serde_json::to_string(&changed).ok()?));
+            }
+            if since.elapsed() >= HEARTBEAT {
+                return Some(":\n\n".into());
+            }
+        }
+    }
+}
+
+impl Drop for Page {
+    fn drop(&mut self) {
+        let count = &self.call.state().event_streams;
+        count.set(count.get() - 1);
+    }
+}
+
+/// The parts, as pairs of id and HTML, that differ from those last sent.
 fn changed<'a>(parts: &'a [(String, String)], sent: &mut Vec<u64>) -> Vec<&'a (String, String)> {
     let hash = |text: &String| {
         let mut hasher = DefaultHasher::new();

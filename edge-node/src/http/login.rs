@@ -1,20 +1,20 @@
-//! Who asks, and whether he may.
+//! Authenticates HTTP clients.
 //!
-//! | shown | by |
+//! | credentials | used by |
 //! |---|---|
 //! | a client certificate | devices and tools, over TLS |
 //! | `Authorization: Basic` | `curl -u`, Prometheus |
-//! | name and password in a form | the login page, once |
+//! | a name and password in a form | the login page |
 //! | a cookie with a token | browsers that have logged in |
 //!
-//! Who is let in may look, and only administrators change something. Passwords are taken over TLS,
-//! or from this machine: elsewhere everybody on the way could read them. Does not know bearer
-//! tokens.
+//! Passwords are accepted only over TLS or from this machine, because anyone on the network could
+//! read them otherwise. Bearer tokens are not supported.
 
-use super::console;
+use super::dispatch::Call;
 use super::proxy::Ends;
-use super::request::Head;
-use super::response::{Response, redirect, text};
+use super::request::{Head, Query};
+use super::response::{Reply, Response, error, redirect, text};
+use super::{State, console};
 use base64ct::{Base64, Encoding};
 use smol::Timer;
 use std::sync::Arc;
@@ -26,11 +26,15 @@ use weir_core::auth::{Client, Operation, Principal, ResourceType, Rights};
 /// How long a browser stays logged in.
 const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// Where a request comes from.
+/// The session cookie's name without and with TLS. All ports of a host share their cookies, and a
+/// cookie that was set over TLS cannot be replaced without it, so each listener has its own.
+pub const COOKIES: [&str; 2] = ["weir", "__Host-weir"];
+
+/// The client of a connection.
 pub struct Visitor {
     pub ends: Ends,
     pub is_encrypted: bool,
-    /// Who it is by its certificate.
+    /// The identity in the client's certificate.
     pub principal: Principal,
 }
 
@@ -58,28 +62,36 @@ impl Visitor {
     }
 }
 
-/// What a request may do.
+/// The permissions of a request.
+#[derive(Clone)]
 pub struct Access {
     rights: Arc<Rights>,
     principal: Principal,
     host: String,
-    /// Nobody on the way can read a password that comes with it.
+    /// Whether a password in the request is safe from eavesdropping.
     pub is_private: bool,
+    is_from_login_page: bool,
 }
 
-/// Where passwords are refused.
+/// The error message for a password that was sent unencrypted.
 pub const NOT_PRIVATE: &str = "passwords are accepted only over TLS, or from the gateway itself: \
-                               use https:// and the port of http.listen_tls. A proxy that has \
-                               TLS must send X-Forwarded-Proto: https";
+                               use https:// and the port of http.listen_tls. A proxy that \
+                               terminates TLS must send X-Forwarded-Proto: https";
 
 pub const NO_STATUS: &str = "you may not see this gateway's status: an administrator can allow it \
-                             by `weir acl add USER describe --cluster`";
+                             with `weir acl add USER describe --cluster`";
 
 impl Access {
-    /// The answer to those who want to change something and may not.
-    pub fn refusal(&self) -> Option<Response> {
-        let sentence = "only administrators may do this: log in as one\n";
-        (!self.is_administrator()).then(|| text(403, sentence))
+    /// The access of a client whose credentials were not checked.
+    pub fn unauthenticated(door: &Door) -> Access {
+        let (rights, principal) = (door.authority.rights(), Principal::Anonymous);
+        Access {
+            rights,
+            principal,
+            host: String::new(),
+            is_private: false,
+            is_from_login_page: false,
+        }
     }
 
     /// Whether the records of a topic may be shown.
@@ -111,7 +123,7 @@ impl Access {
         self.rights.is_administrator(&self.client())
     }
 
-    /// Who has logged in.
+    /// The name of the user who has logged in.
     pub fn user(&self) -> Option<&str> {
         match &self.principal {
             Principal::User(user) => Some(user),
@@ -124,123 +136,134 @@ impl Access {
     }
 }
 
-/// What logins go by.
+/// The settings for logins.
 pub struct Door {
     pub authority: Arc<Authority>,
-    /// Where the same pages are served over TLS.
+    /// The port that serves the same pages over TLS.
     pub tls_port: Option<u16>,
 }
 
-/// Whether a request is served, or what is answered instead. `now`: seconds since the start.
+pub struct Credentials {
+    user: String,
+    password: Vec<u8>,
+}
+
+impl Credentials {
+    /// Reads the body of the login page.
+    pub fn from_form(form: &Query) -> Option<Credentials> {
+        let (user, password) = (form.get("username")?, form.get("password")?);
+        Some(Credentials { user: user.into(), password: password.into() })
+    }
+
+    /// Reads `Basic BASE64` (RFC 7617).
+    fn from_header(authorization: &str) -> Option<Credentials> {
+        let (scheme, encoded) = authorization.split_once(' ')?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let decoded = Base64::decode_vec(encoded.trim()).ok()?;
+        let colon = decoded.iter().position(|byte| *byte == b':')?;
+        let user = std::str::from_utf8(&decoded[..colon]).ok()?;
+        Some(Credentials { user: user.into(), password: decoded[colon + 1..].into() })
+    }
+}
+
+/// Authenticates a request, or returns the response that rejects it.
 pub async fn check(
-    door: &Door,
+    state: &State,
     visitor: &Visitor,
     head: &Head,
-    now: u64,
+    form: Option<Credentials>,
 ) -> Result<Access, Response> {
-    let authority = &door.authority;
+    let (door, now) = (&state.parts.door, state.started.elapsed().as_secs());
+    let (authority, address) = (&door.authority, visitor.ends.client.ip());
     let rights = authority.rights();
-    let address = visitor.ends.client.ip();
     let is_private = visitor.is_encrypted || visitor.is_local(head) || head.is_forwarded_tls;
-    let mut principal = visitor.principal.clone();
-    if let Some(user) = cookie(head, visitor).and_then(|token| authority.user_of(token, now)) {
-        principal = Principal::User(user.into());
-    }
-    if let Some((user, password)) = form(head).or_else(|| basic(&head.authorization)) {
+    let session = cookie(head, visitor).and_then(|token| authority.user_of(token, now));
+    // A proxy with its own login forwards its `Authorization` header, which is not meant for us.
+    // It must not lock a browser out of its session, or any client out of an open gateway.
+    let has_proxied_session = session.is_some() && visitor.ends.is_proxied(head);
+    let is_open = rights.local().anonymous && !rights.has_administrator();
+    let basic = Credentials::from_header(&head.authorization)
+        .filter(|basic| !has_proxied_session && (!is_open || rights.has_user(&basic.user)));
+    let mut principal = match session {
+        Some(user) => Principal::User(user.into()),
+        None => visitor.principal.clone(),
+    };
+    let is_from_login_page = form.is_some();
+    if let Some(Credentials { user, password }) = form.or(basic) {
         if !is_private {
-            return Err(text(403, &format!("{NOT_PRIVATE}\n")));
+            return Err(error(403, NOT_PRIVATE));
         }
         let is_right = authority.check(&user, &password).await;
-        let pending = authority.pending();
-        let pause = pending.judged(Some(address), &user, is_right, Instant::now());
+        let pause = authority.pending().judged(Some(address), &user, is_right, Instant::now());
         if !pause.is_zero() {
             Timer::after(pause).await;
         }
         if !is_right {
-            log::warn!("http: {address}: wrong name or password");
-            return Err(door.question(head, is_private, "The name or the password is wrong."));
+            log::warn!("http: {address}: login failed: wrong name or password");
+            return Err(door.challenge(head, is_private, "The name or the password is wrong."));
         }
         principal = Principal::User(user.into());
     }
     let host = visitor.host(head, &rights, &principal).await;
-    let client = Client { principal: &principal, host: &host };
-    if !rights.lets_in(&client) {
-        return Err(door.question(head, is_private, ""));
+    if !rights.lets_in(&Client { principal: &principal, host: &host }) {
+        return Err(door.challenge(head, is_private, ""));
     }
-    match (&*head.path, &principal) {
-        ("/login", Principal::User(user)) => Err(begun(authority, visitor, head, user, now)),
-        ("/login", _) => Err(console::answer(200, door.page(head, is_private, ""))),
-        ("/logout", _) => {
-            let page = console::answer(200, door.page(head, is_private, "You are logged out."));
-            Err(page.with(&set_cookie(visitor, head, "", 0)))
-        }
-        _ => Ok(Access { rights, principal, host, is_private }),
-    }
+    Ok(Access { rights, principal, host, is_private, is_from_login_page })
+}
+
+/// Starts a session for an authenticated user, and shows the login page to other clients.
+pub async fn log_in(call: Call) -> Reply {
+    let (state, door) = (call.state(), &call.state().parts.door);
+    let Some(user) = call.access.user() else {
+        return Ok(console::answer(200, door.page(&call.head, call.access.is_private, "")));
+    };
+    let token = door.authority.token(user, (state.started.elapsed() + SESSION).as_secs());
+    let response =
+        if call.access.is_from_login_page { redirect("./") } else { text(200, "logged in\n") };
+    Ok(response.with(&set_cookie(&call, &token, SESSION)))
+}
+
+pub async fn log_out(call: Call) -> Reply {
+    let door = &call.state().parts.door;
+    let page = door.page(&call.head, call.access.is_private, "You are logged out.");
+    Ok(console::answer(200, page).with(&set_cookie(&call, "", Duration::ZERO)))
 }
 
 impl Door {
-    /// Browsers get a page to log in with, tools the question that they know.
-    fn question(&self, head: &Head, is_private: bool, said: &str) -> Response {
+    /// Asks for a login: browsers get the login page, and tools a Basic challenge.
+    fn challenge(&self, head: &Head, is_private: bool, message: &str) -> Response {
         match head.is_browser {
-            true => console::answer(401, self.page(head, is_private, said)),
-            false => text(401, "log in with a name and a password, as by curl -u NAME\n")
+            true => console::answer(401, self.page(head, is_private, message)),
+            false => error(401, "log in with a name and a password, for example with curl -u NAME")
                 .with("WWW-Authenticate: Basic realm=\"weir\", charset=\"UTF-8\""),
         }
     }
 
-    /// Where a password could be read on its way, the page says where to log in instead.
-    fn page(&self, head: &Head, is_private: bool, said: &str) -> String {
+    /// The login page, or a link to the TLS port if a password would be sent unencrypted.
+    fn page(&self, head: &Head, is_private: bool, message: &str) -> String {
         match is_private {
-            true => console::login(said),
+            true => console::login(message),
             false => console::login_elsewhere(&head.sender.host, self.tls_port),
         }
     }
 }
 
-/// The answer to a browser that has logged in.
-fn begun(authority: &Authority, visitor: &Visitor, head: &Head, user: &str, now: u64) -> Response {
-    let seconds = SESSION.as_secs();
-    let token = authority.token(user, now + seconds);
-    let answer = match form(head) {
-        Some(_) => redirect("./"),
-        None => text(200, "logged in\n"),
-    };
-    answer.with(&set_cookie(visitor, head, &token, seconds))
-}
-
-fn set_cookie(visitor: &Visitor, head: &Head, token: &str, seconds: u64) -> String {
-    let secure = if visitor.is_encrypted || head.is_forwarded_tls { "; Secure" } else { "" };
+fn set_cookie(call: &Call, token: &str, lifetime: Duration) -> String {
+    let visitor = call.connection.visitor();
+    let secure = if visitor.is_encrypted || call.head.is_forwarded_tls { "; Secure" } else { "" };
+    let (name, seconds) = (cookie_name(&visitor), lifetime.as_secs());
     format!(
-        "Set-Cookie: {}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}",
-        cookie_name(visitor)
+        "Set-Cookie: {name}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
     )
 }
 
-/// Cookies are the same for all ports of a host. One that was set over TLS cannot be replaced
-/// without, so there each has its own.
 fn cookie_name(visitor: &Visitor) -> &'static str {
-    if visitor.is_encrypted { "__Host-weir" } else { "weir" }
+    COOKIES[usize::from(visitor.is_encrypted)]
 }
 
 fn cookie<'a>(head: &'a Head, visitor: &Visitor) -> Option<&'a str> {
-    let mut cookies = head.cookie.split(';').filter_map(|cookie| cookie.trim().split_once('='));
+    let mut cookies = head.cookie.split(';').filter_map(|cookie| cookie.split_once('='));
     cookies.find(|(name, _)| *name == cookie_name(visitor)).map(|(_, token)| token)
-}
-
-/// Name and password of the login page. They never stand in an address.
-fn form(head: &Head) -> Option<(String, Vec<u8>)> {
-    let of = |name| head.form.get(name).filter(|_| head.path == "/login");
-    Some((of("username")?.into(), of("password")?.into()))
-}
-
-/// Name and password of `Basic BASE64` (RFC 7617).
-fn basic(authorization: &str) -> Option<(String, Vec<u8>)> {
-    let (scheme, encoded) = authorization.split_once(' ')?;
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let decoded = Base64::decode_vec(encoded.trim()).ok()?;
-    let colon = decoded.iter().position(|byte| *byte == b':')?;
-    let user = std::str::from_utf8(&decoded[..colon]).ok()?;
-    Some((user.into(), decoded[colon + 1..].into()))
 }

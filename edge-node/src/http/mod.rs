@@ -1,38 +1,38 @@
-//! Console, metrics, status and API over HTTP/1.1: small and bounded, on a thread of its own, so
-//! that no page holds up the broker.
+//! The HTTP/1.1 server for the API, the console and the metrics. It runs on its own thread, so that
+//! no request delays the broker.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `connection` | requests of a client, one after the other |
-//! | `guard`, `login`, `proxy`, `starting` | who may ask, and from which page |
-//! | `pages`, `events` | what a browser shows, and what changes there |
-//! | `browse`, `operate`, `users` | the API: looks into topics; changes what runs, and who may |
+//! | `connection` | runs hyper on a client's socket; timeouts and limits |
+//! | `request`, `body`, `response` | parameters from query strings, forms and JSON; responses |
+//! | `routes`, `dispatch` | the route table, and the checks that precede a handler |
+//! | `login`, `proxy`, `starting` | authentication |
+//! | `api` | handlers that parse a request, call `admin` and render the result |
+//! | `console`, `forms`, `events` | the console's pages, their forms and their live updates |
 //!
-//! Why no HTTP library but a parser of heads: requests are small and come one after the other, and
-//! hyper would add 150 KB to a binary that has little room left. Does not compress. Who needs that
-//! puts a proxy in front.
+//! The server does not compress responses or speak HTTP/2. A reverse proxy can add both.
 
 mod ages;
-mod backup;
+mod api;
+mod body;
 mod browse;
 mod connection;
-mod connectors;
 mod console;
+mod dispatch;
 mod events;
-mod export;
+mod forms;
 mod login;
 mod look;
 mod metrics;
 mod node;
-mod operate;
 mod proxy;
 mod request;
 mod response;
+mod routes;
 mod starting;
 mod status;
-mod users;
 
-pub use backup::PIECE_BYTES;
+pub use api::backup::PIECE_BYTES;
 pub use login::Door;
 pub use node::Node;
 
@@ -40,32 +40,34 @@ use crate::gateway::bridge::Bridge;
 use crate::gateway::guard::Guard;
 use crate::gateway::reload::Running;
 use async_net::TcpListener;
-use connection::Connection;
 use console::curve::Curve;
-use log::{debug, info};
+use log::debug;
 use smol::{Async, LocalExecutor};
 use std::cell::Cell;
 use std::fs::File;
-use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::LocalNode;
 use weir_bridge::client::{Bootstrap, Client, Settings};
 use weir_bridge::listen::{Admitted, Listener};
-use weir_bridge::tls::{self, Acceptor};
+use weir_bridge::tls::Acceptor;
 
 /// A page needs two connections, one of them for its events; scrapers and tools a few more.
 const CONNECTIONS_MAX: usize = 64;
+/// Requests are rejected while clients have left this many bytes of responses unread. The metrics
+/// of 10,000 partitions take 3 MB.
+const UNREAD_BYTES_MAX: usize = 8 << 20;
+const BUSY: &str = "other clients are not reading their responses: try again";
 
-/// What the pages show, and who may see it.
+/// The parts of the gateway that the server uses.
 pub struct Parts {
     pub node: Node,
     pub bridge: Arc<Bridge>,
     pub running: Arc<Running>,
     pub guard: Arc<Guard>,
     pub door: Door,
-    /// To the node in this process, for what the status does not hold.
+    /// The in-process Kafka connection to this gateway's node.
     pub port: Arc<dyn LocalNode>,
     /// The flash log, for backups.
     pub log: Arc<File>,
@@ -81,12 +83,11 @@ struct State {
     started: Instant,
     starting: starting::Starting,
     connections: Cell<usize>,
-    /// Pages that are being kept up to date.
-    watched: Cell<usize>,
+    event_streams: Cell<usize>,
     unread_bytes: Cell<usize>,
 }
 
-/// Serves until the process ends; with an acceptor clients speak TLS.
+/// Serves until the process ends. A listener with an acceptor uses TLS.
 pub fn start(
     listeners: [(Option<TcpListener>, Option<Arc<Acceptor>>); 2],
     parts: Parts,
@@ -111,7 +112,7 @@ pub fn start(
             started,
             starting: starting::Starting::default(),
             connections: Cell::new(0),
-            watched: Cell::new(0),
+            event_streams: Cell::new(0),
             unread_bytes: Cell::new(0),
         });
         let executor = Rc::new(LocalExecutor::new());
@@ -137,18 +138,14 @@ async fn serve(
             listener.refuse(peer, &format!("{CONNECTIONS_MAX} connections are open"));
             continue;
         }
-        // They are few, so whoever has been served nothing counts, also where nobody logs in.
+        // Connections are scarce, so the limit per address applies even if no login is required.
         let admitted = listener.admit((&stream, peer), true, &state.parts.door.authority);
         let Some(Admitted { tls, place }) = admitted else { continue };
         state.connections.set(state.connections.get() + 1);
         let state = state.clone();
         let connection = async move {
-            match Connection::serve(&state, (stream, tls), peer, place).await {
-                Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    info!("http: {peer}: closed: {}", tls::explain(&error));
-                }
-                Err(error) => debug!("http: {peer}: {error}"),
-                Ok(()) => {}
+            if let Err(error) = connection::serve(state.clone(), (stream, tls), peer, place).await {
+                debug!("http: {peer}: {error}");
             }
             state.connections.set(state.connections.get() - 1);
         };

@@ -1,5 +1,5 @@
-//! The node has a thread of its own. What the console wants to know of it is asked there, in a few
-//! microseconds, and made into pages here.
+//! Runs queries on the node's own thread. Each takes a few microseconds there; the results are
+//! rendered on the HTTP thread.
 
 use crate::driver::Handle;
 use async_channel::Sender;
@@ -11,7 +11,7 @@ type Question = Box<dyn FnOnce(&Handle) + Send>;
 pub struct Node(Sender<Question>);
 
 impl Node {
-    /// `executor`: of the node's thread.
+    /// `executor` must belong to the node's thread.
     pub fn new(handle: Handle, executor: &LocalExecutor<'static>) -> Node {
         let (sender, questions) = async_channel::bounded::<Question>(1);
         let answers = async move {
@@ -32,7 +32,7 @@ impl Node {
         let _ = self.0.send(Box::new(question)).await;
         match answer.recv().await {
             Ok(answer) => answer,
-            // The gateway ends, and this thread with it.
+            // The gateway is shutting down, and this thread ends with it.
             Err(_) => std::future::pending().await,
         }
     }

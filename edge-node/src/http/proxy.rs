@@ -1,5 +1,5 @@
-//! Tells a client on the gateway itself from one that comes through a proxy there. Both connect
-//! from a loopback address, and a proxy need not say that it is one.
+//! Distinguishes a client on the gateway itself from one that comes through a local proxy. Both
+//! connect from a loopback address, and a proxy does not always identify itself.
 //!
 //! | sign of a proxy | seen with |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | `Host` names another address or port than the connection's | `Host $host`, TCP forwarders |
 //! | the socket belongs to a system account or a known proxy program | any local proxy |
 //!
-//! A visitor cannot hide the last sign by what it sends. Looking it up takes milliseconds, so it is
-//! used only where being on the gateway replaces a login: before there is an administrator.
+//! No request can hide the last sign. Looking it up takes milliseconds, so it is used only where
+//! being on the gateway replaces a login: before there is an administrator.
 
 use super::request::Head;
 use std::fs;
@@ -47,7 +47,7 @@ impl Ends {
         self.client.ip().to_canonical().is_loopback()
     }
 
-    /// Whether the request shows that a proxy has passed it on.
+    /// Whether the request shows that a proxy has forwarded it.
     pub fn is_proxied(&self, head: &Head) -> bool {
         head.is_forwarded || self.is_loopback() && !self.is_addressed_by(&head.sender.host)
     }
@@ -68,14 +68,14 @@ impl Ends {
             {
                 false
             }
-            // Requests that scripts write by hand have any word there, or nothing.
+            // Hand-written requests often have an arbitrary word here, or nothing.
             (Err(_), None) if !name.contains('.') => true,
             _ => port.unwrap_or(80) == self.gateway.port(),
         }
     }
 
-    /// Whether the client's socket belongs to a service. It is taken for a user's where Linux does
-    /// not tell. Blocks.
+    /// Whether the client's socket belongs to a service. Returns false if Linux does not report
+    /// its owner. Blocks.
     pub fn is_from_service(&self) -> bool {
         let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter();
         let mut tables = tables.filter_map(|path| fs::read_to_string(path).ok());

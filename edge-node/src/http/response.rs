@@ -1,15 +1,37 @@
-//! Writes HTTP/1.1 responses.
+//! The responses that handlers return.
+
+use crate::admin;
+use futures_lite::Stream;
+use http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use std::io;
+use std::pin::Pin;
+
+/// The result of a handler. Both variants are sent to the client; `Err` lets handlers use `?`.
+pub type Reply = Result<Response, Response>;
+
+/// The chunks of a streamed body. An error closes the connection without the final chunk, so the
+/// client can tell that the body is incomplete.
+pub type Chunks = Pin<Box<dyn Stream<Item = io::Result<Vec<u8>>>>>;
 
 pub struct Response {
     pub code: u16,
-    pub content_type: &'static str,
-    /// Further headers, each with its line end.
-    pub headers: String,
+    /// The whole body, or the first chunk of a streamed one.
     pub body: Vec<u8>,
+    pub rest: Option<Chunks>,
+    /// A message that the console shows after a successful change.
+    pub notice: Option<String>,
+    content_type: &'static str,
+    /// Additional headers, each as `Name: value`.
+    headers: Vec<String>,
 }
 
 pub fn text(code: u16, body: &str) -> Response {
     Response::new(code, "text/plain; charset=utf-8", body.into())
+}
+
+/// An error response: one line of text.
+pub fn error(code: u16, message: &str) -> Response {
+    text(code, &format!("{message}\n"))
 }
 
 pub fn html(code: u16, body: &str) -> Response {
@@ -19,59 +41,64 @@ pub fn html(code: u16, body: &str) -> Response {
 pub fn json(value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(body) => Response::new(200, "application/json", body),
-        Err(error) => text(500, &format!("{error}\n")),
+        Err(cause) => error(500, &cause.to_string()),
     }
 }
 
-/// To a page, after a form has been done. `address` is relative, so it holds behind a proxy, too.
+/// The response to a successful change.
+pub fn done() -> Response {
+    done_with(&[])
+}
+
+/// The response to a successful change that has side effects, with one line for each.
+pub fn done_with(notes: &[String]) -> Response {
+    let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
+    let mut response = text(200, &format!("done\n{lines}"));
+    response.notice = (!notes.is_empty()).then(|| notes.join("\n"));
+    response
+}
+
+/// Redirects a browser after a form. `address` is relative, so it also works behind a proxy.
 pub fn redirect(address: &str) -> Response {
     text(303, "").with(&format!("Location: {address}"))
 }
 
 impl Response {
     pub fn new(code: u16, content_type: &'static str, body: Vec<u8>) -> Response {
-        Response { code, content_type, headers: String::new(), body }
+        Response { code, body, rest: None, notice: None, content_type, headers: Vec::new() }
     }
 
+    /// Adds a header, given as `Name: value`.
     pub fn with(mut self, header: &str) -> Response {
-        self.headers += header;
-        self.headers += "\r\n";
+        self.headers.push(header.into());
         self
     }
 
-    pub fn encode(&self, keep: bool, with_body: bool) -> Vec<u8> {
-        let reason = match self.code {
-            200 => "OK",
-            303 => "See Other",
-            400 => "Bad Request",
-            401 => "Unauthorized",
-            403 => "Forbidden",
-            404 => "Not Found",
-            405 => "Method Not Allowed",
-            409 => "Conflict",
-            411 => "Length Required",
-            413 => "Content Too Large",
-            421 => "Misdirected Request",
-            431 => "Request Header Fields Too Large",
-            503 => "Service Unavailable",
-            _ => "Internal Server Error",
-        };
-        let is_file = self.headers.contains("Cache-Control");
-        let cached = if is_file { "" } else { "Cache-Control: no-store\r\n" };
-        let connection = if keep { "keep-alive" } else { "close" };
-        let mut out = format!(
-            "HTTP/1.1 {} {reason}\r\nContent-Type: {}\r\nContent-Length: {}\r\n{}\
-             {cached}X-Content-Type-Options: nosniff\r\n\
-             Connection: {connection}\r\n\r\n",
-            self.code,
-            self.content_type,
-            self.body.len(),
-            self.headers,
-        )
-        .into_bytes();
-        if with_body {
-            out.extend_from_slice(&self.body);
+    /// Continues the body with a stream. The connection closes when the stream ends.
+    pub fn followed_by(self, rest: impl Stream<Item = io::Result<Vec<u8>>> + 'static) -> Response {
+        Response { rest: Some(Box::pin(rest)), ..self }
+    }
+
+    /// The status and headers. `is_last`: the connection closes after this response.
+    pub fn head(&self, is_last: bool) -> http::response::Builder {
+        let mut head = http::Response::builder().status(self.code);
+        head = head.header(CONTENT_TYPE, self.content_type);
+        for (name, value) in self.headers.iter().filter_map(|header| header.split_once(": ")) {
+            head = head.header(name, value);
         }
-        out
+        if !head.headers_ref().is_some_and(|headers| headers.contains_key(CACHE_CONTROL)) {
+            head = head.header(CACHE_CONTROL, "no-store");
+        }
+        if is_last || self.rest.is_some() {
+            head = head.header(CONNECTION, "close");
+        }
+        head.header(X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+}
+
+impl From<admin::Error> for Response {
+    fn from(cause: admin::Error) -> Response {
+        let code = if matches!(cause, admin::Error::Invalid(_)) { 400 } else { 409 };
+        error(code, &cause.to_string())
     }
 }

@@ -13,7 +13,7 @@ use weir_core::node::AccessState;
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// Paths that show only the gateway's own state while it has nothing of its site.
+/// Paths that show only the gateway's own state while it has no metadata from its site.
 const OWN_STATE: [&str; 3] = ["/api/v1/status", "/api/v1/mirror", "/metrics"];
 
 #[derive(Default)]
@@ -32,8 +32,8 @@ impl Starting {
                 AccessState::Missing if is_local && OWN_STATE.contains(&&*head.path) => break,
                 AccessState::Missing => {
                     return Err(unavailable(
-                        "this gateway has not received its site's users yet, so it serves nobody: \
-                         start the other gateways, or run `weir status` on this one\n",
+                        "this gateway has not received its site's users yet, so it rejects all \
+                         clients: start the other gateways, or run `weir status` on this one\n",
                     ));
                 }
                 AccessState::Loading if head.path != "/readyz" && Instant::now() < give_up_at => {

@@ -2,10 +2,9 @@
 
 use super::parts::{button, field, required, table};
 use super::{Context, Part, Parts};
-use crate::http::connectors;
-use crate::http::response::Response;
+use crate::admin::connectors::Connector;
+use crate::http::api::connectors::worker;
 use maud::{Markup, html};
-use serde_json::Value;
 use weir_bridge::client::escaped;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
@@ -15,12 +14,8 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
             false => connector_config(context, name).await,
         };
     }
-    let found = connectors::list(context.state).await;
-    let found = found.map_err(|refusal| String::from_utf8_lossy(&refusal.body).trim().to_string());
-    let connectors = match &found {
-        Ok(found) => found.as_array().map_or(&[][..], Vec::as_slice),
-        Err(_) => &[],
-    };
+    let found = async { worker(context.state)?.list().await }.await;
+    let connectors = found.as_deref().unwrap_or_default();
     let rows = html! { @for one in connectors { (connector(one)) } };
     let heads = ["Connector", "Type", "State", "Tasks", "Error", "Change"];
     Ok(vec![Part::Live(html! {
@@ -39,15 +34,14 @@ async fn connector_config(context: &Context<'_>, name: &str) -> Parts {
     if !context.access.is_administrator() {
         return Err("Only administrators can see a connector's config.".into());
     }
-    let message = |refusal: Response| String::from_utf8_lossy(&refusal.body).trim().to_string();
-    let config = connectors::config(context.state, name).await.map_err(message)?;
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), String::from);
+    let config = async { worker(context.state)?.config(name).await }.await;
+    let config = config.map_err(|error| error.to_string())?;
     Ok(vec![Part::Still(html! {
         section {
             h2 { (name) }
             dl {
-                @for (key, value) in config.as_object().into_iter().flatten() {
-                    dt { (key) } dd { (text(value)) }
+                @for (key, value) in &config {
+                    dt { (key) } dd { (value) }
                 }
             }
             form method="post" action=(format!("connectors?name={}&do=alter", escaped(name))) {
@@ -59,21 +53,17 @@ async fn connector_config(context: &Context<'_>, name: &str) -> Parts {
     })])
 }
 
-fn connector(one: &Value) -> Markup {
-    let text = |name: &str| one[name].as_str().unwrap_or_default();
-    let tasks = one["tasks"].as_array().map_or(&[][..], Vec::as_slice);
-    let running = tasks.iter().filter(|task| task["state"] == "RUNNING").count();
-    let errors = std::iter::once(one).chain(tasks).filter_map(|it| it["error"].as_str());
-    let name = text("name");
+fn connector(one: &Connector) -> Markup {
+    let (name, is_paused) = (&one.name, one.state.as_deref() == Some("PAUSED"));
     html! {
         tr {
             td { a href=(format!("connectors?name={}", escaped(name))) { (name) } }
-            td { (text("type")) }
-            td { (text("state").to_lowercase()) }
-            td { (running) " of " (tasks.len()) " running" }
-            td.text { (errors.collect::<Vec<_>>().join("; ")) }
+            td { (one.kind.as_deref().unwrap_or_default()) }
+            td { (one.state.as_deref().unwrap_or_default().to_lowercase()) }
+            td { (one.running_tasks()) " of " (one.tasks.len()) " running" }
+            td.text { (one.errors().collect::<Vec<_>>().join("; ")) }
             td {
-                @if text("state") == "PAUSED" { (button("connectors", "resume", name, "Resume")) }
+                @if is_paused { (button("connectors", "resume", name, "Resume")) }
                 @else { (button("connectors", "pause", name, "Pause")) }
                 (button("connectors", "restart", name, "Restart"))
             }

@@ -5,10 +5,9 @@ use super::parts::{choice, curve, field, required, table, time};
 use super::{Context, Part, Parts};
 use crate::admin::configs::{self, Resource, Setting};
 use crate::admin::readings::excerpt;
-use crate::admin::records::{PAGE_RECORDS, Scan, Start};
+use crate::admin::records::Scan;
 use crate::admin::topics;
-use crate::http::look::Turn;
-use crate::http::request::Query;
+use crate::http::look::{self, Turn};
 use crate::text::counted;
 use maud::{Markup, html};
 use std::collections::VecDeque;
@@ -72,7 +71,10 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     }
     let mut tail = match context.memory.tail.take() {
         Some(tail) => tail,
-        None => Tail { scan: scan(name, context.query)?, rows: VecDeque::new(), found: 0 },
+        None => {
+            let scan = look::scan(name, context.query).map_err(|error| error.to_string())?;
+            Tail { scan, rows: VecDeque::new(), found: 0 }
+        }
     };
     let mut new = Vec::new();
     let turn = Turn::wait(context.state).await.ok_or(Turn::BUSY.trim_end())?;
@@ -105,18 +107,6 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
         }
     };
     Ok(vec![Part::Still(search), Part::Live(records), Part::Still(change)])
-}
-
-fn scan(topic: &str, query: &Query) -> Result<Scan, String> {
-    let start = Start::parse(query.get("at"), query.get("since"), query.get("last"));
-    let partition = query.get("partition").map(str::parse).transpose();
-    Ok(Scan {
-        topic: topic.into(),
-        partition: partition.map_err(|_| "The partition must be a number.")?,
-        start: start.map_err(|error| error.to_string())?,
-        search: query.get("search").map(String::from),
-        records_max: PAGE_RECORDS,
-    })
 }
 
 fn searches(context: &Context<'_>, name: &str) -> Markup {

@@ -1,0 +1,51 @@
+//! Serves the flash log to `weir backup`. The log holds everything, including password hashes.
+
+use crate::driver::Handle;
+use crate::http::dispatch::Call;
+use crate::http::response::{Reply, Response, error, json};
+use crate::storage::backup::Manifest;
+use crate::storage::{length, read_up_to};
+use crate::text::moment::Moment;
+use weir_core::log::inspect::bytes_of;
+
+/// The largest piece of a backup. Each piece is held in memory until it has been sent.
+pub const PIECE_BYTES: u32 = 1 << 20;
+
+/// Lists the slots that are in use.
+pub async fn manifest(call: Call) -> Reply {
+    let parts = &call.state().parts;
+    let (now, medium_bytes) = (Moment::now().0, length(&parts.log).unwrap_or(u64::MAX));
+    let manifest = move |node: &Handle| node.look(|node| Manifest::of(node, now, medium_bytes));
+    Ok(json(&parts.node.ask(manifest).await))
+}
+
+/// Returns `bytes` bytes from position `at` of a slot, if it still holds the segment `seg_seq`.
+pub async fn piece(call: Call) -> Reply {
+    let parts = &call.state().parts;
+    let number = |name| call.parameters.get(name).and_then(|text: &str| text.parse::<u64>().ok());
+    let (Ok(slot), Some(seg_seq), Some(at), Some(bytes)) =
+        (call.name.parse::<u32>(), number("seg_seq"), number("at"), number("bytes"))
+    else {
+        return Err(error(400, "request a piece as SLOT?seg_seq=N&at=N&bytes=N"));
+    };
+    let slot_bytes = parts.node.ask(|node| node.look(|it| it.log().stats().slot_bytes)).await;
+    if bytes > PIECE_BYTES.into() || at.checked_add(bytes).is_none_or(|end| end > slot_bytes) {
+        return Err(error(400, "the piece is larger than 1 MiB or lies outside the slot"));
+    }
+    let check_slot = async || {
+        let look = move |node: &Handle| node.look(|node| node.log().has_slot_use(slot, seg_seq));
+        let is_unchanged = parts.node.ask(look).await;
+        if is_unchanged { Ok(()) } else { Err(error(409, "the slot has been reused")) }
+    };
+    check_slot().await?;
+    let (log, position) = (parts.log.clone(), bytes_of(slot_bytes as u32, slot) + at);
+    let read = smol::unblock(move || {
+        let mut piece = vec![0; bytes as usize];
+        read_up_to(&log, &mut piece, position).map(|_| piece)
+    });
+    let read = read.await;
+    // A slot is reassigned before it is overwritten, so this detects a write during the read.
+    check_slot().await?;
+    let piece = read.map_err(|cause| error(500, &format!("cannot read the flash log: {cause}")))?;
+    Ok(Response::new(200, "application/octet-stream", piece))
+}

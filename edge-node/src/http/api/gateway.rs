@@ -1,0 +1,82 @@
+//! The state of this gateway: health, status, metrics, devices, mirrors and configuration.
+
+use crate::http::dispatch::Call;
+use crate::http::response::{Reply, Response, done, done_with, error, json, text};
+use crate::http::status::Status;
+use serde_json::json;
+use smol::Timer;
+use std::time::{Duration, Instant};
+use weir_bridge::mirror;
+
+/// How long a request waits for a mirror to pause or resume, so that the next status shows it.
+const MIRROR_WAIT: Duration = Duration::from_secs(3);
+
+/// Responds only if the broker's thread does.
+pub async fn health(call: Call) -> Reply {
+    call.state().parts.node.ask(|_| ()).await;
+    Ok(text(200, "alive\n"))
+}
+
+pub async fn readiness(call: Call) -> Reply {
+    match call.state().parts.node.ask(|node| node.is_serving()).await {
+        true => Ok(text(200, "serving\n")),
+        false => Err(error(503, "not serving: see `weir status`")),
+    }
+}
+
+pub async fn metrics(call: Call) -> Reply {
+    let metrics = crate::http::metrics::render(&Status::ask(call.state()).await);
+    Ok(Response::new(200, "text/plain; version=0.0.4; charset=utf-8", metrics.into_bytes()))
+}
+
+pub async fn status(call: Call) -> Reply {
+    Ok(json(&Status::ask(call.state()).await))
+}
+
+pub async fn devices(call: Call) -> Reply {
+    Ok(json(&json!(call.access.devices(call.state().parts.bridge.mqtt_clients().await))))
+}
+
+pub async fn mirrors(call: Call) -> Reply {
+    Ok(json(&call.state().parts.bridge.mirror_status()))
+}
+
+pub async fn pause_mirror(call: Call) -> Reply {
+    set_paused(&call, true).await
+}
+
+pub async fn resume_mirror(call: Call) -> Reply {
+    set_paused(&call, false).await
+}
+
+async fn set_paused(call: &Call, is_paused: bool) -> Reply {
+    let (bridge, name) = (&call.state().parts.bridge, &call.name);
+    if !bridge.pause_mirror(name, is_paused) {
+        let message = format!("there is no mirror {name}: `weir mirror status` lists them");
+        return Err(error(404, &message));
+    }
+    let has_followed = || {
+        let status = bridge.mirror_status();
+        let route = status.routes.iter().find(|route| route.name == *name);
+        route.is_none_or(|route| match route.state {
+            mirror::State::Standby => true,
+            mirror::State::Paused => is_paused,
+            _ => !is_paused,
+        })
+    };
+    let until = Instant::now() + MIRROR_WAIT;
+    while !has_followed() {
+        if Instant::now() >= until {
+            return Ok(text(200, "done; the mirror completes its transaction first\n"));
+        }
+        Timer::after(Duration::from_millis(50)).await;
+    }
+    Ok(done())
+}
+
+/// Reloads the configuration, as SIGHUP does.
+pub async fn reload(call: Call) -> Reply {
+    let reloaded = call.state().parts.running.read_again().await;
+    let summary = reloaded.map_err(|message| error(409, &message))?;
+    Ok(done_with(&[summary]))
+}

@@ -1,0 +1,12 @@
+//! The handlers of the HTTP API. Each parses its parameters, calls `admin` and renders the result.
+//! The route table has already checked the client's role.
+
+pub mod backup;
+pub mod cluster;
+pub mod connectors;
+mod export;
+pub mod gateway;
+pub mod groups;
+pub mod records;
+pub mod topics;
+pub mod users;

@@ -1,0 +1,44 @@
+//! Topics and their configs, as in `weir topic`.
+
+use crate::admin::configs::{self, Change, Resource};
+use crate::admin::topics::{self, Alteration, NewTopic};
+use crate::http::dispatch::Call;
+use crate::http::response::{Reply, done, json};
+
+pub async fn configs(call: Call) -> Reply {
+    Ok(json(&configs::overrides(call.client(), Resource::Topic(&call.name)).await?))
+}
+
+pub async fn create(call: Call) -> Reply {
+    // As in Kafka's CreateTopics request, -1 selects the default.
+    let topic = NewTopic {
+        name: call.name.clone(),
+        partitions: call.parameters.number("partitions")?.filter(|count| *count != -1),
+        replication_factor: call.parameters.number("replicas")?.filter(|count| *count != -1),
+        configs: changes(&call),
+    };
+    topics::create(call.client(), &topic).await?;
+    Ok(done())
+}
+
+pub async fn alter(call: Call) -> Reply {
+    let partitions = call.parameters.number("partitions")?;
+    let alteration = Alteration { partitions, configs: changes(&call) };
+    topics::alter(call.client(), &call.name, &alteration).await?;
+    Ok(done())
+}
+
+pub async fn delete(call: Call) -> Reply {
+    topics::delete(call.client(), &call.name).await?;
+    Ok(done())
+}
+
+/// Changes the site's defaults for all topics.
+pub async fn alter_defaults(call: Call) -> Reply {
+    configs::alter(call.client(), Resource::Site, &changes(&call)).await?;
+    Ok(done())
+}
+
+fn changes(call: &Call) -> Vec<Change> {
+    call.parameters.all("config").map(Change::parse).collect()
+}

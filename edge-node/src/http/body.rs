@@ -1,0 +1,144 @@
+//! Reads request bodies and decodes them into parameters. A body is a form or a JSON object.
+//!
+//! | JSON member | parameters |
+//! |---|---|
+//! | `"partitions": 3`, `"prefix": true` | `partitions=3`, `prefix=true` |
+//! | `"topic": ["a", "b"]` | `topic=a`, `topic=b` |
+//! | `"config": {"retention.ms": "7d"}` | `config=retention.ms=7d` |
+//! | `"value": {"bar": 2.50}`, and likewise `key` | `value={"bar": 2.50}`, exactly as sent |
+//! | `"host": null` | none |
+
+use super::request::{Head, Query};
+use super::response::{Response, error};
+use futures_lite::FutureExt;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
+use serde_json::value::RawValue;
+use smol::Timer;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
+
+pub const BODY_BYTES_MAX: usize = 256 << 10;
+/// Each element of an array repeats its member's name, so a long name would multiply in memory.
+const NAME_BYTES_MAX: usize = 64;
+
+/// A decoded body.
+#[derive(Clone, Default)]
+pub struct Fields {
+    pub parameters: Query,
+    pub is_json: bool,
+}
+
+/// Reads a body of at most `bytes_max` bytes. `timeout` is the longest pause between two parts.
+pub async fn read(
+    body: &mut Incoming,
+    bytes_max: usize,
+    timeout: Duration,
+) -> Result<Vec<u8>, Response> {
+    let too_large =
+        || error(413, &format!("the body is too large: the limit is {bytes_max} bytes"));
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(too_large());
+    }
+    let mut bytes = Vec::new();
+    while let Some(frame) = async { Ok(body.frame().await) }.or(expire(timeout)).await? {
+        let frame = frame.map_err(|_| error(400, "the body is incomplete or badly chunked"))?;
+        let Some(data) = frame.data_ref() else { continue };
+        if bytes.len() + data.len() > bytes_max {
+            return Err(too_large());
+        }
+        bytes.extend_from_slice(data);
+    }
+    Ok(bytes)
+}
+
+/// Reads the body of a login. It shares the limit before login with its head, which leaves room for
+/// the longest password with every byte percent-encoded. `timeout` applies to the whole body.
+pub async fn read_login(
+    body: &mut Incoming,
+    head: &Head,
+    timeout: Duration,
+) -> Result<Vec<u8>, Response> {
+    let bytes_max = BEFORE_LOGIN_BYTES_MAX.saturating_sub(head.held_bytes());
+    read(body, bytes_max, timeout).or(expire(timeout)).await
+}
+
+async fn expire<T>(timeout: Duration) -> Result<T, Response> {
+    Timer::after(timeout).await;
+    Err(error(408, &format!("the body did not arrive within {} s", timeout.as_secs())))
+}
+
+/// Decodes a body according to its `Content-Type`.
+pub fn decode(head: &Head, body: &[u8]) -> Result<Fields, Response> {
+    // Windows PowerShell writes files with a byte order mark, which RFC 8259, 8.1 lets us ignore.
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    if body.is_empty() {
+        return Ok(Fields::default());
+    }
+    if head.is_encoded {
+        let message = "compressed bodies are not supported: send it without Content-Encoding";
+        return Err(error(415, message).with("Accept-Encoding: identity"));
+    }
+    let media_type = head.content_type.split(';').next().unwrap_or_default().trim().to_lowercase();
+    // `curl -d` labels every body as a form, and `fetch()` labels every string as plain text.
+    let looks_like_json = matches!(body.trim_ascii_start().first(), Some(b'{' | b'['));
+    let is_json = match &*media_type {
+        "" | "application/x-www-form-urlencoded" => looks_like_json,
+        "text/plain" if looks_like_json || body.contains(&b'=') => looks_like_json,
+        other if other == "application/json" || other.ends_with("+json") => true,
+        _ => {
+            let message = "this Content-Type is not supported: send application/json or \
+                           application/x-www-form-urlencoded (with curl, use -d instead of -F)";
+            return Err(error(415, message));
+        }
+    };
+    let parameters = match is_json {
+        true => json_parameters(body).map_err(|message| error(400, &message))?,
+        false => Query::parse(body),
+    };
+    Ok(Fields { parameters, is_json })
+}
+
+fn json_parameters(body: &[u8]) -> Result<Query, String> {
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body)
+        .map_err(|cause| format!("the body is not a valid JSON object: {cause}"))?;
+    let mut parameters = Query::default();
+    for (name, value) in members {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(format!("a parameter name is longer than {NAME_BYTES_MAX} bytes"));
+        }
+        let values = match (&*name, value.get().as_bytes().first()) {
+            ("key" | "value", Some(b'{' | b'[')) => Ok(vec![value.get().to_string()]),
+            ("config", Some(b'{')) => configs(value),
+            _ => scalars(value),
+        };
+        let values = values.map_err(|cause| format!("invalid parameter {name:?}: {cause}"))?;
+        values.iter().for_each(|value| parameters.push(&name, value));
+    }
+    Ok(parameters)
+}
+
+/// Turns an object into `NAME=VALUE` pairs. Kafka writes a list as comma-separated values.
+fn configs(object: &RawValue) -> Result<Vec<String>, String> {
+    let configs: BTreeMap<String, &RawValue> = parse(object)?;
+    configs
+        .iter()
+        .map(|(name, value)| Ok(format!("{name}={}", scalars(value)?.join(","))))
+        .collect()
+}
+
+/// The text of a scalar, or of each element of an array of scalars. Skips `null`.
+fn scalars(value: &RawValue) -> Result<Vec<String>, String> {
+    let elements = if value.get().starts_with('[') { parse(value)? } else { vec![value] };
+    let text = |element: &RawValue| match element.get().as_bytes().first() {
+        Some(b'"') => parse(element),
+        Some(b'{' | b'[') => Err("expected a string, a number, a boolean or a list of them".into()),
+        _ => Ok(element.get().to_string()),
+    };
+    elements.into_iter().filter(|element| element.get() != "null").map(text).collect()
+}
+
+fn parse<'a, T: serde::Deserialize<'a>>(value: &'a RawValue) -> Result<T, String> {
+    serde_json::from_str(value.get()).map_err(|cause| cause.to_string())
+}

@@ -1,0 +1,108 @@
+//! The console's routes: its pages, its files and its forms.
+//!
+//! A form is posted to its own page and runs the API route `/api/v1/{of}/{name}/{do}`. Each page
+//! has a default for `of`. On success the browser is redirected; on failure the page is shown again
+//! with the error.
+
+use super::console;
+use super::dispatch::{self, Call};
+use super::request::Query;
+use super::response::{Reply, Response, error, redirect};
+use super::routes::API_PREFIX;
+use weir_bridge::client::escaped;
+
+pub async fn page(call: Call) -> Reply {
+    let page = console::page(call.state(), &call.access, &call.head.path, &call.head.query).await;
+    page.ok_or_else(not_found)
+}
+
+pub async fn file(call: Call) -> Reply {
+    console::file(&call.head.path).ok_or_else(not_found)
+}
+
+fn not_found() -> Response {
+    error(404, "no such page")
+}
+
+pub async fn topics(call: Call) -> Reply {
+    submit(call, "topics").await
+}
+
+pub async fn groups(call: Call) -> Reply {
+    submit(call, "groups").await
+}
+
+pub async fn mirrors(call: Call) -> Reply {
+    submit(call, "mirror").await
+}
+
+pub async fn connectors(call: Call) -> Reply {
+    submit(call, "connectors").await
+}
+
+pub async fn site(call: Call) -> Reply {
+    submit(call, "gateways").await
+}
+
+pub async fn users(call: Call) -> Reply {
+    submit(call, "users").await
+}
+
+pub async fn settings(call: Call) -> Reply {
+    submit(call, "site").await
+}
+
+async fn submit(call: Call, default_kind: &str) -> Reply {
+    let form = &call.parameters;
+    let kind = form.get("of").unwrap_or(default_kind);
+    let (name, verb) = (form.get("name").unwrap_or_default(), form.get("do").unwrap_or_default());
+    let segments = [kind, name, verb].into_iter().filter(|segment| !segment.is_empty());
+    let path = format!("{API_PREFIX}{}", segments.map(escaped).collect::<Vec<_>>().join("/"));
+    let reply = match verb == "delete" && form.get("confirm") != Some(name) {
+        true => Err(error(409, "type the name to delete it")),
+        false => {
+            dispatch::forward(&path, Call { parameters: translate(form), ..call.clone() }).await
+        }
+    };
+    let outcome = match reply {
+        Ok(Response { notice: Some(notice), .. }) => (200, notice),
+        Ok(_) => return Ok(redirect(&next_page(&call.head.path, name, verb))),
+        Err(failure) => (failure.code, String::from_utf8_lossy(&failure.body).trim().into()),
+    };
+    Ok(console::refused(call.state(), &call.access, &call.head, &outcome).await)
+}
+
+/// Turns the fields of a form into the parameters of the API.
+fn translate(form: &Query) -> Query {
+    // A config is chosen from a list, with its new value in a separate field.
+    if let (Some(config), Some("alter")) = (form.get("config"), form.get("do")) {
+        let mut parameters = Query::default();
+        parameters.push("config", &format!("{config}={}", form.get("value").unwrap_or_default()));
+        return parameters;
+    }
+    let mut parameters = form.clone();
+    // An ACL's resource type is chosen from a list, too.
+    match form.get("on") {
+        Some("cluster") => parameters.push("cluster", "1"),
+        Some(kind) => parameters.push(kind, form.get("resource").unwrap_or_default()),
+        None => {}
+    }
+    if let Some(retention) = form.get("retention") {
+        parameters.push("config", &format!("retention.ms={retention}"));
+    }
+    parameters
+}
+
+/// The relative URL of the page that shows the result of a form.
+fn next_page(path: &str, name: &str, verb: &str) -> String {
+    let mut page = path.trim_start_matches('/');
+    let mut query = Query::default();
+    match verb {
+        "create" => query.push("search", name),
+        "alter" | "produce" | "reset" => query.push("name", name),
+        "delete" if page == "topic" => page = "topics",
+        _ => {}
+    }
+    query.push("done", verb);
+    format!("{page}?{}", query.encoded())
+}

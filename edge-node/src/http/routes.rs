@@ -1,0 +1,214 @@
+//! The route table: every method and path that the server answers, and the role it requires.
+//!
+//! To add an operation, write it in `admin`, call it from a handler in `api`, and add a line here.
+//! The console's forms reach the same lines (see `forms`), and `tests/tests/api.rs` reads the table
+//! to check that each route rejects clients without its role.
+
+use super::api::{backup, cluster, connectors, gateway, groups, records, topics, users};
+use super::dispatch::Call;
+use super::request::decode_name;
+use super::response::Reply;
+use super::{events, forms, login};
+use matchit::Router;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::LazyLock;
+
+/// The clients that may use a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Any client, even while the gateway is starting.
+    Public,
+    /// Any client on the gateway itself; others need the role `User`.
+    Local,
+    /// Like `User`, but the name and password may be in the body.
+    Login,
+    /// A client that has logged in, or any client if `auth.anonymous` is set. The handler shows
+    /// only what that client may see.
+    User,
+    /// A user who may read the topic that the path names.
+    Reader,
+    /// A user who may see the gateway's status.
+    Status,
+    Administrator,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    /// `GET` and `HEAD`.
+    Get,
+    Post,
+    /// Health checks use various methods: HAProxy's default is `OPTIONS`.
+    Any,
+}
+
+pub struct Route {
+    method: Method,
+    path: &'static str,
+    pub role: Role,
+    pub handler: fn(Call) -> Pin<Box<dyn Future<Output = Reply>>>,
+}
+
+macro_rules! routes {
+    ($($method:ident $path:literal $role:ident $handler:path;)*) => {
+        &[$(Route {
+            method: Method::$method,
+            path: $path,
+            role: Role::$role,
+            handler: |call| Box::pin($handler(call)),
+        }),*]
+    };
+}
+
+static ROUTES: &[Route] = routes! {
+    Any  "/healthz"                             Public         gateway::health;
+    Any  "/readyz"                              Local          gateway::readiness;
+    Get  "/metrics"                             Status         gateway::metrics;
+    Get  "/api/v1/status"                       Status         gateway::status;
+    Get  "/api/v1/devices"                      Status         gateway::devices;
+    Get  "/api/v1/mirror"                       Status         gateway::mirrors;
+    Post "/api/v1/mirror/{name}/pause"          Administrator  gateway::pause_mirror;
+    Post "/api/v1/mirror/{name}/resume"         Administrator  gateway::resume_mirror;
+    Get  "/api/v1/backup"                       Administrator  backup::manifest;
+    Get  "/api/v1/backup/{name}"                Administrator  backup::piece;
+
+    Get  "/api/v1/last"                         User           records::last;
+    Get  "/api/v1/topics/{name}/records"        Reader         records::read;
+    Post "/api/v1/topics/{name}/produce"        Administrator  records::produce;
+    Get  "/api/v1/topics/{name}/configs"        Reader         topics::configs;
+    Post "/api/v1/topics/{name}/create"         Administrator  topics::create;
+    Post "/api/v1/topics/{name}/alter"          Administrator  topics::alter;
+    Post "/api/v1/topics/{name}/delete"         Administrator  topics::delete;
+    Post "/api/v1/groups/{name}/reset"          Administrator  groups::reset;
+    Post "/api/v1/groups/{name}/delete"         Administrator  groups::delete;
+
+    Get  "/api/v1/site"                         Status         cluster::status;
+    Post "/api/v1/site/alter"                   Administrator  topics::alter_defaults;
+    Post "/api/v1/site/reload"                  Administrator  gateway::reload;
+    Post "/api/v1/gateways/{name}/drain"        Administrator  cluster::drain;
+    Post "/api/v1/gateways/{name}/resume"       Administrator  cluster::resume;
+    Post "/api/v1/gateways/{name}/remove"       Administrator  cluster::remove;
+    Post "/api/v1/gateways/{name}/add-voter"    Administrator  cluster::add_voter;
+    Post "/api/v1/gateways/{name}/remove-voter" Administrator  cluster::remove_voter;
+    Post "/api/v1/partitions/{name}/elect"      Administrator  cluster::elect;
+    Post "/api/v1/partitions/{name}/reassign"   Administrator  cluster::reassign;
+    Post "/api/v1/partitions/{name}/cancel"     Administrator  cluster::cancel_reassignment;
+
+    Get  "/api/v1/users"                        Administrator  users::list;
+    Post "/api/v1/users/{name}/add"             Administrator  users::add;
+    Post "/api/v1/users/{name}/password"        Administrator  users::change_password;
+    Post "/api/v1/users/{name}/remove"          Administrator  users::remove;
+    Get  "/api/v1/acls"                         Administrator  users::list_acls;
+    Get  "/api/v1/acls/{name}/check"            Administrator  users::check_acls;
+    Post "/api/v1/acls/{name}/add"              Administrator  users::add_acls;
+    Post "/api/v1/acls/{name}/remove"           Administrator  users::remove_acls;
+
+    Get  "/api/v1/connectors"                   Status         connectors::list;
+    Get  "/api/v1/connectors/{name}/config"     Administrator  connectors::config;
+    Post "/api/v1/connectors/{name}/pause"      Administrator  connectors::pause;
+    Post "/api/v1/connectors/{name}/resume"     Administrator  connectors::resume;
+    Post "/api/v1/connectors/{name}/restart"    Administrator  connectors::restart;
+    Post "/api/v1/connectors/{name}/alter"      Administrator  connectors::alter;
+
+    Any  "/login"                               Login          login::log_in;
+    Any  "/logout"                              User           login::log_out;
+    Get  "/console.css"                         Public         forms::file;
+    Get  "/console.js"                          Public         forms::file;
+    Get  "/events/"                             User           events::stream;
+    Get  "/events/{name}"                       User           events::stream;
+    Get  "/"                                    Status         forms::page;
+    Get  "/readings"                            User           forms::page;
+    Get  "/devices"                             Status         forms::page;
+    Get  "/topics"                              User           forms::page;
+    Post "/topics"                              Administrator  forms::topics;
+    Get  "/topic"                               User           forms::page;
+    Post "/topic"                               Administrator  forms::topics;
+    Get  "/groups"                              Status         forms::page;
+    Post "/groups"                              Administrator  forms::groups;
+    Get  "/mirrors"                             Status         forms::page;
+    Post "/mirrors"                             Administrator  forms::mirrors;
+    Get  "/connectors"                          Status         forms::page;
+    Post "/connectors"                          Administrator  forms::connectors;
+    Get  "/site"                                Status         forms::page;
+    Post "/site"                                Administrator  forms::site;
+    Get  "/users"                               Status         forms::page;
+    Post "/users"                               Administrator  forms::users;
+    Get  "/settings"                            Status         forms::page;
+    Post "/settings"                            Administrator  forms::settings;
+};
+
+static ROUTER: LazyLock<Router<Vec<&Route>>> = LazyLock::new(|| {
+    let mut by_path = BTreeMap::<_, Vec<_>>::new();
+    ROUTES.iter().for_each(|route| by_path.entry(route.path).or_default().push(route));
+    let mut router = Router::new();
+    for (path, routes) in by_path {
+        router.insert(path, routes).expect("the paths of the table do not conflict");
+    }
+    router
+});
+
+pub const API_PREFIX: &str = "/api/v1/";
+
+/// The reason why a request has no route.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NoRoute {
+    Path,
+    /// The path exists with other methods, listed as in an `Allow` header.
+    Method(String),
+}
+
+/// Finds a request's route and decodes the `{name}` in its path, which is empty if there is none.
+pub fn find(method: &http::Method, path: &str) -> Result<(&'static Route, String), NoRoute> {
+    let (routes, name) = match ROUTER.at(path) {
+        Ok(found) => (found.value, found.params.get("name").unwrap_or_default()),
+        Err(_) => find_by_ends(path).ok_or(NoRoute::Path)?,
+    };
+    let accepts = |route: &&&Route| match route.method {
+        Method::Get => matches!(*method, http::Method::GET | http::Method::HEAD),
+        Method::Post => method == http::Method::POST,
+        Method::Any => true,
+    };
+    match routes.iter().find(accepts) {
+        Some(route) => Ok((route, decode_name(name))),
+        None => {
+            let names = |it: &&Route| if it.method == Method::Post { "POST" } else { "GET, HEAD" };
+            Err(NoRoute::Method(routes.iter().map(names).collect::<Vec<_>>().join(", ")))
+        }
+    }
+}
+
+/// Matches `/api/v1/KIND/NAME/VERB` when the name is not exactly one segment. A user or group name
+/// may contain slashes, which nginx decodes, and `/api/v1/partitions/elect` has no name.
+fn find_by_ends(path: &str) -> Option<(&'static Vec<&'static Route>, &str)> {
+    let (kind, rest) = path.strip_prefix(API_PREFIX)?.split_once('/')?;
+    let (name, verb) = rest.rsplit_once('/').unwrap_or(("", rest));
+    let routes = ROUTER.at(&format!("{API_PREFIX}{kind}/-/{verb}")).ok()?.value;
+    let is_change = routes.iter().all(|route| route.method == Method::Post);
+    (is_change || !name.is_empty()).then_some((routes, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_route_is_reachable_and_every_change_requires_an_administrator() {
+        for route in ROUTES {
+            let is_post = route.method == Method::Post;
+            let method = if is_post { http::Method::POST } else { http::Method::GET };
+            let found = find(&method, &route.path.replace("{name}", "x"));
+            assert!(found.is_ok_and(|(found, _)| std::ptr::eq(found, route)), "{}", route.path);
+            assert!(!is_post || route.role == Role::Administrator, "{}", route.path);
+        }
+    }
+
+    #[test]
+    fn a_name_may_be_encoded_contain_slashes_or_be_absent() {
+        let name = |path| find(&http::Method::POST, path).map(|(_, name)| name);
+        assert_eq!(name("/api/v1/users/hall%2F7/add"), Ok("hall/7".into()));
+        assert_eq!(name("/api/v1/users/hall/7/add"), Ok("hall/7".into()));
+        assert_eq!(name("/api/v1/partitions/elect"), Ok(String::new()));
+        assert_eq!(name("/api/v1/users/ann/rename"), Err(NoRoute::Path));
+        assert_eq!(name("/api/v1/users"), Err(NoRoute::Method("GET, HEAD".into())));
+    }
+}
