@@ -114,6 +114,15 @@ fn commands_speak_tls_and_log_in_over_it() {
     assert!(wrong.stderr.contains("no user rot"), "{}", wrong.stderr);
     let plain = weir(&format!("topic list --bootstrap {}", gateway.bootstrap()));
     assert!(plain.stderr.contains("kafka.listen_tls"), "{}", plain.stderr);
+    // Without --ca, the advice names that option, not a mirror's configuration key.
+    for line in [
+        format!("topic list -b 127.0.0.1:{kafka}"),
+        format!("topic list -b ssl://127.0.0.1:{kafka}"),
+        format!("demo -b 127.0.0.1:{kafka} --mqtt 127.0.0.1:{}", gateway.mqtt_port),
+    ] {
+        let error = run(Command::new(release_binary()).args(line.split(' '))).stderr;
+        assert!(error.contains(" --ca") && !error.contains("tls = true"), "{line}: {error}");
+    }
 }
 
 /// A file that `mosquitto_passwd` writes.
@@ -151,6 +160,12 @@ fn users_of_a_mosquitto_password_file_log_in_over_kafka() {
         wait_for(&what, soon, || kcat_logs_in(&gateway, mechanism, user, password).then_some(()));
     };
     logs_in("SCRAM-SHA-512", "ann", "s3cret");
+    let password = gateway.folder().join("password");
+    std::fs::write(&password, "s3cret").unwrap();
+    let mut list = Command::new(release_binary());
+    list.args(["topic", "list", "--user", "ann", "-b", &gateway.bootstrap()]);
+    let error = run(list.env("WEIR_PASSWORD_FILE", &password)).stderr;
+    assert!(error.contains("no SCRAM credentials yet"), "{error}");
     // One login with the password itself makes what other clients want.
     assert!(!kcat_logs_in(&gateway, "SCRAM-SHA-256", "ann", "s3cret"));
     logs_in("PLAIN", "ann", "s3cret");

@@ -1,14 +1,14 @@
-//! The newest value of every sensor, found by reading the topics from some time on. For `weir last`
-//! and the console.
+//! Finds the latest value of every sensor by reading topics from a given time onwards.
 
-use crate::cli::consume::{at_time, partitions_of};
+use super::Result;
+use super::records::{offsets_at, partitions_of};
 use crate::text::lossy;
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Instant;
-use weir_bridge::client::{Client, Error, FetchFrom, LATEST, OwnedRecord};
+use weir_bridge::client::{Client, FetchFrom, LATEST, OwnedRecord};
 use weir_core::auth::matches;
 
 #[derive(Serialize)]
@@ -38,21 +38,21 @@ pub struct Readings {
     names_bytes: usize,
     pub found: BTreeMap<String, Reading>,
     pub records: u64,
-    /// Whether sensors were left out because of the limits.
+    /// Whether any sensors were dropped because of the limits.
     pub is_full: bool,
 }
 
 impl Readings {
-    /// Reads nothing yet. `filters`: MQTT topic filters; without any, all sensors.
+    /// Prepares to read from `time`. `filters` are MQTT topic filters; none means all sensors.
     pub async fn since(
         client: &Client,
         topics: &[String],
         time: i64,
         filters: Vec<String>,
         limits: Limits,
-    ) -> Result<Readings, Error> {
+    ) -> Result<Readings> {
         let partitions = partitions_of(client, topics, None).await?;
-        let starts = at_time(client, &partitions, time).await?;
+        let starts = offsets_at(client, &partitions, time).await?;
         let from = |((topic, partition), offset)| FetchFrom { topic, partition, offset };
         Ok(Readings {
             client: client.clone(),
@@ -66,8 +66,8 @@ impl Readings {
         })
     }
 
-    /// Takes up topics that were made since, and lets go of those that are gone.
-    pub async fn follow(&mut self, topics: &[String]) -> Result<(), Error> {
+    /// Starts following new topics, and stops following deleted ones.
+    pub async fn follow(&mut self, topics: &[String]) -> Result<()> {
         let known = &self.positions;
         let partitions = partitions_of(&self.client, topics, None).await?;
         let offset = |topic: &str, partition: i32| {
@@ -83,17 +83,17 @@ impl Readings {
         Ok(())
     }
 
-    /// Reads on to where the topics end now, or until some time; says whether it came to the end.
-    /// `progress` is told how many records were read so far.
+    /// Reads up to the current end of the topics, or until the deadline, and returns whether it
+    /// reached the end. `progress` is called with the number of records read so far.
     pub async fn read(
         &mut self,
         until: Option<Instant>,
         mut progress: impl FnMut(u64),
-    ) -> Result<bool, Error> {
+    ) -> Result<bool> {
         let started = Instant::now();
         let positions = self.positions.iter();
         let partitions: Vec<_> = positions.map(|at| (at.topic.clone(), at.partition)).collect();
-        let ends = at_time(&self.client, &partitions, LATEST).await?;
+        let ends = offsets_at(&self.client, &partitions, LATEST).await?;
         let is_behind = |at: &FetchFrom| {
             ends.get(&(at.topic.clone(), at.partition)).is_some_and(|end| at.offset < *end)
         };
@@ -144,7 +144,7 @@ impl Readings {
     }
 }
 
-/// The first characters of a value as text, without converting the rest.
+/// Decodes the first characters of a value, without converting the rest.
 pub fn excerpt(value: &[u8], chars: usize) -> String {
     let head = &value[..value.len().min(chars.saturating_mul(4))];
     let mut text: String = String::from_utf8_lossy(head).chars().take(chars).collect();
@@ -152,8 +152,8 @@ pub fn excerpt(value: &[u8], chars: usize) -> String {
     text
 }
 
-/// The MQTT topic, or the key of a record that came by Kafka. Where it has none, the Kafka topic is
-/// the sensor.
+/// Returns the sensor's name: the MQTT topic, or else the record's key. The caller falls back to
+/// the Kafka topic.
 fn name_of(record: &OwnedRecord) -> Option<String> {
     let header = record.headers.iter().find(|(name, _)| name == "mqtt.topic");
     let name: &Option<Bytes> = header.map_or(&record.key, |(_, value)| value);

@@ -1,10 +1,11 @@
-//! `weir bench`: one process, one connection a broker, as fast as it goes. A quick look at a
-//! gateway; the benchmarks that compare with others stand in `tests/bench`.
+//! `weir bench`: a quick throughput test, from one process with one connection per broker. The
+//! benchmarks that compare Weir with other brokers are in `tests/bench`.
 
+use super::Outcome;
 use super::args::{Bench, BenchArgs};
-use super::connect::run;
 use super::output::{print, print_json, tell};
-use super::{Failure, Outcome};
+use crate::admin;
+use crate::admin::topics::{self, NewTopic};
 use crate::text::units::{format_bytes, format_count};
 use bytes::Bytes;
 use serde_json::json;
@@ -15,10 +16,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use weir_bridge::client::{
     Acks, Batch, Batches, Client, EARLIEST, Error as ClientError, FetchFrom, FetchLimits, LATEST,
-    NewTopic,
 };
 use weir_core::batch::Builder;
-use weir_core::error::ErrorCode;
 use weir_core::types::Offset;
 
 const PARTITIONS: i32 = 4;
@@ -30,7 +29,7 @@ pub fn command(bench: Bench) -> Outcome {
     }
 }
 
-/// How far a run is; shared by its tasks.
+/// The progress of a run, shared by its tasks.
 struct Progress {
     started: Instant,
     total: u64,
@@ -114,28 +113,19 @@ impl Progress {
     }
 }
 
-async fn partitions(client: &Client, args: &BenchArgs, create: bool) -> Result<Vec<i32>, Failure> {
-    let topic = NewTopic {
-        name: args.topic.clone(),
-        partitions: PARTITIONS,
-        replication_factor: -1,
-        configs: Vec::new(),
-    };
+async fn partitions(client: &Client, args: &BenchArgs, create: bool) -> admin::Result<Vec<i32>> {
     if create {
-        match client.create_topic(&topic).await {
-            Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-                return Err(args.target.failure(error));
-            }
-            _ => {}
-        }
+        let name = args.topic.clone();
+        let topic = NewTopic { name, partitions: Some(PARTITIONS), ..NewTopic::default() };
+        topics::create_if_missing(client, &topic).await?;
     }
-    let topic = client.topic(&args.topic).await.map_err(|error| args.target.failure(error))?;
+    let topic = topics::metadata(client, &args.topic).await?;
     Ok(topic.partitions.iter().map(|partition| partition.index).collect())
 }
 
 fn produce(args: &BenchArgs) -> Outcome {
     let client = args.target.client()?;
-    let progress = run(async {
+    let progress = args.target.run(async {
         let partitions = partitions(&client, args, true).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let batch = batch(args, now.as_millis() as i64);
@@ -164,9 +154,9 @@ fn produce(args: &BenchArgs) -> Outcome {
         }
         let all = async {
             for task in tasks {
-                task.await.map_err(|error| args.target.failure(error))?;
+                task.await?;
             }
-            Ok::<(), Failure>(())
+            Ok::<(), ClientError>(())
         };
         executor.run(all).await?;
         drop(show);
@@ -186,15 +176,14 @@ fn batch(args: &BenchArgs, now: i64) -> Bytes {
 
 fn consume(args: &BenchArgs) -> Outcome {
     let client = args.target.client()?;
-    let progress = run(async {
-        let failure = |error| args.target.failure(error);
+    let progress = args.target.run(async {
         let partitions = partitions(&client, args, false).await?;
         let at = |time| {
             let wanted = partitions.iter().map(|p| (args.topic.clone(), *p, time));
             wanted.collect::<Vec<_>>()
         };
-        let starts = client.list_offsets(&at(EARLIEST)).await.map_err(failure)?;
-        let ends = client.list_offsets(&at(LATEST)).await.map_err(failure)?;
+        let starts = client.list_offsets(&at(EARLIEST)).await?;
+        let ends = client.list_offsets(&at(LATEST)).await?;
         let there: i64 =
             starts.iter().zip(&ends).map(|(start, end)| end.offset - start.offset).sum();
         let progress = Progress::new(args.records.min(there.max(0) as u64));
@@ -207,11 +196,11 @@ fn consume(args: &BenchArgs) -> Outcome {
         let limits = FetchLimits::default();
         let read = async {
             while progress.done.get() < progress.total {
-                for fetched in client.fetch(&from, limits).await.map_err(failure)? {
+                for fetched in client.fetch(&from, limits).await? {
                     let position = from.iter_mut().find(|f| f.partition == fetched.partition);
                     let Some(position) = position else { continue };
                     for batch in Batches::new(&fetched) {
-                        match batch.map_err(failure)? {
+                        match batch? {
                             Batch::Data(header, bytes) => {
                                 let new = header.last_offset().0 + 1 - position.offset;
                                 progress.add(new.max(0) as u64, bytes.len() as u64);
@@ -225,7 +214,7 @@ fn consume(args: &BenchArgs) -> Outcome {
                     }
                 }
             }
-            Ok::<(), Failure>(())
+            Ok::<(), ClientError>(())
         };
         executor.run(read).await?;
         drop(show);

@@ -1,8 +1,9 @@
-//! How commands reach a gateway by Kafka's protocol.
+//! Connects commands to a gateway over the Kafka protocol, runs their operations, and adds advice
+//! to their errors.
 
 use super::Failure;
 use super::args::KafkaTarget;
-use super::said::{Refusal, said};
+use crate::admin;
 use crate::config::{Address, Style};
 use crate::gateway::signals::stop_signals;
 use std::pin::{Pin, pin};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use weir_bridge::client::{Bootstrap, Client, Error, ErrorKind, Settings};
 use weir_core::error::ErrorCode;
 
-/// Schemes of Kafka's listeners that speak TLS.
+/// The schemes of Kafka listeners that use TLS.
 const SECURE: [&str; 3] = ["ssl", "sasl_ssl", "tls"];
 
 impl KafkaTarget {
@@ -29,7 +30,7 @@ impl KafkaTarget {
         Ok(Client::new(settings))
     }
 
-    /// Address, TLS and login of a client with this name.
+    /// Returns the address, TLS and login settings for a client with this client id.
     pub fn settings(&self, name: &str) -> Result<Settings, Failure> {
         let texts = self.bootstrap();
         let is_secure = |text: &String| {
@@ -54,11 +55,12 @@ impl KafkaTarget {
         Ok(settings)
     }
 
-    /// Whether somebody is missing at an address that was not named here.
+    /// Returns whether an error is about an address that the cluster advertised, as opposed to one
+    /// that the user gave.
     fn is_advertised(&self, context: &str) -> bool {
         let address =
             context.strip_prefix("no connection to ").and_then(|it| it.split(": ").next());
-        // What was named may have a scheme in front, and no port.
+        // The user's address may have a scheme and may lack a port.
         let is_named = |address: &str| {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             self.bootstrap().iter().any(|named| named.ends_with(address) || named.ends_with(host))
@@ -66,57 +68,89 @@ impl KafkaTarget {
         address.is_some_and(|address| !is_named(address))
     }
 
-    /// Why something was not done, with what to do about it.
-    pub fn failure(&self, refusal: impl Into<Refusal>) -> Failure {
-        match refusal.into() {
-            Refusal::Cluster(error) => self.explained(error),
-            Refusal::Own(failure) => failure,
-        }
+    /// Runs an operation until it completes or the user interrupts it.
+    pub fn run<T>(&self, operation: impl Future<Output = admin::Result<T>>) -> Result<T, Failure> {
+        run(async { operation.await.map_err(|error| self.failure(error)) })
     }
 
-    fn explained(&self, error: Error) -> Failure {
-        let user = self.login.user();
-        let hint = match (error.kind, &user) {
-            (ErrorKind::Login, _) => {
-                // The client speaks of a mirror's settings.
-                let said = error.context.split(": see ").next().unwrap_or_default();
-                return Failure::Failed(match &user {
-                    Some(user) => format!("{said}. --user is {user}"),
-                    None => said.into(),
-                });
+    /// Converts an error, adding advice in terms of the command's options.
+    pub fn failure(&self, error: impl Into<admin::Error>) -> Failure {
+        let error = error.into();
+        let admin::Error::Kafka(kafka) = &error else { return error.into() };
+        if kafka.kind == ErrorKind::Login {
+            let message = with_options(&kafka.context);
+            return Failure::Failed(match self.login.user() {
+                // Mosquitto hashes passwords with fewer iterations than SCRAM clients accept.
+                Some(user) if message.ends_with("SCRAM") => format!(
+                    "{message}. If {user} is in a Mosquitto password file, it has no SCRAM \
+                     credentials yet: log in once over MQTT, or connect with TLS (--ca)"
+                ),
+                Some(user) if message.starts_with("login") => format!("{message} (user {user})"),
+                _ => message,
+            });
+        }
+        Failure::Failed(match self.advice(kafka) {
+            Some(advice) => format!("{error}. {advice}"),
+            None => error.to_string(),
+        })
+    }
+
+    fn advice(&self, error: &Error) -> Option<String> {
+        let context = &error.context;
+        let advice = match (error.kind, self.login.user()) {
+            (ErrorKind::Network, None) if context.ends_with("the connection was lost") => {
+                "If the gateway requires a login, use --user"
             }
-            (ErrorKind::Network, None) if error.context.ends_with("the connection was lost") => {
-                ". Does the gateway want a login? Name a user by --user".into()
+            (ErrorKind::Network, _) if context.ends_with("tls handshake eof") => {
+                "--ca enables TLS: is this the port of kafka.listen_tls?"
             }
-            (ErrorKind::Network, _) if error.context.ends_with("tls handshake eof") => {
-                ". Is that the port of kafka.listen_tls? --ca is for TLS".into()
+            (ErrorKind::Network, _) if context.contains("before the first") => {
+                "Log in with --user, or check that this is the port of kafka.listen"
             }
-            (ErrorKind::Network, _) if error.context.contains("before the first answer") => {
-                "; then name a user by --user. Or is that not the port of kafka.listen?".into()
-            }
-            (ErrorKind::Network, _) if self.is_advertised(&error.context) => {
-                ". Gateways advertise this address to clients (kafka.advertise), and this machine \
-                 cannot reach it"
-                    .into()
+            (ErrorKind::Network, _) if self.is_advertised(context) => {
+                "The gateway advertises this address to clients (kafka.advertise), but this \
+                 machine cannot reach it"
             }
             (ErrorKind::Network, _) => {
-                ". Is the gateway running? Start it by `weir`, or name another by --bootstrap"
-                    .into()
+                "Is the gateway running? Start it with `weir`, or give its address with --bootstrap"
             }
             (ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), _) => {
-                ". `weir topic list` shows what there is".into()
+                "`weir topic list` shows all topics"
             }
-            (ErrorKind::Code(code), user) if is_about_rights(code) => match user {
-                Some(user) => format!(". {user} may not do this: `weir acl add` gives rights"),
-                None => ". Log in as a user who may, by --user".into(),
-            },
-            _ => String::new(),
+            (ErrorKind::Code(code), Some(user)) if is_authorization_failure(code) => {
+                return Some(format!(
+                    "An administrator can grant {user} access with `weir acl add`"
+                ));
+            }
+            (ErrorKind::Code(code), None) if is_authorization_failure(code) => {
+                "Use --user to log in as a user who has permission"
+            }
+            _ => return None,
         };
-        Failure::Failed(format!("{}{hint}", said(&error)))
+        Some(advice.into())
     }
 }
 
-fn is_about_rights(code: ErrorCode) -> bool {
+/// Rewrites the advice in a TLS or login error. The Kafka client words it for mirrors and names
+/// their configuration keys; a command has options instead.
+pub fn with_options(message: &str) -> String {
+    if let Some((problem, _)) = message.split_once(": set tls = true") {
+        return format!("{problem}: pass the gateway's CA certificate with --ca FILE");
+    }
+    if message.ends_with("certificate and key") {
+        let problem = message.rsplit_once(": ").map_or(message, |(problem, _)| problem);
+        return format!("{problem}. Commands cannot present one: use a listener without TLS");
+    }
+    let message = message.split(": see ").next().unwrap_or_default();
+    let words = message.split(' ').map(|word| match word {
+        "ca" => "--ca",
+        "password_file" => "WEIR_PASSWORD_FILE",
+        word => word,
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn is_authorization_failure(code: ErrorCode) -> bool {
     [
         ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         ErrorCode::GROUP_AUTHORIZATION_FAILED,
@@ -126,12 +160,12 @@ fn is_about_rights(code: ErrorCode) -> bool {
     .contains(&code)
 }
 
-/// Runs a command to its end, or until it is interrupted: `None` then.
+/// Runs a command to completion. Returns `None` if it is interrupted.
 pub fn block_on<T>(command: impl Future<Output = T>) -> Result<Option<T>, Failure> {
     block_on_any(pin!(command))
 }
 
-/// Compiled once for all commands that give the same.
+/// Takes a trait object so that it is compiled once per result type, not once per command.
 fn block_on_any<T>(command: Pin<&mut dyn Future<Output = T>>) -> Result<Option<T>, Failure> {
     let (signals, forward) = stop_signals()
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
@@ -145,7 +179,27 @@ fn block_on_any<T>(command: Pin<&mut dyn Future<Output = T>>) -> Result<Option<T
     Ok(smol::block_on(smol::future::or(async { Some(command.await) }, interrupted)))
 }
 
-/// The same for a command that has nothing to clean up.
+/// Like [`block_on`], for a command that has nothing to clean up when interrupted.
 pub fn run<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     block_on(command)?.unwrap_or_else(|| Err(Failure::Failed("interrupted".into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+    use rustls::{AlertDescription, CertificateError};
+    use weir_bridge::tls::client::{ClientTls, advice};
+
+    #[test]
+    fn tls_errors_name_options_instead_of_mirror_keys() {
+        let message = |error| with_options(&advice(&error).expect("the error has advice"));
+        let untrusted = message(InvalidCertificate(CertificateError::UnknownIssuer));
+        assert!(untrusted.contains(" --ca"), "{untrusted}");
+        let required = message(AlertReceived(AlertDescription::CertificateRequired));
+        assert!(required.contains("Commands cannot") && !required.contains("key"), "{required}");
+        let tls = ClientTls { ca: Some("/nonexistent/ca.crt".into()), ..ClientTls::default() };
+        let missing = with_options(&tls.config().expect_err("the file does not exist"));
+        assert!(missing.starts_with("--ca /nonexistent/ca.crt"), "{missing}");
+    }
 }

@@ -1,27 +1,36 @@
-//! `weir consume`: prints records, as a member of a group or for oneself.
+//! `weir consume`: prints records, either as a member of a consumer group or standalone.
 
 use super::args::ConsumeArgs;
 use super::args::records::Format;
-use super::connect::{block_on, run};
+use super::connect::block_on;
 use super::output::{print_bytes, tell_folded};
-use super::records::{CSV_HEAD, Printed};
 use super::{Failure, Outcome};
-use std::collections::BTreeMap;
+use crate::admin::records::{
+    ExportFormat, Offsets, Record, offsets_at, offsets_before, partitions_of,
+};
+use crate::admin::{self, topics};
+use crate::text::lossy;
+use bytes::Bytes;
 use std::io::IsTerminal;
 use std::time::Duration;
 use weir_bridge::client::{
-    Client, Consumer, ConsumerSettings, EARLIEST, Error as ClientError, FetchFrom, LATEST,
+    Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST, OwnedRecord,
 };
-use weir_core::types::is_reserved;
 
 impl ConsumeArgs {
-    /// Whether reading ends when everything that is there has been read.
+    /// Whether the command exits once it has read the existing records.
     fn ends(&self) -> bool {
         self.exit || self.until.is_some() || self.since.is_some() && !self.follow
     }
 
-    fn format(&self) -> Format {
-        if self.target.json { Format::Json } else { self.format }
+    /// Returns `None` if only the raw values are printed.
+    fn export_format(&self) -> Option<ExportFormat> {
+        match self.format {
+            _ if self.target.json => Some(ExportFormat::Json),
+            Format::Json => Some(ExportFormat::Json),
+            Format::Csv => Some(ExportFormat::Csv),
+            Format::Value => None,
+        }
     }
 }
 
@@ -29,13 +38,11 @@ pub fn command(mut args: ConsumeArgs) -> Outcome {
     if let (Some(since), Some(until)) = (args.since, args.until)
         && until.0 <= since.0
     {
-        return Err(Failure::Usage("--until has to be later than --since".into()));
+        return Err(Failure::Usage("--until must be later than --since".into()));
     }
     let client = args.target.client()?;
     if args.topics.is_empty() {
-        let topics =
-            run(async { all_topics(&client).await.map_err(|error| args.target.failure(error)) });
-        args.topics = topics?;
+        args.topics = args.target.run(topics::names(&client))?;
         if args.topics.is_empty() {
             return Err(Failure::Failed("there are no topics yet".into()));
         }
@@ -45,37 +52,36 @@ pub fn command(mut args: ConsumeArgs) -> Outcome {
         ..ConsumerSettings::default()
     };
     settings.limits.max_wait = Duration::from_millis(500);
-    let ends = if args.ends() { run(ends(&client, &args))? } else { BTreeMap::new() };
-    if args.format() == Format::Csv {
-        print_bytes(CSV_HEAD)?;
+    let ends = if args.ends() { args.target.run(ends(&client, &args))? } else { Offsets::new() };
+    if let Some(format) = args.export_format() {
+        print_bytes(format.header())?;
     }
     let mut consumer = match &args.group {
         Some(group) => Consumer::in_group(client, group, args.topics.clone(), settings),
         None => {
-            let from = run(start(&client, &args))?;
+            let from = args.target.run(start(&client, &args))?;
             Consumer::of_partitions(client, from, settings)
         }
     };
     if !args.ends() && std::io::stdout().is_terminal() {
         let hint = match args.from_beginning || args.offset.is_some() || args.since.is_some() {
             true => "",
-            false => "; --from-beginning also shows those that exist",
+            false => ". Use --from-beginning to include existing records",
         };
-        tell_folded(&format!("waiting for records, until Ctrl-C{hint}\n"));
+        tell_folded(&format!("waiting for records; press Ctrl-C to stop{hint}\n"));
     }
     let read = read(&mut consumer, &args, &ends);
     let outcome = block_on(read)?.unwrap_or(Ok(()));
-    // A member that leaves at once saves the others the wait for its session's end.
-    let left = async { consumer.close().await.map_err(|error| args.target.failure(error)) };
-    outcome.and(run(left))
+    // Leaving the group spares the other members the wait for this one's session timeout.
+    outcome.and(args.target.run(async { Ok(consumer.close().await?) }))
 }
 
 async fn read(consumer: &mut Consumer, args: &ConsumeArgs, ends: &Offsets) -> Outcome {
     let failure = |error| args.target.failure(error);
     let mut left = args.count.unwrap_or(u64::MAX);
-    let (format, safe) = (args.format(), std::io::stdout().is_terminal());
+    let (format, is_terminal) = (args.export_format(), std::io::stdout().is_terminal());
     let mut next = Offsets::new();
-    // The first records that were not printed, where `--count` has ended a batch.
+    // The first records that were not printed, if `--count` stopped in the middle of a batch.
     let mut left_over = Offsets::new();
     loop {
         for from in consumer.positions() {
@@ -92,14 +98,17 @@ async fn read(consumer: &mut Consumer, args: &ConsumeArgs, ends: &Offsets) -> Ou
         let mut out = Vec::new();
         for batch in polled {
             let (topic, partition) = (&*batch.topic, batch.partition);
-            // What came since is for the next time.
+            // Records after `--until` are not printed.
             let end = match args.until {
                 Some(_) => ends.get(&(topic.into(), partition)).copied().unwrap_or_default(),
                 None => i64::MAX,
             };
             let mut records = batch.records.iter().filter(|record| record.offset < end);
             for record in records.by_ref().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-                Printed { topic, partition, record }.put(&mut out, format, args.key, safe);
+                match format {
+                    Some(format) => Record { topic, partition, record }.export(&mut out, format),
+                    None => put_value(&mut out, record, args.key, is_terminal),
+                }
                 left -= 1;
             }
             if let Some(record) = records.next() {
@@ -120,7 +129,7 @@ async fn read(consumer: &mut Consumer, args: &ConsumeArgs, ends: &Offsets) -> Ou
         if left == 0 {
             return Ok(());
         }
-        // A member reads its share only; when nothing comes any more, that is read.
+        // A member reads only its assigned partitions, so it checks only their ends.
         let joined = !consumer.positions().is_empty();
         if args.ends() && args.group.is_some() && nothing && joined {
             let behind = consumer.positions().iter().any(|from| {
@@ -134,93 +143,71 @@ async fn read(consumer: &mut Consumer, args: &ConsumeArgs, ends: &Offsets) -> Ou
     }
 }
 
-pub type Offsets = BTreeMap<(String, i32), i64>;
-
-/// The topics that somebody may want to read who names none.
-pub async fn all_topics(client: &Client) -> Result<Vec<String>, ClientError> {
-    let topics = client.cluster(None).await?.topics.into_iter().map(|topic| topic.name);
-    Ok(topics.filter(|name| !is_reserved(name)).collect())
-}
-
-/// The partitions of topics, or only one of each.
-pub async fn partitions_of(
-    client: &Client,
-    topics: &[String],
-    only: Option<i32>,
-) -> Result<Vec<(String, i32)>, ClientError> {
-    let mut partitions = Vec::new();
-    for name in topics {
-        let topic = client.topic(name).await?;
-        let wanted = topic.partitions.iter().map(|partition| partition.index);
-        let wanted = wanted.filter(|index| only.is_none_or(|only| only == *index));
-        partitions.extend(wanted.map(|index| (name.clone(), index)));
+fn put_value(out: &mut Vec<u8>, record: &OwnedRecord, with_key: bool, is_terminal: bool) {
+    if with_key {
+        put_raw(out, record.key.as_ref(), is_terminal);
+        out.push(b'\t');
     }
-    Ok(partitions)
+    put_raw(out, record.value.as_ref(), is_terminal);
+    out.push(b'\n');
 }
 
-/// The first offsets at or after a time, [`EARLIEST`] or [`LATEST`]; the end where nothing is that
-/// new.
-pub async fn at_time(
-    client: &Client,
-    partitions: &[(String, i32)],
-    time: i64,
-) -> Result<Offsets, ClientError> {
-    let ask = async |time| {
-        let wanted: Vec<_> = partitions.iter().map(|(t, p)| (t.clone(), *p, time)).collect();
-        let found = client.list_offsets(&wanted).await?.into_iter();
-        Ok::<Offsets, ClientError>(found.map(|f| ((f.topic, f.partition), f.offset)).collect())
+/// Appends bytes unchanged, except that a terminal gets no control characters.
+fn put_raw(out: &mut Vec<u8>, bytes: Option<&Bytes>, is_terminal: bool) {
+    let bytes = bytes.map(|bytes| &bytes[..]).unwrap_or_default();
+    if !is_terminal {
+        return out.extend_from_slice(bytes);
+    }
+    let shown = |c: char| match c {
+        '\n' | '\t' => c,
+        c if c.is_control() => '\u{fffd}',
+        c => c,
     };
-    let mut found = ask(time).await?;
-    if found.values().any(|offset| *offset < 0) {
-        let ends = ask(LATEST).await?;
-        for (partition, offset) in found.iter_mut().filter(|(_, offset)| **offset < 0) {
-            *offset = ends.get(partition).copied().unwrap_or_default();
-        }
-    }
-    Ok(found)
+    out.extend_from_slice(lossy(bytes).chars().map(shown).collect::<String>().as_bytes());
 }
 
-/// The partitions that were asked for.
-async fn partitions(client: &Client, args: &ConsumeArgs) -> Result<Vec<(String, i32)>, Failure> {
-    let partitions = partitions_of(client, &args.topics, args.partition).await;
-    let partitions = partitions.map_err(|error| args.target.failure(error))?;
+/// Returns the partitions to read.
+async fn partitions(client: &Client, args: &ConsumeArgs) -> admin::Result<Vec<(String, i32)>> {
+    let partitions = partitions_of(client, &args.topics, args.partition).await?;
     if partitions.is_empty() {
-        return Err(Failure::Failed("there is no such partition".into()));
+        return Err(admin::Error::Failed("there is no such partition".into()));
     }
     Ok(partitions)
 }
 
-/// Where reading ends: what is there now, or what came before `--until`.
-async fn ends(client: &Client, args: &ConsumeArgs) -> Result<Offsets, Failure> {
-    let partitions = partitions(client, args).await?;
+/// Returns the offsets at which to stop: the current ends, or the first records after `--until`.
+async fn ends(client: &Client, args: &ConsumeArgs) -> admin::Result<Offsets> {
     let time = args.until.map_or(LATEST, |until| until.0);
-    at_time(client, &partitions, time).await.map_err(|error| args.target.failure(error))
+    offsets_at(client, &partitions(client, args).await?, time).await
 }
 
-/// Where a reader without a group starts.
-async fn start(client: &Client, args: &ConsumeArgs) -> Result<Vec<FetchFrom>, Failure> {
+/// Returns the offsets at which a consumer without a group starts.
+async fn start(client: &Client, args: &ConsumeArgs) -> admin::Result<Vec<FetchFrom>> {
     let partitions = partitions(client, args).await?;
     let from = |((topic, partition), offset)| FetchFrom { topic, partition, offset };
-    if let Some(offset) = args.offset.filter(|offset| *offset >= 0) {
-        return Ok(partitions.into_iter().map(|partition| from((partition, offset))).collect());
-    }
-    let at = async |time| {
-        let found = at_time(client, &partitions, time).await;
-        found.map_err(|error| args.target.failure(error))
+    let at = async |time| offsets_at(client, &partitions, time).await;
+    let offsets = match (args.offset, args.since) {
+        (Some(offset @ 0..), _) => {
+            return Ok(partitions.iter().map(|it| from((it.clone(), offset))).collect());
+        }
+        (Some(back), _) => {
+            offsets_before(client, &at(LATEST).await?, back.saturating_neg()).await?
+        }
+        (None, Some(since)) => at(since.0).await?,
+        (None, None) if args.from_beginning || args.ends() => at(EARLIEST).await?,
+        (None, None) => at(LATEST).await?,
     };
-    let Some(back) = args.offset else {
-        let time = match args.since {
-            Some(since) => since.0,
-            None if args.from_beginning || args.ends() => EARLIEST,
-            None => LATEST,
-        };
-        return Ok(at(time).await?.into_iter().map(from).collect());
-    };
-    // So many before the end, as far as they are there.
-    let (mut starts, ends) = (at(EARLIEST).await?, at(LATEST).await?);
-    for (partition, start) in &mut starts {
-        let end = ends.get(partition).copied().unwrap_or(*start);
-        *start = end.saturating_add(back).max(*start);
+    Ok(offsets.into_iter().map(from).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_gets_text_only() {
+        let mut out = Vec::new();
+        put_raw(&mut out, Some(&Bytes::from_static(b"\x1b[31mred\ttab\nnext\x07")), true);
+        assert_eq!(String::from_utf8_lossy(&out), "\u{fffd}[31mred\ttab\nnext\u{fffd}");
     }
-    Ok(starts.into_iter().map(from).collect())
 }

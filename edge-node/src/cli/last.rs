@@ -1,11 +1,10 @@
-//! `weir last`: the newest value of every sensor, and which of them have fallen silent.
+//! `weir last`: shows the latest value of every sensor, or the sensors that have gone silent.
 
+use super::Outcome;
 use super::args::LastArgs;
-use super::connect::run;
-use super::consume::all_topics;
 use super::output::{Table, plain, print, print_json, tell};
-use super::{Failure, Outcome};
 use crate::admin::readings::{Limits, Reading, Readings};
+use crate::admin::{self, topics};
 use crate::text::moment::Moment;
 use crate::text::units::{format_age, format_count};
 use std::collections::BTreeMap;
@@ -13,7 +12,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 use weir_bridge::client::Client;
 
-/// Names that are remembered at most.
+/// The maximum number of sensor names held in memory, and their total size.
 const NAMES_MAX: usize = 1_000_000;
 const NAMES_BYTES_MAX: usize = 256 << 20;
 /// Characters of a value in the table.
@@ -21,7 +20,7 @@ const SHOWN_MAX: usize = 40;
 
 pub fn command(args: LastArgs) -> Outcome {
     let client = args.target.client()?;
-    let found = run(newest(&client, &args))?;
+    let found = args.target.run(newest(&client, &args))?;
     let now = Moment::now().0;
     let age = |reading: &Reading| Duration::from_millis((now - reading.timestamp).max(0) as u64);
     let is_wanted = |reading: &Reading| args.silent.is_none_or(|silent| age(reading) >= silent);
@@ -32,11 +31,11 @@ pub fn command(args: LastArgs) -> Outcome {
     }
     if found.is_empty() {
         return print(match args.silent {
-            Some(_) => "no sensor has been silent for so long\n",
+            Some(_) => "no sensor has been silent for that long\n",
             None if args.filters.is_empty() => {
-                "no records in that time; --since 7d looks further back\n"
+                "no records in that period; --since 7d looks further back\n"
             }
-            None => "no sensor matches in that time; `weir last` shows all sensors\n",
+            None => "no sensor matches in that period; `weir last` shows all sensors\n",
         });
     }
     let mut table = Table::new(&["SENSOR", "VALUE", "AGO"]);
@@ -51,28 +50,29 @@ pub fn command(args: LastArgs) -> Outcome {
     table.print()
 }
 
-async fn newest(client: &Client, args: &LastArgs) -> Result<BTreeMap<String, Reading>, Failure> {
-    let failure = |error| args.target.failure(error);
+async fn newest(client: &Client, args: &LastArgs) -> admin::Result<BTreeMap<String, Reading>> {
     let topics = match &*args.topic {
-        [] => all_topics(client).await.map_err(failure)?,
+        [] => topics::names(client).await?,
         topics => topics.to_vec(),
     };
     let (since, filters) = (args.since.0, args.filters.clone());
     // JSON has complete values. The table needs one more character to know that it cuts one off.
     let value_chars = if args.target.json { usize::MAX } else { SHOWN_MAX + 1 };
     let limits = Limits { sensors: NAMES_MAX, names_bytes: NAMES_BYTES_MAX, value_chars };
-    let readings = Readings::since(client, &topics, since, filters, limits).await;
-    let (mut readings, mut progress) = (readings.map_err(failure)?, Progress::new());
-    readings.read(None, |records| progress.say(records)).await.map_err(failure)?;
+    let mut readings = Readings::since(client, &topics, since, filters, limits).await?;
+    let mut progress = Progress::new();
+    readings.read(None, |records| progress.say(records)).await?;
     progress.end();
     if readings.is_full {
         let most = format_count(readings.found.len() as u64);
-        return Err(Failure::Failed(format!("there are more than {most} sensors: name a filter")));
+        return Err(admin::Error::Failed(format!(
+            "there are more than {most} sensors: use a filter"
+        )));
     }
     Ok(readings.found)
 }
 
-/// What a person who waits is told.
+/// A count of the records read, shown only on a terminal.
 struct Progress {
     said: Option<Instant>,
     is_shown: bool,

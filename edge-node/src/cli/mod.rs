@@ -1,51 +1,45 @@
-//! The command line: what can be said, and who does it.
+//! The command line: parses the arguments, calls an operation, and prints the result.
 
-pub mod acl;
+mod acl;
 mod acls;
-pub mod args;
+mod args;
 mod backup;
 mod bench;
-pub mod cluster;
+mod cluster;
 mod config_check;
-pub mod configs;
 mod connect;
 mod connector;
-pub mod consume;
+mod consume;
 mod demo;
 mod fleet;
-pub mod group;
-pub mod http;
+mod group;
+mod http;
 mod last;
 mod log;
 mod logger;
 mod login;
-pub mod output;
-pub mod password;
+mod output;
+mod password;
 mod produce;
-pub mod records;
 mod restore;
-pub mod said;
-pub mod status;
-pub mod topic;
-pub mod user;
-pub mod waiting;
+mod status;
+mod topic;
+mod user;
 
-pub use args::records::Format;
 pub use args::{Cli, Command, DemoArgs, HttpTarget, KafkaTarget, Login};
 
-use crate::config;
-use crate::serve;
+use crate::{admin, config, serve};
 use args::ServeArgs;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Why a command did not succeed.
+/// The reason a command failed.
 pub enum Failure {
-    /// It was tried and did not work out: exit code 1.
+    /// The command could not be carried out: exit code 1.
     Failed(String),
-    /// It was asked for wrongly: exit code 2.
+    /// The command was invalid: exit code 2.
     Usage(String),
 }
 
@@ -64,30 +58,39 @@ impl From<String> for Failure {
     }
 }
 
-/// Reads the command line; what is wrong with it ends the process.
+impl From<admin::Error> for Failure {
+    fn from(error: admin::Error) -> Failure {
+        match error {
+            admin::Error::Invalid(message) => Failure::Usage(message),
+            error => Failure::Failed(error.to_string()),
+        }
+    }
+}
+
+/// Parses the command line. Exits the process if it is invalid.
 pub fn parse() -> Cli {
-    let matches = with_numbers_below_zero(Cli::command()).get_matches();
+    let matches = with_negative_numbers(Cli::command()).get_matches();
     checked(&matches).unwrap_or_else(|error| error.exit())
 }
 
-/// What is said of a gateway that starts belongs behind `weir serve`, once there is a command.
+/// Rejects the options of `weir serve` in front of a command, where they would be ignored.
 fn checked(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     let cli = Cli::from_arg_matches(matches)?;
     let ServeArgs { config, data, set } = &cli.serve;
-    let is_said = config.is_some() || data.is_some() || !set.is_empty();
-    if cli.command.is_some() && is_said {
-        let sentence = "write --config, --data and --set behind the command\n";
+    let has_options = config.is_some() || data.is_some() || !set.is_empty();
+    if cli.command.is_some() && has_options {
+        let sentence = "--config, --data and --set must come after the command\n";
         return Err(Cli::command().error(ErrorKind::ArgumentConflict, sentence));
     }
     Ok(cli)
 }
 
-/// A number below zero is a value wherever one is wanted, and no unknown option.
-fn with_numbers_below_zero(command: clap::Command) -> clap::Command {
-    command.allow_negative_numbers(true).mut_subcommands(with_numbers_below_zero)
+/// Treats a negative number as a value, not as an unknown option, in every command.
+fn with_negative_numbers(command: clap::Command) -> clap::Command {
+    command.allow_negative_numbers(true).mut_subcommands(with_negative_numbers)
 }
 
-/// Runs a command; its exit code is 0 when done, 1 when failed, 2 when the usage was wrong.
+/// Runs a command. The exit code is 0 for success, 1 for failure and 2 for invalid usage.
 pub fn run(cli: Cli) -> ExitCode {
     let filter = std::env::var("WEIR_LOG").ok();
     let outcome = logger::start(cli.verbose, filter.as_deref())
@@ -139,14 +142,14 @@ fn serve_command(args: ServeArgs) -> Outcome {
     serve::serve(&config, again).map_err(Failure::Failed)
 }
 
-/// The configuration that these arguments and the environment make.
+/// Loads the configuration from the file, the environment and the options.
 fn configured(args: ServeArgs) -> Result<config::Config, Failure> {
     let file = args.config.or_else(|| std::env::var_os("WEIR_CONFIG").map(PathBuf::from));
     let mut flags = args.set;
     if let Some(data) = args.data {
         flags.push(format!("node.data={}", data.display()));
     }
-    // Names and values that are no UTF-8 are none of ours.
+    // A variable that is not UTF-8 cannot be one of Weir's.
     let environment = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
     config::load(file.as_deref(), environment, &flags).map_err(Failure::Usage)
@@ -158,7 +161,7 @@ mod tests {
     use super::*;
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
-        let matches = with_numbers_below_zero(Cli::command());
+        let matches = with_negative_numbers(Cli::command());
         let matches = matches.try_get_matches_from(line.split(' '))?;
         Ok(checked(&matches)?.command.unwrap())
     }
@@ -185,7 +188,7 @@ mod tests {
         assert!(error.contains("'-2'") && error.contains("--partitions"), "{error}");
     }
 
-    /// Longer lines would be broken where nobody wants them to be.
+    /// Longer lines would be wrapped in the middle of an example.
     #[test]
     fn examples_fit_a_terminal_of_80_columns() {
         fn check(command: &clap::Command) {

@@ -1,14 +1,15 @@
-//! What commands print: tables for people, JSON for programs.
+//! Prints the output of commands: tables, wrapped text, progress and JSON.
 
 use super::Failure;
 use crate::text::units::format_bytes;
-pub use crate::text::{counted, lossy};
+pub use crate::text::counted;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// A table of text: the first row is the head, columns of numbers are aligned to the right.
+/// A text table with a header row. Numeric columns are right-aligned.
 pub struct Table {
     head: Vec<&'static str>,
     rows: Vec<Vec<String>>,
@@ -65,17 +66,17 @@ impl Table {
     }
 }
 
-/// Text without what could drive a terminal.
+/// Replaces control characters, which a terminal could interpret.
 pub fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// Prints sentences and tables; at a terminal, sentences go on in the next line.
+/// Prints text, wrapping long lines if the output is a terminal.
 pub fn print_folded(text: &str) -> Result<(), Failure> {
     print(&screen().map_or_else(|| text.to_string(), |(_, columns)| folded(text, columns)))
 }
 
-/// The same for what a person is told on standard error.
+/// Like [`print_folded`], but to standard error.
 pub fn tell_folded(text: &str) {
     tell(&size(io::stderr()).map_or_else(|| text.into(), |(_, columns)| folded(text, columns)));
 }
@@ -90,7 +91,7 @@ fn size(terminal: impl AsFd) -> Option<(usize, usize)> {
     (size.ws_row > 0 && size.ws_col > 0).then_some((size.ws_row.into(), size.ws_col.into()))
 }
 
-/// Tables have two spaces between their columns, and stay as they are.
+/// Wraps lines at spaces. Table rows, recognized by two consecutive spaces, are not wrapped.
 pub fn folded(text: &str, columns: usize) -> String {
     let mut out = String::new();
     for line in text.lines() {
@@ -111,13 +112,13 @@ pub fn folded(text: &str, columns: usize) -> String {
     out
 }
 
-/// Tells a person on standard error. That it cannot be written, as on a full disk, is no failure of
-/// the command, and `eprint!` would end it with a panic.
+/// Writes a notice to standard error. A write error, such as a full disk, must not fail the
+/// command, whereas `eprint!` would panic.
 pub fn tell(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
-/// How far something is that a person waits for; nothing where nobody looks.
+/// A progress line, shown only if standard error is a terminal.
 pub struct Progress {
     what: &'static str,
     done: u64,
@@ -127,7 +128,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// `all`: how many bytes there are.
+    /// `all` is the total number of bytes.
     pub fn new(what: &'static str, all: u64) -> Progress {
         let said = io::stderr().is_terminal().then(Instant::now);
         Progress { what, done: 0, all, said, is_shown: false }
@@ -153,13 +154,13 @@ impl Drop for Progress {
     }
 }
 
-/// Prints to standard output. Whoever closed it, as `head` does, has seen enough: that ends the
-/// process and is no failure.
+/// Prints to standard output. If the reader has closed it, as `head` does, the process exits
+/// successfully.
 pub fn print(text: &str) -> Result<(), Failure> {
     print_bytes(text.as_bytes())
 }
 
-/// The same for what need not be text.
+/// Like [`print`], for arbitrary bytes.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -174,6 +175,19 @@ pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value)
         .map_err(|error| Failure::Failed(format!("cannot write JSON: {error}")))?;
     print(&format!("{text}\n"))
+}
+
+/// Reports an action on each name, as "created a" or as `{"created": ["a"]}`.
+pub fn print_done(verb: &str, names: &[String], json: bool) -> Result<(), Failure> {
+    if json {
+        return print_json(&BTreeMap::from([(verb, names)]));
+    }
+    names.iter().try_for_each(|name| print(&format!("{verb} {name}\n")))
+}
+
+/// Joins messages into text, one per line.
+pub fn lines(messages: &[String]) -> String {
+    messages.iter().map(|message| format!("{message}\n")).collect()
 }
 
 #[cfg(test)]

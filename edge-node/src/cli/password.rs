@@ -1,34 +1,32 @@
-//! Asks for passwords: on the terminal without showing them, or on standard input. They are never
-//! arguments, which every user of the machine can see.
+//! Reads passwords from the terminal, without echo, or from standard input. A password is never an
+//! argument, because every user of the machine can see those.
 
 use super::Failure;
 use super::output::tell;
+use crate::admin::users::{PASSWORD_BYTES_MAX, check_password, password_too_long};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read};
 use weir_bridge::text;
 
-/// The longest password that every listener accepts at a login.
-const BYTES_MAX: usize = 4_096;
+/// The most input that is read: enough to detect an overlong password, even in UTF-16.
+const INPUT_BYTES_MAX: usize = 4 * PASSWORD_BYTES_MAX;
 
-/// Input is read up to here, so that a password that is too long is seen to be, also in UTF-16.
-const INPUT_BYTES_MAX: usize = 4 * BYTES_MAX;
-
-/// A new password: asked for twice on a terminal, else a line of standard input.
+/// Prompts twice for a new password, or reads one line if standard input is not a terminal.
 pub fn new_password(user: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return line_of(io::stdin().lock());
     }
-    let password = ask(&format!("New password of {user}: "))?;
-    match ask("The same once more: ")? == password {
+    let password = ask(&format!("New password for {user}: "))?;
+    match ask("Repeat the password: ")? == password {
         true => Ok(password),
         false => Err(Failure::Failed("the two passwords differ; nothing was changed".into())),
     }
 }
 
-/// The password of somebody who logs in. Standard input may be something else's.
+/// Prompts for a login password on the terminal. Standard input may hold the command's data.
 pub fn password(user: &str) -> Result<String, Failure> {
-    ask(&format!("Password of {user}: "))
+    ask(&format!("Password for {user}: "))
 }
 
 fn line_of(input: impl BufRead) -> Result<String, Failure> {
@@ -36,31 +34,22 @@ fn line_of(input: impl BufRead) -> Result<String, Failure> {
     let read = input.take(INPUT_BYTES_MAX as u64).read_until(b'\n', &mut bytes);
     read.map_err(|error| format!("cannot read the password: {error}"))?;
     if bytes.len() == INPUT_BYTES_MAX {
-        return Err(too_long());
+        return Err(password_too_long().into());
     }
     let line = text::decode(&bytes).map_err(|why| format!("the password: {why}"))?;
     checked(line.trim_end_matches(['\r', '\n']))
 }
 
-pub fn checked(password: &str) -> Result<String, Failure> {
-    if password.is_empty() {
-        return Err(Failure::Failed("the password is empty".into()));
-    }
-    if password.len() > BYTES_MAX {
-        return Err(too_long());
-    }
+fn checked(password: &str) -> Result<String, Failure> {
+    check_password(password)?;
     Ok(password.into())
-}
-
-fn too_long() -> Failure {
-    Failure::Failed(format!("the password is longer than {BYTES_MAX} bytes: use a shorter one"))
 }
 
 fn ask(prompt: &str) -> Result<String, Failure> {
     let terminal = OpenOptions::new().read(true).write(true).open("/dev/tty").map_err(|_| {
         Failure::Failed(
-            "a password is needed, and there is no terminal to ask for it: name its file by \
-             WEIR_PASSWORD_FILE"
+            "a password is required, but there is no terminal to prompt on: set \
+             WEIR_PASSWORD_FILE to a file that contains it"
                 .into(),
         )
     })?;
@@ -70,8 +59,8 @@ fn ask(prompt: &str) -> Result<String, Failure> {
     checked(&typed.map_err(|error| format!("cannot read the password: {error}"))?)
 }
 
-/// What is typed until the return key. The terminal does nothing by itself meanwhile, so that
-/// Ctrl-C cannot leave it without an echo.
+/// Reads a line without echo. Signal keys are handled here instead of by the terminal, so that
+/// Ctrl-C cannot leave echo switched off.
 fn typed(mut terminal: &File) -> io::Result<String> {
     let before = tcgetattr(terminal)?;
     let mut silent = before.clone();
@@ -97,7 +86,7 @@ fn typed(mut terminal: &File) -> io::Result<String> {
     String::from_utf8(line).map_err(|_| io::Error::other("it is not UTF-8"))
 }
 
-/// Does what keys say; returns how the line ends, if it does.
+/// Applies keystrokes to the line. Returns the outcome once the line has ended.
 fn edit(line: &mut Vec<u8>, keys: &[u8]) -> Option<io::Result<()>> {
     const INTERRUPT: u8 = 0x03;
     const END: u8 = 0x04;

@@ -1,20 +1,21 @@
-//! `weir produce`: lines of standard input as records.
+//! `weir produce`: writes one record per line of standard input.
 
 use super::args::ProduceArgs;
-use super::connect::run;
-use super::output::{counted, print_json, tell};
+use super::output::{print_json, tell};
 use super::{Failure, Outcome};
-use bytes::Bytes;
+use crate::admin::topics::{self, NewTopic};
+use crate::admin::{self, records};
+use crate::text::counted;
 use serde_json::json;
 use std::io::{self, BufRead, IsTerminal};
 use std::time::{SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{Acks, Client, NewTopic};
+use weir_bridge::client::Client;
 use weir_bridge::partition_of_key;
 use weir_bridge::text::{NOT_UTF8, UTF8_MARK, utf16};
 use weir_core::batch::Builder;
 use weir_core::error::ErrorCode;
 
-/// Bytes of records that are sent as one batch; lines that are there already share one.
+/// The size at which a batch is sent. Lines that are already available share a batch.
 const BATCH_BYTES: usize = 256 << 10;
 /// The longest line, a little below the largest batch.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -22,11 +23,11 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 pub fn command(args: ProduceArgs) -> Outcome {
     let client = args.target.client()?;
     let headers = headers(&args.header)?;
-    let partitions = run(partitions(&client, &args))?;
+    let partitions = args.target.run(partitions(&client, &args.topic))?;
     if let Some(partition) = args.partition
         && !(0..partitions).contains(&partition)
     {
-        let sentence = format!("{} has the partitions 0 to {}", args.topic, partitions - 1);
+        let sentence = format!("{} has only partitions 0 to {}", args.topic, partitions - 1);
         return Err(Failure::Failed(sentence));
     }
     let mut writer = Writer {
@@ -45,7 +46,7 @@ pub fn command(args: ProduceArgs) -> Outcome {
         writer.push(args.key.as_deref(), value.as_bytes());
     } else {
         if io::stdin().is_terminal() && !args.target.json {
-            tell("each line is a record; Ctrl-D ends\n");
+            tell("type one record per line; press Ctrl-D to finish\n");
         }
         writer.lines()?;
     }
@@ -53,7 +54,7 @@ pub fn command(args: ProduceArgs) -> Outcome {
     if args.target.json {
         print_json(&json!({ "topic": args.topic, "records": writer.count }))
     } else if io::stderr().is_terminal() {
-        tell(&format!("{}, on flash\n", counted(writer.count as usize, "record")));
+        tell(&format!("{} written\n", counted(writer.count as usize, "record")));
         Ok(())
     } else {
         Ok(())
@@ -68,29 +69,19 @@ fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     texts.iter().map(pair).collect()
 }
 
-/// How many partitions the topic has; it is created if it is not there, as Kafka's clients do.
-async fn partitions(client: &Client, args: &ProduceArgs) -> Result<i32, Failure> {
-    let failure = |error| args.target.failure(error);
-    match client.topic(&args.topic).await {
-        Ok(topic) => return Ok(topic.partitions.len() as i32),
-        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {}
-        Err(error) => return Err(failure(error)),
-    }
-    let topic = NewTopic {
-        name: args.topic.clone(),
-        partitions: -1,
-        replication_factor: -1,
-        configs: Vec::new(),
-    };
-    match client.create_topic(&topic).await {
-        Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-            return Err(failure(error));
+/// Returns the number of partitions. A missing topic is created, as Kafka's own clients do.
+async fn partitions(client: &Client, name: &str) -> admin::Result<i32> {
+    let topic = match topics::metadata(client, name).await {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            let topic = NewTopic { name: name.into(), ..NewTopic::default() };
+            // The notice helps a user who mistyped the name.
+            if topics::create_if_missing(client, &topic).await? && io::stderr().is_terminal() {
+                tell(&format!("created topic {name}\n"));
+            }
+            topics::metadata(client, name).await?
         }
-        // Perhaps the name was mistyped.
-        Ok(()) if io::stderr().is_terminal() => tell(&format!("created topic {}\n", args.topic)),
-        _ => {}
-    }
-    let topic = client.topic(&args.topic).await.map_err(failure)?;
+        found => found?,
+    };
     Ok(topic.partitions.len() as i32)
 }
 
@@ -98,25 +89,24 @@ struct Writer<'a> {
     client: Client,
     args: &'a ProduceArgs,
     headers: Vec<(String, String)>,
-    /// Where the next record without a key goes.
+    /// The partition for the next record without a key.
     next: usize,
     count: u64,
-    /// Lines of standard input that were taken, and how many of them are on flash for certain.
+    /// The number of input lines read, and how many of them have been acknowledged.
     line: u64,
     lines_written: u64,
-    /// The batch of each partition that is being filled, and whether one is long enough.
+    /// The open batch of each partition, and whether any of them is full.
     open: Vec<Builder>,
     full: bool,
 }
 
 impl Writer<'_> {
-    /// Writes every line. An error says how far that came, so that nobody has to write all of it
-    /// again.
+    /// Writes every line. An error reports how far it got, so that the user can resume there.
     fn lines(&mut self) -> Outcome {
         let mut input = io::BufReader::with_capacity(64 << 10, io::stdin());
         loop {
             let taken = self.next_line(&mut input);
-            // Whoever types wants each line to arrive; whoever pipes wants batches.
+            // Typed lines are sent immediately; piped lines are batched.
             if self.full || taken != Ok(true) || input.buffer().is_empty() {
                 self.flush().map_err(|failure| self.stopped(failure))?;
             }
@@ -126,26 +116,26 @@ impl Writer<'_> {
                 Err(sentence) => {
                     let line = self.line + 1;
                     return Err(Failure::Failed(format!(
-                        "line {line} {sentence}. What stands before it is written: go on from \
-                         line {line}, as by tail -n +{line}",
+                        "line {line} {sentence}. All earlier lines were written. Resume from \
+                         line {line}, for example with tail -n +{line}",
                     )));
                 }
             }
         }
     }
 
-    /// Adds to a failure what is written and what may be.
+    /// Adds to a failure which lines were written, and which may have been.
     fn stopped(&self, failure: Failure) -> Failure {
         let Failure::Failed(sentence) = failure else { return failure };
         let written = match self.lines_written {
-            0 => "No line is known to be written".to_string(),
-            lines => format!("Lines 1 to {lines} are written"),
+            0 => "No line was acknowledged".to_string(),
+            lines => format!("Lines 1 to {lines} were written"),
         };
         let line = self.line;
-        Failure::Failed(format!("{sentence}. {written}; of those up to line {line} some may be"))
+        Failure::Failed(format!("{sentence}. {written}; others up to line {line} may be stored"))
     }
 
-    /// Takes the next line; false at the end. An error completes "line 7 ...".
+    /// Reads the next line; returns false at the end. An error completes "line 7 ...".
     fn next_line(&mut self, input: &mut impl BufRead) -> Result<bool, String> {
         let mut line = Vec::new();
         let mut limited = io::Read::take(&mut *input, LINE_BYTES_MAX as u64 + 1);
@@ -157,13 +147,13 @@ impl Writer<'_> {
             return Err("is longer than 1 MiB".into());
         }
         if line.pop_if(|last| *last == b'\n').is_some() {
-            // Files from Windows end their lines by both.
+            // Files from Windows end their lines with CR LF.
             line.pop_if(|last| *last == b'\r');
         }
         let is_first = self.line == 0;
         if is_first && utf16(&line).is_some() {
-            return Err("begins as UTF-16, which PowerShell and Notepad write: convert the input \
-                        first, as by iconv -f UTF-16 -t UTF-8"
+            return Err("is UTF-16, as written by PowerShell and Notepad: convert the input \
+                        first, for example with iconv -f UTF-16 -t UTF-8"
                 .into());
         }
         let marked = line.strip_prefix(UTF8_MARK).filter(|_| is_first);
@@ -202,20 +192,15 @@ impl Writer<'_> {
         self.full |= batch.len() >= BATCH_BYTES;
     }
 
-    /// Sends what was gathered and waits until it is on flash.
+    /// Sends the open batches and waits for their acknowledgements.
     fn flush(&mut self) -> Outcome {
         for partition in 0..self.open.len() {
             let batch = std::mem::take(&mut self.open[partition]);
             if batch.is_empty() {
                 continue;
             }
-            let bytes = Bytes::from(batch.build(None));
-            let topic = &self.args.topic;
-            let sent = async {
-                let sent = self.client.produce(topic, partition as i32, bytes, Acks::All).await;
-                sent.map_err(|error| self.args.target.failure(error))
-            };
-            run(sent)?;
+            let ProduceArgs { topic, target, .. } = self.args;
+            target.run(records::produce_batch(&self.client, topic, partition as i32, batch))?;
         }
         // Sticky: records without a key go to one partition until its batch is sent.
         self.next = (self.next + 1) % self.open.len();

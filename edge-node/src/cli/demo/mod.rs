@@ -1,11 +1,13 @@
-//! `weir demo`: simulated sensors over real MQTT connections, a consumer group of two, and the
-//! proof that every acknowledged reading was read.
+//! `weir demo`: publishes simulated readings over real MQTT connections, consumes them with a group
+//! of two, and verifies that every acknowledged reading was read.
 
 mod gateway;
 mod ledger;
 mod sensor;
 mod view;
 
+use crate::admin::groups;
+use crate::admin::topics::{self, NewTopic};
 use crate::cli::{DemoArgs, Failure, HttpTarget, KafkaTarget, Outcome};
 use gateway::{Addresses, Gateway};
 use ledger::Ledger;
@@ -15,18 +17,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use view::View;
-use weir_bridge::client::{
-    Broker, Client, Consumer, ConsumerSettings, LATEST, NewTopic, OwnedRecord,
-};
-use weir_core::error::ErrorCode;
-use weir_core::wire::group::DeleteGroupsRequest;
+use weir_bridge::client::{Client, Consumer, ConsumerSettings, LATEST, OwnedRecord};
 
 const MEMBERS: usize = 2;
 const TOPIC: &str = "sensors";
-/// How long the group may take to divide the topic, and at the end to read what is left.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The time allowed for the first partition assignment, and for reading the last records.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What sensors, members and the view share.
+/// The state shared by the sensors, the consumers and the view.
 pub struct World {
     started: Instant,
     sensors: usize,
@@ -34,12 +32,14 @@ pub struct World {
     members: Vec<Member>,
     flash: Option<Flash>,
     hint: String,
-    /// Sensors publish no more; members read what is left.
+    /// Sensors stop publishing, and members read the remaining records.
     ending: bool,
-    /// Everything is read: members leave their group.
+    /// All records are read, so members leave their group.
     leaving: bool,
-    /// Why the demo cannot go on.
+    /// The error that stopped the demo.
     failure: Option<String>,
+    /// The most recent connection error of any sensor.
+    sensor_error: Option<String>,
 }
 
 #[derive(Default)]
@@ -91,6 +91,7 @@ async fn run(
         ending: false,
         leaving: false,
         failure: None,
+        sensor_error: None,
     }));
     let mqtt = Mqtt::new(&addresses.mqtt, &addresses.login)?;
     create_topic(addresses).await?;
@@ -100,7 +101,7 @@ async fn run(
         let member = member(number, client, run.clone(), world.clone());
         members.push(executor.spawn(member));
     }
-    until(PATIENCE, &world, |world| world.members.iter().all(|m| !m.partitions.is_empty())).await?;
+    until(TIMEOUT, &world, |world| world.members.iter().all(|m| !m.partitions.is_empty())).await?;
 
     world.borrow_mut().started = Instant::now();
     let period = Duration::from_secs_f64(1.0 / args.rate.clamp(0.001, 10_000.0));
@@ -119,7 +120,7 @@ async fn run(
             view.draw(&world.borrow());
         }
     };
-    // An interrupt ends the show, and what was promised is still counted.
+    // An interrupt stops the sensors, but acknowledged readings are still verified.
     show_until_interrupted(show).await?;
     world.borrow_mut().ending = true;
     drop(flash);
@@ -129,20 +130,27 @@ async fn run(
         }
     };
     let limit = async {
-        Timer::after(PATIENCE).await;
+        Timer::after(TIMEOUT).await;
     };
     smol::future::or(finished, limit).await;
-    let read = until(PATIENCE, &world, |world| world.ledger.missing() == 0).await;
+    let read = until(TIMEOUT, &world, |world| world.ledger.missing() == 0).await;
     leave(members, addresses, &run, &world).await;
     view.end(&world.borrow(), folder.as_deref());
     read?;
-    match world.borrow().ledger.acked {
-        0 => Err(Failure::Failed("nothing was acknowledged".into())),
-        _ => Ok(()),
+    world.borrow().check_acknowledged()
+}
+
+impl World {
+    fn check_acknowledged(&self) -> Outcome {
+        match (self.ledger.acked, &self.sensor_error) {
+            (0, Some(error)) => Err(Failure::Failed(format!("nothing was acknowledged: {error}"))),
+            (0, None) => Err(Failure::Failed("nothing was acknowledged".into())),
+            _ => Ok(()),
+        }
     }
 }
 
-/// Ends the members, and the group with them, so that a gateway that goes on forgets the demo.
+/// Stops the members and deletes their group, so that it does not stay on a real gateway.
 async fn leave(
     members: Vec<Task<()>>,
     addresses: &Addresses,
@@ -173,7 +181,7 @@ async fn show_until_interrupted(show: impl Future<Output = ()>) -> Outcome {
     Ok(())
 }
 
-/// Waits for something of the world, with a limit.
+/// Waits for a condition, with a timeout.
 async fn until(
     limit: Duration,
     world: &Rc<RefCell<World>>,
@@ -199,25 +207,22 @@ async fn until(
 }
 
 impl Addresses {
+    fn target(&self) -> KafkaTarget {
+        KafkaTarget { bootstrap: Some(self.kafka.clone()), login: self.login.clone(), json: false }
+    }
+
     fn client(&self, name: &str) -> Result<Client, Failure> {
-        let (bootstrap, login) = (Some(self.kafka.clone()), self.login.clone());
-        let target = KafkaTarget { bootstrap, login, json: false };
-        Ok(Client::new(target.settings(name)?))
+        Ok(Client::new(self.target().settings(name)?))
     }
 }
 
 async fn create_topic(addresses: &Addresses) -> Outcome {
-    let topic =
-        NewTopic { name: TOPIC.into(), partitions: 4, replication_factor: -1, configs: Vec::new() };
-    match addresses.client("weir-demo")?.create_topic(&topic).await {
-        Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-            Err(Failure::Failed(error.to_string()))
-        }
-        _ => Ok(()),
-    }
+    let topic = NewTopic { name: TOPIC.into(), partitions: Some(4), ..NewTopic::default() };
+    let created = topics::create_if_missing(&addresses.client("weir-demo")?, &topic).await;
+    created.map(drop).map_err(|error| addresses.target().failure(error))
 }
 
-/// One member of the group; it has a connection of its own, as another process would.
+/// Runs one member of the group. It has its own connection, as a separate process would.
 async fn member(number: usize, client: Client, run: String, world: Rc<RefCell<World>>) {
     let mut settings = ConsumerSettings { reset_to: LATEST, ..ConsumerSettings::default() };
     settings.limits.max_wait = Duration::from_millis(250);
@@ -254,10 +259,9 @@ async fn member(number: usize, client: Client, run: String, world: Rc<RefCell<Wo
 }
 
 async fn forget_group(addresses: &Addresses, group: &str) {
-    let request = DeleteGroupsRequest { groups_names: vec![group.to_string()] };
     let Ok(client) = addresses.client("weir-demo") else { return };
-    if let Err(error) = client.request(Broker::Group(group), &request).await {
-        log::debug!("deleting group {group}: {error}");
+    if let Err(error) = groups::delete(&client, group).await {
+        log::debug!("{error}");
     }
 }
 

@@ -1,9 +1,10 @@
 //! One simulated sensor: an MQTT 3.1.1 connection that publishes readings with QoS 1.
 //!
-//! Written by hand because it needs five packets only, and because a demo that shares its codec
-//! with the gateway would show less.
+//! It has its own codec: it needs only five packet types, and a demo that shared the gateway's
+//! codec would prove less.
 
 use super::World;
+use crate::cli::connect::with_options;
 use crate::cli::{Failure, Login};
 use crate::config::{Address, Style};
 use futures_lite::{AsyncReadExt, AsyncWriteExt, FutureExt};
@@ -18,13 +19,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::client::Stream;
 
-/// Readings without an acknowledgement, beyond which a sensor waits.
+/// The maximum number of unacknowledged readings per sensor.
 const IN_FLIGHT_MAX: usize = 16;
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const CONNACK: u8 = 0x20;
 const PUBACK: u8 = 0x40;
+/// The content type of a TLS alert record (RFC 8446, 5.1).
+const TLS_ALERT: u8 = 21;
 
-/// Where sensors connect, and as whom.
+/// The address and the login that sensors use.
 #[derive(Clone)]
 pub struct Mqtt {
     address: String,
@@ -43,7 +46,7 @@ impl Mqtt {
             Failure::Usage(format!("--mqtt {text}: write it as HOST:PORT: {why}"))
         })?;
         let login = login.told(&address, tls.is_some(), "mqtt.listen_tls")?;
-        let tls = tls.map(|tls| tls.config()).transpose().map_err(Failure::Failed)?;
+        let tls = tls.map(|tls| tls.config()).transpose().map_err(|why| with_options(&why))?;
         Ok(Mqtt { address: address.to_string(), tls, login })
     }
 }
@@ -55,7 +58,7 @@ pub struct Sensor {
     pub run: String,
     pub period: Duration,
     pub world: Rc<RefCell<World>>,
-    /// What is not acknowledged yet, oldest first; sent again after a reconnect.
+    /// Unacknowledged readings, oldest first. They are resent after a reconnect.
     waiting: VecDeque<Reading>,
     next: u64,
 }
@@ -89,7 +92,7 @@ impl Sensor {
         Sensor { number, broker, run, period, world, waiting: VecDeque::new(), next: 0 }
     }
 
-    /// Publishes until the world ends, and then until everything is acknowledged.
+    /// Publishes until the demo ends, then waits for the remaining acknowledgements.
     pub async fn run(mut self) {
         let mut pause = Duration::from_millis(100);
         while !self.is_over() {
@@ -101,6 +104,7 @@ impl Sensor {
             }
             if let Err(error) = result {
                 debug!("sensor {}: {error}", self.number);
+                self.world.borrow_mut().sensor_error = Some(error.to_string());
                 Timer::after(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(2));
             }
@@ -114,13 +118,14 @@ impl Sensor {
     async fn connection(&mut self, connected: &mut bool) -> io::Result<()> {
         let (address, tls) = (&self.broker.address, self.broker.tls.clone());
         let stream = Stream::connect(address, tls, CONNECT_MAX).await;
-        let mut stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
+        let mut stream =
+            stream.map_err(|error| io::Error::other(with_options(&error.to_string())))?;
         stream.write_all(&self.connect()).await?;
         stream.flush().await?;
         let mut connack = [0; 4];
         stream.read_exact(&mut connack).await?;
-        if connack[0] != CONNACK || connack[3] != 0 {
-            return Err(io::Error::new(ErrorKind::ConnectionRefused, "the broker refuses"));
+        if let Some(message) = rejection(connack) {
+            return Err(io::Error::new(ErrorKind::ConnectionRefused, message));
         }
         *connected = true;
         self.world.borrow_mut().ledger.connected += 1;
@@ -129,7 +134,7 @@ impl Sensor {
         stream.write_all(&again).await?;
         stream.flush().await?;
 
-        // Sensors do not speak all at the same moment.
+        // Stagger the sensors, so that they do not all publish at the same time.
         let spread = self.period.mul_f64(self.number as f64 * 0.618 % 1.0);
         let mut due = Instant::now() + spread;
         let mut buffer = Vec::new();
@@ -159,7 +164,7 @@ impl Sensor {
         stream.flush().await
     }
 
-    /// The next reading as a packet; nothing when too much waits or the demo ends.
+    /// Encodes the next reading. Returns no bytes if too many are in flight or the demo is ending.
     fn reading(&mut self) -> Vec<u8> {
         let mut packet = Vec::new();
         if self.waiting.len() >= IN_FLIGHT_MAX || self.world.borrow().ending {
@@ -221,6 +226,17 @@ impl Sensor {
         body.extend_from_slice(reading.payload.as_bytes());
         out.extend(packet(0x30 | QOS_1 | u8::from(duplicate) << 3, &body));
     }
+}
+
+/// Explains a response to CONNECT, unless it accepts the connection (MQTT 3.1.1, 3.2.2.3).
+fn rejection(response: [u8; 4]) -> Option<&'static str> {
+    Some(match response {
+        [CONNACK, _, _, 0] => return None,
+        [CONNACK, _, _, 4 | 5] => "the gateway refused the MQTT login: check --user",
+        [CONNACK, ..] => "the gateway refused the MQTT connection",
+        [TLS_ALERT, ..] => "the --mqtt port uses TLS: pass the gateway's CA with --ca FILE",
+        _ => "the --mqtt address is not an MQTT listener",
+    })
 }
 
 fn string(out: &mut Vec<u8>, text: &str) {

@@ -1,0 +1,105 @@
+//! `weir acl`: manages the ACLs for Kafka resources and MQTT topics.
+
+use super::args::KafkaTarget;
+use super::args::access::{Acl as Command, Resources};
+use super::output::{Table, lines, print, print_folded, print_json, tell_folded};
+use super::{Failure, Outcome};
+use crate::admin::acls::{
+    self, Acls, Check, Removed, Row, Selection, kind, permission, principal, summary, user,
+};
+use weir_core::auth::{Acl, Operation, PLACEHOLDER, Permission, ResourceType};
+
+pub fn command(command: Command) -> Outcome {
+    match command {
+        Command::Add { who, operation, resources, deny, host, target } => {
+            let mut selection = select(&who, &operation, resources)?;
+            require_resource(&selection)?;
+            selection.permission = deny.then_some(Permission::Deny);
+            selection.host = Some(host);
+            let added = target.run(acls::add(&target.client()?, &selection))?;
+            print_changed("added", &added, &target)
+        }
+        Command::List { who, target } => list(who.as_deref(), &target),
+        Command::Remove { who, operation, resources, target } => {
+            let selection = select(&who, &operation, resources)?;
+            let removed = target.run(acls::remove(&target.client()?, &selection))?;
+            print_changed("removed", &removed.acls, &target)?;
+            tell_effects(&removed);
+            Ok(())
+        }
+        Command::Check { who, operation, resources, host, client_id, target } => {
+            let mut selection = select(&who, &[operation], resources)?;
+            require_resource(&selection)?;
+            selection.host = Some(host);
+            let check = Check { selection, client_id };
+            let verdict = target.run(acls::check(&target.client()?, &check))?;
+            if target.json { print_json(&verdict) } else { print_folded(&format!("{verdict}\n")) }
+        }
+    }
+}
+
+/// Reports which resources are open or still closed after ACLs were removed.
+pub fn tell_effects(removed: &Removed) {
+    tell_folded(&(lines(&removed.opened) + &lines(&removed.closed)));
+}
+
+fn select(user: &str, operations: &[String], resources: Resources) -> Result<Selection, Failure> {
+    let Resources { topic, mqtt, group, transactional_id, cluster, prefix } = resources;
+    let resources = acls::Resources { topic, mqtt, group, transactional_id, cluster, prefix };
+    Ok(Selection::parse(user, operations, &resources)?)
+}
+
+/// The operations check this too, but their message cannot name the options.
+fn require_resource(selection: &Selection) -> Outcome {
+    const MESSAGE: &str =
+        "name a resource with --topic, --mqtt, --group, --transactional-id or --cluster";
+    if selection.resources.is_empty() { Err(Failure::Usage(MESSAGE.into())) } else { Ok(()) }
+}
+
+fn print_changed(verb: &str, acls: &[Acl], target: &KafkaTarget) -> Outcome {
+    if target.json {
+        return print_json(&acls.iter().map(Row::new).collect::<Vec<_>>());
+    }
+    acls.iter().try_for_each(|acl| print(&format!("{verb}: {}\n", summary(acl))))
+}
+
+fn list(only: Option<&str>, target: &KafkaTarget) -> Outcome {
+    let Acls { site, file } = target.run(acls::list(&target.client()?))?;
+    let rules = file.into_iter().filter(|acl| !user(acl).is_empty());
+    let mut acls: Vec<Acl> = site.into_iter().chain(rules).collect();
+    if let Some(principal) = only.map(principal) {
+        acls.retain(|acl| acl.principal == principal);
+    }
+    if target.json {
+        return print_json(&acls.iter().map(Row::new).collect::<Vec<_>>());
+    }
+    if acls.is_empty() {
+        return print_folded("no ACLs: auth.default decides who may read and write\n");
+    }
+    let mut table = Table::new(&["USER", "RIGHT", "ON", "NAME", "FROM"]);
+    for acl in &acls {
+        let name = acl.name.clone();
+        table.row([user(acl).into(), permission(acl), kind(acl), name, acl.host.clone()]);
+    }
+    table.print()?;
+    if acls.iter().any(Acl::is_placeholder) {
+        tell_folded(&format!(
+            "\n{PLACEHOLDER} keeps a resource closed after its last permission was removed. It \
+             denies nothing that another ACL allows.\n"
+        ));
+    }
+    if let Some(acl) = acls.iter().find(|acl| shows_devices(acl)) {
+        tell_folded(&format!(
+            "\nREAD on a Kafka topic exposes every MQTT message stored in it, regardless of the \
+             ACLs for MQTT topics: {}.\n",
+            summary(acl)
+        ));
+    }
+    Ok(())
+}
+
+fn shows_devices(acl: &Acl) -> bool {
+    acl.resource == ResourceType::Topic
+        && acl.permission == Permission::Allow
+        && matches!(acl.operation, Operation::Read | Operation::All)
+}

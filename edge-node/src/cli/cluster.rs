@@ -1,0 +1,207 @@
+//! `weir cluster`: manages a site's gateways, partition leaders, replicas and quorum.
+
+use super::args::KafkaTarget;
+use super::args::cluster::{Cluster, Quorum};
+use super::connect::block_on;
+use super::output::{Table, lines, print, print_folded, print_json, tell};
+use super::{Failure, Outcome};
+use crate::admin::partitions::{self, Election, PartitionResult};
+use crate::admin::{cluster, quorum};
+use crate::text::counted;
+use std::io::{IsTerminal, stderr};
+use std::time::Duration;
+
+pub fn command(command: Cluster) -> Outcome {
+    match command {
+        Cluster::Status(target) => status(&target),
+        Cluster::Drain { node, cancel: true, target, .. } => {
+            target.run(cluster::set_draining(&target.client()?, node, false))?;
+            print_gateway(&target, "in service again", node, "")
+        }
+        Cluster::Drain { node, timeout, target, .. } => {
+            drain(node, Duration::from_secs(timeout.min(86_400)), &target)
+        }
+        Cluster::Remove { node, target } => {
+            target.run(cluster::remove_gateway(&target.client()?, node))?;
+            print_gateway(&target, "removed", node, "")
+        }
+        Cluster::Elect { partitions, unclean, target } => elect(&partitions, unclean, &target),
+        Cluster::Reassign { partitions, target, .. } if partitions.is_empty() => {
+            list_reassignments(&target)
+        }
+        Cluster::Reassign { partitions, cancel: true, target, .. } => {
+            let results =
+                target.run(partitions::cancel_reassignment(&target.client()?, &partitions))?;
+            print_results(&target, &results, "returned to the previous replicas", "reassigned")
+        }
+        Cluster::Reassign { to, .. } if to.is_empty() => Err(Failure::Usage(
+            "specify the new replicas, such as --to 1,2,3, or use --cancel".into(),
+        )),
+        Cluster::Reassign { partitions, to, target, .. } => {
+            let results = target.run(partitions::reassign(&target.client()?, &partitions, &to))?;
+            print_results(&target, &results, "being reassigned", "reassigned")
+        }
+        Cluster::Quorum(Quorum::Status(target)) => quorum_status(&target),
+        Cluster::Quorum(Quorum::Add { node, timeout, target }) => {
+            let timeout = Duration::from_secs(timeout.min(3_600));
+            let quorum = target.run(quorum::add_voter(&target.client()?, node, timeout))?;
+            print_gateway(&target, "a voter now", node, &format!("; {}", quorum.strength()))
+        }
+        Cluster::Quorum(Quorum::Remove { node, target }) => {
+            let quorum = target.run(quorum::remove_voter(&target.client()?, node))?;
+            print_gateway(&target, "no voter any more", node, &format!("; {}", quorum.strength()))
+        }
+    }
+}
+
+fn status(target: &KafkaTarget) -> Outcome {
+    let status = target.run(cluster::status(&target.client()?))?;
+    if target.json {
+        return print_json(&status);
+    }
+    print(&format!(
+        "cluster {}, controller {}; {}\n\n",
+        status.cluster_id,
+        status.quorum.leader,
+        status.quorum.strength()
+    ))?;
+    let mut table = Table::new(&[
+        "NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LAG", "REPLICAS", "LEADS", "BEHIND",
+    ]);
+    for gateway in &status.gateways {
+        let member = status.member(gateway);
+        let address = if gateway.broker { gateway.address.clone() } else { "-".into() };
+        table.row([
+            gateway.node.to_string(),
+            address,
+            gateway.rack.clone().unwrap_or_else(|| "-".into()),
+            gateway.state().into(),
+            status.role(gateway).into(),
+            member.map_or("-".into(), |member| member.lag.to_string()),
+            gateway.replicas.to_string(),
+            gateway.leads.to_string(),
+            gateway.behind.to_string(),
+        ]);
+    }
+    table.print()?;
+    match &status.warnings()[..] {
+        [] => Ok(()),
+        warnings => print(&format!("\n{}", lines(warnings))),
+    }
+}
+
+fn drain(node: i32, timeout: Duration, target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    let mut has_started = false;
+    let progress = |left: Option<usize>| {
+        has_started = true;
+        if let Some(left) = left.filter(|_| stderr().is_terminal()) {
+            tell(&format!("gateway {node} still leads {}\n", counted(left, "partition")));
+        }
+    };
+    match block_on(cluster::drain(&client, node, timeout, progress))? {
+        Some(drained) => drained.map_err(|error| target.failure(error))?,
+        None if has_started => {
+            return Err(Failure::Failed(format!(
+                "interrupted: gateway {node} keeps draining and handing over its partitions. To \
+                 stop that, run `weir cluster drain {node} --cancel`"
+            )));
+        }
+        None => return Err(Failure::Failed("interrupted".into())),
+    }
+    print_gateway(target, "drained", node, "; it leads no partitions and can be stopped")
+}
+
+fn elect(names: &[String], unclean: bool, target: &KafkaTarget) -> Outcome {
+    let election = if unclean { Election::Unclean } else { Election::Preferred };
+    let results = target.run(partitions::elect(&target.client()?, names, election))?;
+    if results.is_empty() && !target.json {
+        return print("nothing to elect: the preferred replicas are already leaders\n");
+    }
+    print_results(target, &results, "led by the preferred replica", "elected")
+}
+
+fn list_reassignments(target: &KafkaTarget) -> Outcome {
+    let moving = target.run(partitions::reassignments(&target.client()?))?;
+    if target.json {
+        return print_json(&moving);
+    }
+    if moving.is_empty() {
+        return print("no reassignments in progress\n");
+    }
+    let nodes = |nodes: &[i32]| match nodes {
+        [] => "-".to_string(),
+        nodes => nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(","),
+    };
+    let mut table = Table::new(&["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING"]);
+    for partition in &moving {
+        table.row([
+            partition.topic.clone(),
+            partition.partition.to_string(),
+            nodes(&partition.replicas),
+            nodes(&partition.adding),
+            nodes(&partition.removing),
+        ]);
+    }
+    table.print()
+}
+
+fn quorum_status(target: &KafkaTarget) -> Outcome {
+    let quorum = target.run(quorum::describe(&target.client()?))?;
+    if target.json {
+        return print_json(&quorum);
+    }
+    print_folded(&format!(
+        "{}; leader {} in epoch {}, committed up to {}\n\n",
+        quorum.strength(),
+        quorum.leader,
+        quorum.leader_epoch,
+        quorum.high_watermark
+    ))?;
+    let mut table = Table::new(&["NODE", "ROLE", "LOG END", "LAG", "HEARD", "DIRECTORY"]);
+    for member in &quorum.members {
+        let heard = member.heard_ms.map_or("-".into(), |ms| format!("{ms} ms ago"));
+        table.row([
+            member.node.to_string(),
+            quorum.role(member).to_string(),
+            if member.log_end < 0 { "-".into() } else { member.log_end.to_string() },
+            member.lag.to_string(),
+            heard,
+            member.directory.clone(),
+        ]);
+    }
+    table.print()
+}
+
+/// Reports the new state of a gateway. `state` is also the value of `done` in the JSON output, so
+/// its wording must not change.
+fn print_gateway(target: &KafkaTarget, state: &str, node: i32, details: &str) -> Outcome {
+    match target.json {
+        true => print_json(&serde_json::json!({ "node": node, "done": state })),
+        false => print_folded(&format!("gateway {node}: {state}{details}\n")),
+    }
+}
+
+/// Prints the result for each partition, and fails if any of them has an error.
+fn print_results(
+    target: &KafkaTarget,
+    results: &[PartitionResult],
+    done: &str,
+    verb: &str,
+) -> Outcome {
+    if target.json {
+        print_json(&results)?;
+    }
+    let failed = results.iter().filter(|result| result.error.is_some()).count();
+    if !target.json {
+        let succeeded = results.len() - failed;
+        if succeeded > 0 {
+            print(&format!("{} {done}\n", counted(succeeded, "partition")))?;
+        }
+        print_folded(&lines(&partitions::failures(results)))?;
+    }
+    match failed {
+        0 => Ok(()),
+        count => Err(Failure::Failed(format!("{} not {verb}", counted(count, "partition")))),
+    }
+}

@@ -1,0 +1,85 @@
+//! `weir user`: manages the users who can log in with a password on every gateway of the site.
+
+use super::Outcome;
+use super::acl::tell_effects;
+use super::args::access::User as Command;
+use super::args::{KafkaTarget, Login};
+use super::output::{Table, print, print_done, print_folded, print_json, tell_folded};
+use super::password::new_password;
+use crate::admin::users::{self, Caller, NewUser};
+use std::collections::BTreeMap;
+
+pub fn command(command: Command) -> Outcome {
+    match command {
+        Command::Add { name, administrator, target } => add(&name, administrator, &target),
+        Command::List { target } => list(&target),
+        Command::Remove { names, target } => remove(&names, &target),
+        Command::Password { name, target } => change_password(&name, &target),
+    }
+}
+
+fn add(name: &str, administrator: bool, target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    // Check the name first, so that the password is not typed in vain.
+    target.run(users::check_new(&client, name))?;
+    let password = &new_password(name)?;
+    let added = target.run(users::add(&client, &NewUser { name, password, administrator }))?;
+    if target.json {
+        return print_json(&BTreeMap::from([("added", name)]));
+    }
+    print(&format!("added {name}\n"))?;
+    if added.is_first_administrator {
+        tell_folded(&format!(
+            "{name} is the administrator, because the site had none. From now on, only \
+             administrators can change users, ACLs and settings. Log in with --user {name}\n"
+        ));
+    }
+    Ok(())
+}
+
+fn change_password(name: &str, target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    target.run(users::check_changeable(&client, name))?;
+    target.run(users::change_password(&client, name, &new_password(name)?))?;
+    if target.json {
+        return print_json(&BTreeMap::from([("changed", name)]));
+    }
+    print(&format!("changed the password of {name}\n"))
+}
+
+fn remove(names: &[String], target: &KafkaTarget) -> Outcome {
+    let client = target.client()?;
+    let caller = target.login.user().filter(|user| names.contains(user)).map(|name| {
+        let anonymous = KafkaTarget { login: Login::none(), ..target.clone() };
+        anonymous.client().map(|anonymous| Caller { name, anonymous })
+    });
+    let removed = target.run(users::remove(&client, names, caller.transpose()?))?;
+    print_done("removed", names, target.json)?;
+    match removed.acls.len() {
+        _ if target.json => {}
+        0 => {}
+        1 => print("and the ACL that named them\n")?,
+        count => print(&format!("and the {count} ACLs that named them\n"))?,
+    }
+    tell_effects(&removed);
+    Ok(())
+}
+
+fn list(target: &KafkaTarget) -> Outcome {
+    let users = target.run(users::list(&target.client()?))?;
+    if target.json {
+        return print_json(&users);
+    }
+    if users.is_empty() {
+        return print_folded(
+            "no users yet: `weir user add NAME` adds the first, who becomes the administrator\n",
+        );
+    }
+    let mut table = Table::new(&["USER", "ADMINISTRATOR", "FROM", "LOGS IN BY"]);
+    for user in users {
+        let administrator = if user.administrator { "yes" } else { "no" };
+        let ways = [&["password"], &user.mechanisms[..]].concat().join(", ");
+        table.row([user.user, administrator.into(), user.from, ways]);
+    }
+    table.print()
+}
