@@ -139,7 +139,7 @@ impl World<'_> {
         self.says(&["acknowledged commit groups are damaged: their records are lost"])?;
         self.holds(&lost)?;
         let (from, until) = ((BATCHES - 3) * BATCH_RECORDS, (BATCHES - 2) * BATCH_RECORDS);
-        self.says(&[&format!("offsets {from} to {until} are damaged: skipped")])?;
+        self.says(&[&format!("skipped damaged offsets {from} to {until}")])?;
         if lock(&self.disk).unreadable.contains(&superblock) {
             return Err(Breach::Failed("the superblock was not written again".into()));
         }

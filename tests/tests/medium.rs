@@ -178,7 +178,7 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
     let lines = [
         "the oldest records are expired early",
         "expiring the oldest records",
-        "rejecting produce;",
+        "rejecting produce requests;",
     ];
     let places = lines.map(|line| said.find(line).unwrap_or_else(|| panic!("{line}: {said}")));
     assert!(places.is_sorted(), "{said}");

@@ -271,5 +271,5 @@ fn a_log_that_is_older_than_its_data_folder_counts_as_restored() {
     station.write_offline(200..350);
     station.check(350, 1);
     assert_eq!(station.epoch_end(epoch), 100);
-    assert_eq!(station.gateway.log().matches("older than the rest of the data folder").count(), 1);
+    assert_eq!(station.gateway.log().matches("older than the rest of the data dir").count(), 1);
 }

@@ -358,7 +358,7 @@ fn a_card_of_another_cluster_is_refused_in_a_sentence_on_both_sides() {
     site.kill(3);
     site.gateway(3).reconfigure(|_| config.clone());
     site.gateway(3).launch();
-    they_say(&mut site, &[1, 2, 3], "a gateway that shall move needs an empty data folder");
+    they_say(&mut site, &[1, 2, 3], "start it with an empty data directory");
     assert!(!site.is_in_sync("t", 3), "it has joined");
     site.kill(3);
     site.wipe(3);

@@ -142,7 +142,7 @@ impl Producers {
             true if !is_open && transactions.open_count() >= PRODUCERS_PER_PARTITION_MAX => {
                 crate::limit_reached!(
                     "a partition has reached its limit of {PRODUCERS_PER_PARTITION_MAX} open \
-                     transactions: further ones wait until some end"
+                     transactions: new transactions wait until others complete"
                 );
                 Err(ErrorCode::CONCURRENT_TRANSACTIONS)
             }

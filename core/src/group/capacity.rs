@@ -104,7 +104,8 @@ impl Groups {
         }
         limit_reached!(
             "group {id:.100} is rejected: this gateway has reached its limit of {max} groups. \
-             Delete unused ones with `weir group delete`, and give each consumer a fixed group id"
+             Delete unused groups with `weir group delete`, and give each consumer a fixed group \
+             id"
         );
         let why = format!("This gateway has reached its limit of {max} groups.");
         Err((ErrorCode::GROUP_MAX_SIZE_REACHED, why))
@@ -172,9 +173,9 @@ impl OffsetsRoom {
         let bytes = bytes + if is_new_topic { TOPIC_BYTES } else { 0 };
         if count > self.count || bytes > self.bytes {
             limit_reached!(
-                "a commit of group {id:.100} is rejected: this gateway has reached its limit of \
-                 {GROUP_OFFSETS_MAX} committed offsets or {} MiB of memory for them. Delete unused \
-                 groups with `weir group delete`",
+                "an offset commit by group {id:.100} is rejected: this gateway has reached its \
+                 limit of {GROUP_OFFSETS_MAX} committed offsets or {} MiB of memory for them. \
+                 Delete unused groups with `weir group delete`",
                 self.bytes_max >> 20
             );
             return false;
@@ -233,8 +234,8 @@ pub(super) fn check_member_bytes(bytes: usize) -> Result<(), (ErrorCode, String)
         return Ok(());
     }
     limit_reached!(
-        "a group member is rejected: its subscription and metadata have {bytes} bytes, and the \
-         limit is {GROUP_MEMBER_BYTES_MAX}. Subscribe it to fewer topics"
+        "a group member is rejected: its subscription and metadata total {bytes} bytes, and the \
+         limit is {GROUP_MEMBER_BYTES_MAX}. Subscribe to fewer topics"
     );
     Err((ErrorCode::INVALID_REQUEST, "The member's metadata is too large.".into()))
 }

@@ -201,12 +201,12 @@ pub enum Part {
 impl core::fmt::Display for Damage {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let what = match self.what {
-            Part::Header => "its header",
+            Part::Header => "the slot header",
             Part::Groups => "commit groups",
-            Part::Footer => "its footer",
+            Part::Footer => "the slot footer",
             Part::Checkpoint => "a checkpoint in commit groups",
         };
-        let how = if self.unreadable { "cannot be read" } else { "is damaged" };
+        let how = if self.unreadable { "unreadable" } else { "damaged" };
         write!(f, "slot {}, byte {}: {what}", self.slot, self.at)?;
         if let Some((first, last)) = self.groups {
             write!(f, " {first} to {last}")?;
@@ -217,7 +217,7 @@ impl core::fmt::Display for Damage {
             write!(lost, "; partition {partition}, offsets {from} to {}", until - 1)?;
         }
         match (self.lost.is_empty(), self.what) {
-            (true, _) => f.write_str("; nothing that counts is lost"),
+            (true, _) => f.write_str("; no live records were lost"),
             (false, _) => write!(f, "; lost{}", &lost[1..]),
         }
     }

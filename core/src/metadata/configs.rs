@@ -76,29 +76,30 @@ pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// All topic configs, by name.
 pub static DEFINITIONS: &[Definition] = definitions! {
     "cleanup.policy" "log.cleanup.policy" Kind::ListOf(&["compact", "delete"]), "delete",
-        "delete: records expire by retention; compact: the last record of each key is kept.";
+        "delete: records expire according to retention; compact: the latest record for each key is \
+         kept.";
     "compression.gzip.level" "compression.gzip.level" Kind::Int { min: -1, max: 9 }, "-1",
-        "No effect: Weir stores batches as they come.";
+        "No effect: Weir stores batches as received.";
     "compression.lz4.level" "compression.lz4.level" Kind::Int { min: 1, max: 17 }, "9",
-        "No effect: Weir stores batches as they come.";
+        "No effect: Weir stores batches as received.";
     "compression.type" "compression.type"
         Kind::OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), "producer",
-        "Compression of the batches that compaction rewrites. Others stay as they came.";
+        "Compression of batches rewritten by compaction. Other batches are stored as received.";
     "compression.zstd.level" "compression.zstd.level" Kind::Int { min: -131_072, max: 22 }, "3",
-        "No effect: Weir stores batches as they come.";
+        "No effect: Weir stores batches as received.";
     "delete.retention.ms" "log.cleaner.delete.retention.ms" Kind::Long { min: 0 }, "86400000",
-        "How long tombstones of a compacted topic are kept.";
+        "How long a compacted topic retains tombstones.";
     "file.delete.delay.ms" "log.segment.delete.delay.ms" Kind::Long { min: 0 }, "60000",
-        "No effect: partitions have no files of their own.";
+        "No effect: partitions are not stored in separate files.";
     "flush.messages" "log.flush.interval.messages" Kind::Long { min: 1 }, LONG_MAX,
         "No effect: every record is on flash before it is acknowledged.";
     "flush.ms" "log.flush.interval.ms" Kind::Long { min: 0 }, LONG_MAX,
         "No effect: every record is on flash before it is acknowledged.";
     "follower.replication.throttled.replicas" "follower.replication.throttled.replicas"
         Kind::ListOf(&[]), "",
-        "Replicas, as partition:broker or *, that keep to their broker's throttled rate.";
+        "Replicas (partition:broker, or *) that are limited to their broker's throttled rate.";
     "index.interval.bytes" "log.index.interval.bytes" Kind::Int { min: 0, max: INT_MAX }, "4096",
-        "No effect: the flash log has an index of its own.";
+        "No effect: the flash log has its own index.";
     "leader.replication.throttled.replicas" "leader.replication.throttled.replicas"
         Kind::ListOf(&[]), "", "No effect: followers are throttled, not leaders.";
     "local.retention.bytes" "log.local.retention.bytes" Kind::Long { min: -2 }, "-2",
@@ -106,24 +107,26 @@ pub static DEFINITIONS: &[Definition] = definitions! {
     "local.retention.ms" "log.local.retention.ms" Kind::Long { min: -2 }, "-2",
         "No effect: there is no tiered storage.";
     "max.compaction.lag.ms" "log.cleaner.max.compaction.lag.ms" Kind::Long { min: 1 }, LONG_MAX,
-        "The longest time that a record of a compacted topic stays uncompacted.";
+        "The maximum time that a record in a compacted topic remains uncompacted.";
     "max.message.bytes" "message.max.bytes" Kind::Int { min: 0, max: INT_MAX }, "1048588",
-        "The largest record batch, in bytes: 4177920 (4 MiB less 16 KiB) at most.";
+        "The maximum size of a record batch in bytes, up to 4177920 (4 MiB minus 16 KiB).";
     "message.timestamp.after.max.ms" "log.message.timestamp.after.max.ms" Kind::Long { min: 0 },
-        "3600000", "How far a record may be ahead of a trusted clock.";
+        "3600000",
+        "How far a record's timestamp may be ahead of the gateway's clock, if that is trusted.";
     "message.timestamp.before.max.ms" "log.message.timestamp.before.max.ms" Kind::Long { min: 0 },
-        LONG_MAX, "How far a record may be behind a trusted clock.";
+        LONG_MAX,
+        "How far a record's timestamp may be behind the gateway's clock, if that is trusted.";
     "message.timestamp.type" "log.message.timestamp.type"
         Kind::OneOf(&["CreateTime", "LogAppendTime"]), "CreateTime",
-        "Whether records keep the producer's time or get the gateway's.";
+        "Whether records keep the producer's timestamp or get the gateway's append time.";
     "min.cleanable.dirty.ratio" "log.cleaner.min.cleanable.ratio" Kind::Ratio, "0.5",
-        "How much of a compacted topic must be superseded before it is compacted.";
+        "The minimum share of a partition that must be uncompacted before compaction runs.";
     "min.compaction.lag.ms" "log.cleaner.min.compaction.lag.ms" Kind::Long { min: 0 }, "0",
-        "The shortest time that a record of a compacted topic stays uncompacted.";
+        "The minimum time that a record in a compacted topic remains uncompacted.";
     "min.insync.replicas" "min.insync.replicas" Kind::Int { min: 1, max: INT_MAX }, "1",
-        "Gateways that must have a record on flash before acks=all is answered.";
+        "The minimum number of gateways that must store a record on flash for acks=all.";
     "preallocate" "log.preallocate" Kind::Boolean, "false",
-        "No effect: the flash log is reserved in whole.";
+        "No effect: the whole flash log is preallocated.";
     "remote.log.copy.disable" "remote.log.copy.disable" Kind::Boolean, "false",
         "No effect: there is no tiered storage.";
     "remote.log.delete.on.disable" "remote.log.delete.on.disable" Kind::Boolean, "false",
@@ -131,19 +134,19 @@ pub static DEFINITIONS: &[Definition] = definitions! {
     "remote.storage.enable" "remote.storage.enable" Kind::Boolean, "false",
         "No effect: there is no tiered storage.";
     "retention.bytes" "log.retention.bytes" Kind::Long { min: i64::MIN }, "-1",
-        "Bytes of each partition that are kept; -1: no bound but the disk budget.";
+        "The maximum bytes retained per partition. With -1, only the disk budget applies.";
     "retention.ms" "log.retention.ms" Kind::Long { min: -1 }, "604800000",
-        "How long records are kept; -1: for ever. Nothing expires while the clock is not trusted.";
+        "How long records are retained; -1 means forever. Only the gateway's running time counts.";
     "segment.bytes" "log.segment.bytes" Kind::Int { min: 1_048_576, max: INT_MAX }, "1073741824",
         "No effect: all partitions share the slots of one flash log.";
     "segment.index.bytes" "log.index.size.max.bytes" Kind::Int { min: 4, max: INT_MAX }, "10485760",
-        "No effect: the flash log has an index of its own.";
+        "No effect: the flash log has its own index.";
     "segment.jitter.ms" "log.roll.jitter.ms" Kind::Long { min: 0 }, "0",
         "No effect: all partitions share the slots of one flash log.";
     "segment.ms" "log.roll.ms" Kind::Long { min: 1 }, "604800000",
         "No effect: all partitions share the slots of one flash log.";
     "unclean.leader.election.enable" "unclean.leader.election.enable" Kind::Boolean, "false",
-        "Whether a replica that lacks acknowledged records leads when no other one is left.";
+        "Whether an out-of-sync replica may become leader as a last resort, losing records.";
 };
 
 pub fn definition(name: &str) -> Option<&'static Definition> {
@@ -180,8 +183,8 @@ pub fn check_held(name: &str, value: &str) -> Result<(), String> {
     let max = limits::MESSAGE_BYTES_MAX;
     match name == MAX_MESSAGE_BYTES && value.trim().parse::<i32>().is_ok_and(|it| it > max) {
         true => Err(format!(
-            "Invalid value {value} for configuration {name}: a gateway takes record batches of at \
-             most {max} bytes"
+            "Invalid value {value} for configuration {name}: a gateway accepts record batches of \
+             at most {max} bytes"
         )),
         false => Ok(()),
     }

@@ -62,37 +62,37 @@ macro_rules! group_configs {
 
 group_configs! {
     ASSIGNMENT_INTERVAL "0" Values::Number { min: 0, max: 15_000 },
-        "How long an assignment holds at least.";
+        "The minimum time between assignment updates.";
     HEARTBEAT_INTERVAL "5000" Values::Number { min: 100, max: 15_000 },
-        "How often members of the group send heartbeats.";
+        "The interval between heartbeats of group members.";
     SESSION_TIMEOUT "45000" Values::Number { min: 1_000, max: 1_800_000 },
-        "A member that is not heard of for so long leaves the group.";
+        "A member that sends no heartbeat for this long is removed from the group.";
     SHARE_OFFSET_RESET "latest" Values::Offset,
-        "Where a share group begins to read: earliest, latest, or by_duration:PnDTnHnMnS.";
+        "Where a share group starts reading: earliest, latest, or by_duration:PnDTnHnMnS.";
     SHARE_DELIVERIES "5" Values::Number { min: 2, max: 10 },
-        "How often a record is delivered at most before the share group gives it up.";
+        "The maximum number of delivery attempts for a record in the share group.";
     SHARE_HEARTBEAT_INTERVAL "5000" Values::Number { min: 100, max: 15_000 },
-        "How often members of the share group send heartbeats.";
+        "The interval between heartbeats of share group members.";
     SHARE_ISOLATION "read_uncommitted" Values::OneOf(&["read_committed", "read_uncommitted"]),
-        "Whether the share group gets records of aborted transactions.";
+        "Whether the share group receives records of aborted transactions.";
     SHARE_LOCKS "2000" Values::Number { min: 100, max: 4_000 },
-        "Records of a partition that members of the share group have at the same time.";
+        "The maximum number of records per partition that members can hold at a time.";
     SHARE_LOCK_DURATION "30000" Values::Number { min: 1_000, max: 3_600_000 },
-        "A record that is not acknowledged for so long is for another member.";
+        "A record that is not acknowledged within this time is released for redelivery.";
     SHARE_RENEW "true" Values::Flag,
-        "Whether members may ask for more time.";
+        "Whether members may renew their record locks.";
     SHARE_SESSION_TIMEOUT "45000" Values::Number { min: 1_000, max: 1_800_000 },
-        "A member that is not heard of for so long leaves the share group.";
+        "A member that sends no heartbeat for this long is removed from the share group.";
     STREAMS_ASSIGNMENT_INTERVAL "0" Values::Number { min: 0, max: 15_000 },
-        "How long an assignment of the streams group holds at least.";
+        "The minimum time between assignment updates of the streams group.";
     STREAMS_HEARTBEAT_INTERVAL "5000" Values::Number { min: 100, max: 15_000 },
-        "How often members of the streams group send heartbeats.";
+        "The interval between heartbeats of streams group members.";
     STREAMS_INITIAL_DELAY "200" Values::Number { min: 0, max: 60_000 },
-        "How long the first member of the streams group waits for others.";
+        "How long the first rebalance of the streams group waits for more members.";
     STREAMS_STANDBYS "0" Values::Number { min: 0, max: 2 },
-        "Copies of each task's state in other instances of the application.";
+        "The number of standby copies of each task's state on other instances.";
     STREAMS_SESSION_TIMEOUT "45000" Values::Number { min: 1_000, max: 1_800_000 },
-        "A member that is not heard of for so long leaves the streams group.";
+        "A member that sends no heartbeat for this long is removed from the streams group.";
 }
 
 /// Where a share group begins to read a partition.
@@ -159,16 +159,16 @@ impl GroupConfig {
             Values::Number { min, max } => {
                 let number = value.parse::<i32>().ok().filter(|it| (min..=max).contains(it));
                 let number = number.map(|number| number.to_string());
-                number.ok_or_else(|| format!("{name} has to be from {min} to {max}"))
+                number.ok_or_else(|| format!("{name} must be between {min} and {max}"))
             }
             Values::OneOf(values) if !values.contains(&value) => {
-                Err(format!("{name} has to be one of {}", values.join(", ")))
+                Err(format!("{name} must be one of {}", values.join(", ")))
             }
             Values::Flag if !["true", "false"].contains(&value) => {
-                Err(format!("{name} has to be true or false"))
+                Err(format!("{name} must be true or false"))
             }
             Values::Offset if Reset::parse(value).is_none() => Err(format!(
-                "{name} has to be earliest, latest, or {BY_DURATION} with an ISO 8601 duration"
+                "{name} must be earliest, latest, or {BY_DURATION} followed by an ISO 8601 duration"
             )),
             _ => Ok(value.into()),
         }
@@ -217,13 +217,14 @@ impl Plan<'_> {
         let image = self.image();
         let invalid = |why| Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
         if group.is_empty() || group.len() > TOPIC_NAME_BYTES_MAX {
-            let why =
-                format!("A group with configs has a name of 1 to {TOPIC_NAME_BYTES_MAX} bytes.");
+            let why = format!(
+                "To have configs, a group must have a name of 1 to {TOPIC_NAME_BYTES_MAX} bytes."
+            );
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
         }
         let is_new = !image.group_configs.contains_key(group);
         if is_new && image.group_configs.len() >= GROUP_CONFIGS_MAX {
-            return invalid(format!("No more than {GROUP_CONFIGS_MAX} groups have configs."));
+            return invalid(format!("At most {GROUP_CONFIGS_MAX} groups can have configs."));
         }
         let mut set = image.group_configs.get(group).cloned().unwrap_or_default();
         for (name, operation, value) in changes {
@@ -236,7 +237,7 @@ impl Plan<'_> {
                     Ok(value) => drop(set.insert(name.clone(), value)),
                     Err(why) => return invalid(why),
                 },
-                _ => return invalid(format!("{name} can be set and deleted only")),
+                _ => return invalid(format!("{name} can only be set or deleted")),
             }
         }
         let of = |name: &str| {
@@ -249,7 +250,7 @@ impl Plan<'_> {
             (STREAMS_SESSION_TIMEOUT, STREAMS_HEARTBEAT_INTERVAL),
         ] {
             if of(timeout) <= of(interval) {
-                return invalid(format!("{timeout} has to be above {interval}"));
+                return invalid(format!("{timeout} must be greater than {interval}"));
             }
         }
         let records = changes.iter().map(|(name, ..)| Record::GroupConfig {

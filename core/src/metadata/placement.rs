@@ -134,7 +134,7 @@ impl Placement {
         }
         if replicas.len() > limits::REPLICAS_MAX {
             let max = limits::REPLICAS_MAX;
-            return refuse(format!("A partition has at most {max} replicas."));
+            return refuse(format!("A partition can have at most {max} replicas."));
         }
         Ok(replicas.iter().map(|node| NodeId(*node)).collect())
     }

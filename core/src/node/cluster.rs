@@ -224,7 +224,7 @@ impl Node {
             }
             2 => {
                 response.error_code = ErrorCode::MISMATCHED_ENDPOINT_TYPE;
-                let message = "This is a broker endpoint, and no controller one.";
+                let message = "This is a broker endpoint, not a controller endpoint.";
                 response.error_message = Some(message.into());
             }
             _ => response.error_code = ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
@@ -301,7 +301,8 @@ impl Node {
                 (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
             }
             KEY_TRANSACTION if self.image.level() < TRANSACTIONS_LEVEL => {
-                let message = "Transactions need this release on all gateways of the site.";
+                let message = "Transactions require all gateways of the site to run a release that \
+                               supports them.";
                 (ErrorCode::COORDINATOR_NOT_AVAILABLE, message)
             }
             KEY_GROUP | KEY_TRANSACTION => {
@@ -314,10 +315,14 @@ impl Node {
                         ..Coordinator::default()
                     };
                 }
-                let message = "Nobody leads the partition of the internal topic just now.";
+                let message =
+                    "The coordinator's partition of the internal topic currently has no leader.";
                 (ErrorCode::COORDINATOR_NOT_AVAILABLE, message)
             }
-            _ => (ErrorCode::INVALID_REQUEST, "There are coordinators of groups and transactions."),
+            _ => (
+                ErrorCode::INVALID_REQUEST,
+                "Only group and transaction coordinators are supported.",
+            ),
         };
         let error_message = Some(message.into());
         Coordinator { key, node_id: -1, port: -1, error_code, error_message, host: String::new() }

@@ -169,8 +169,8 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
             None if operation == ConfigOperation::Delete => {}
             None => {
                 let why = format!(
-                    "{name} comes from weir.toml. For all gateways at once the defaults of topics \
-                     are altered, such as log.retention.ms."
+                    "{name} is set in weir.toml. Only topic defaults, such as log.retention.ms, \
+                     can be altered for all gateways."
                 );
                 return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
             }
@@ -183,11 +183,11 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
 fn alterable<'a>(image: &'a Image, kind: i8, name: &str) -> Result<&'a Topic, Refusal> {
     let why = match kind {
         TOPIC => return image.topic(name).ok_or_else(|| unknown_topic(name)),
-        BROKER => "Configs of brokers are altered one by one (IncrementalAlterConfigs).",
-        BROKER_LOGGER => "What a gateway logs is set at its start, by WEIR_LOG.",
-        CLIENT_METRICS => "A gateway collects no metrics of its clients.",
-        GROUP => "Configs of groups are altered one by one (IncrementalAlterConfigs).",
-        _ => "This kind of resource has no configs.",
+        BROKER => "Use IncrementalAlterConfigs to alter broker configs.",
+        BROKER_LOGGER => "Log levels are set at startup with WEIR_LOG.",
+        CLIENT_METRICS => "Client metrics are not supported.",
+        GROUP => "Use IncrementalAlterConfigs to alter group configs.",
+        _ => "This resource type has no configs.",
     };
     Err(Refusal::new(ErrorCode::INVALID_REQUEST, why))
 }

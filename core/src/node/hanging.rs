@@ -158,8 +158,8 @@ impl Node {
         });
         let Some(producer) = active else { return };
         log::warn!(
-            "{name}-{index}: aborting a hanging transaction of producer {producer_id}: no \
-             coordinator knows it, and it blocks read_committed consumers"
+            "{name}-{index}: aborting a hanging transaction of producer {producer_id}: it is \
+             unknown to all coordinators and blocks read_committed consumers"
         );
         let marker = WritableTxnMarker {
             producer_id,
@@ -168,7 +168,7 @@ impl Node {
             ..WritableTxnMarker::default()
         };
         if let Err(code) = self.write_marker(now, &marker, &name, index) {
-            log::warn!("{name}-{index}: the marker could not be written: {code:?}");
+            log::warn!("{name}-{index}: could not write the abort marker: {code:?}");
         }
     }
 

@@ -36,7 +36,7 @@ use alloc::vec::Vec;
 /// What is said of clients without a login is said so often at most.
 const SAY_EVERY: Nanos = Nanos(60_000_000_000);
 
-const MALFORMED: &str = "Authentication failed: the message of the client is malformed";
+const MALFORMED: &str = "Authentication failed: the client's message is malformed";
 const WRONG: &str = "Authentication failed: Invalid username or password";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,8 +149,8 @@ impl Node {
         }
         if awaits_login && self.logins.may_say(now, Said::NoLogin) {
             log::warn!(
-                "kafka: {} from {} is refused, as the client has not logged in: give it a user \
-                 (weir user add NAME) and set its sasl.mechanism to SCRAM-SHA-512",
+                "kafka: {} from {} is refused because the client has not logged in. Create a user \
+                 for it (weir user add NAME) and set its sasl.mechanism to SCRAM-SHA-512",
                 api.name(),
                 connection.identity.host,
             );
@@ -188,8 +188,8 @@ impl Node {
         if request.mechanism == Mechanism::Plain.name() && self.logins.may_say(now, Said::Readable)
         {
             log::warn!(
-                "kafka: {} may not log in with PLAIN, as everybody on the way could read the \
-                 password: use SCRAM-SHA-512, or kafka.listen_tls",
+                "kafka: {} may not log in with PLAIN because the password would cross the network \
+                 unencrypted. Use SCRAM-SHA-512, or connect to kafka.listen_tls",
                 connection.identity.host,
             );
         }
@@ -244,7 +244,9 @@ impl Node {
             None => {
                 let response = SaslAuthenticateResponse {
                     error_code: ErrorCode::ILLEGAL_SASL_STATE,
-                    error_message: Some("SaslAuthenticate came without a SaslHandshake.".into()),
+                    error_message: Some(
+                        "SaslAuthenticate was received without a preceding SaslHandshake.".into(),
+                    ),
                     ..Default::default()
                 };
                 self.counts.error(caller.api, response.error_code);
@@ -292,8 +294,8 @@ impl Node {
         let host = &connection.identity.host;
         if outcome.is_err() && self.logins.may_say(now, Said::Failed) {
             log::warn!(
-                "kafka: {host} could not log in as {user:?} by {}: there is no such user, or the \
-                 password is wrong; others are not named within a minute",
+                "kafka: {host} could not log in as {user:?} with {}: there is no such user, or the \
+                 password is wrong. Further failures are not logged for a minute",
                 mechanism.name()
             );
         }

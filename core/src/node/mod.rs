@@ -243,7 +243,7 @@ impl Node {
         log.set_upkeep(now, settings.upkeep);
         for (name, value) in &settings.topic_defaults {
             if let Err(why) = metadata::configs::check_held(name, value) {
-                log::warn!("[topic_defaults] of weir.toml: {why}, and takes these by default");
+                log::warn!("[topic_defaults] in weir.toml: {why}; using that limit instead");
             }
         }
         let mut rng = Rng::new(settings.seed);
@@ -395,7 +395,7 @@ impl Node {
                     self.moved(now, partition);
                 }
                 Event::WriteFailed => {
-                    log::error!("a write to the flash failed: writing the same data elsewhere");
+                    log::error!("a flash write failed: writing the same data to another location");
                 }
                 // The log has said it; readers are answered accordingly from now on.
                 Event::Damage(_) => {}
@@ -423,7 +423,8 @@ impl Node {
     /// The log takes no more writes: whoever waits for one is told by the end of its connection.
     fn on_fenced(&mut self) {
         log::error!(
-            "writes to the flash failed twice: read-only until a restart. Replace the card"
+            "flash writes failed twice: the gateway is read-only until it is restarted. Replace \
+             the card"
         );
         if self.phase != Phase::Stopping {
             self.phase = Phase::Fenced;

@@ -210,7 +210,7 @@ impl Leader<'_> {
         if is_internal(&topic.name) || topic.name == MQTT_DELIVERY && !self.is_for_devices {
             return refuse(
                 ErrorCode::INVALID_TOPIC_EXCEPTION,
-                "Internal topics are not written to.",
+                "Clients cannot write to internal topics.",
             );
         }
         if self.replaced.contains(&topic.id) {
@@ -269,7 +269,7 @@ impl Leader<'_> {
         if batch.len() > policy.max_message_bytes {
             let message = format!(
                 "The record batch size in the append to {}-{index} is {} bytes which exceeds the \
-                 maximum of {}: max.message.bytes, of which a gateway takes {} at most.",
+                 maximum of {} (max.message.bytes, which can be at most {}).",
                 topic.name,
                 batch.len(),
                 policy.max_message_bytes,
@@ -322,14 +322,20 @@ fn refused_whole(asking: Asking<'_>, request: &ProduceRequest) -> Option<ErrorCo
 fn the_batch(records: Records, version: i16) -> Result<(Header, Bytes), Refused> {
     let mut bytes = records.0.and_then(|pieces| pieces.into_iter().next()).unwrap_or_default();
     let Some(first) = batch::next_batch(&mut bytes) else {
-        return refuse(ErrorCode::INVALID_RECORD, "A partition must have one record batch.");
+        return refuse(
+            ErrorCode::INVALID_RECORD,
+            "The request must contain a record batch for each partition.",
+        );
     };
     let (header, batch) = first.map_err(refused_bytes)?;
     if !bytes.is_empty() {
-        return refuse(ErrorCode::INVALID_RECORD, "A partition must have only one record batch.");
+        return refuse(
+            ErrorCode::INVALID_RECORD,
+            "The request must contain only one record batch for each partition.",
+        );
     }
     if version < 7 && header.codec() == Some(Codec::Zstd) {
-        let message = "Produce before version 7 does not know zstd.";
+        let message = "zstd compression requires Produce version 7 or later.";
         return refuse(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message);
     }
     Ok((header, batch))
@@ -344,7 +350,7 @@ pub(super) fn refused_bytes(error: BatchError) -> Refused {
     match error {
         BatchError::OldMagic(_) => Refused {
             code: error.code(),
-            message: Some("Only record batches with magic version 2 are taken.".into()),
+            message: Some("Only record batches with magic version 2 are accepted.".into()),
             records: Vec::new(),
         },
         error => error.code().into(),
@@ -355,7 +361,7 @@ pub(super) fn refused_by_log(error: AppendError) -> Refused {
     let (code, message) = match error {
         AppendError::UnknownPartition => return ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into(),
         AppendError::TooLarge => {
-            let message = "The record batch does not fit a slot of this gateway's log \
+            let message = "The record batch is larger than a slot of this gateway's log \
                            (flash.slot_bytes; 1 or 2 MiB if flash.bytes was below 64 MiB when the \
                            log was created). Send smaller batches.";
             (ErrorCode::MESSAGE_TOO_LARGE, message)
@@ -364,9 +370,10 @@ pub(super) fn refused_by_log(error: AppendError) -> Refused {
             let message = "The disk budget of this gateway is used up, or its disk is full.";
             (ErrorCode::KAFKA_STORAGE_ERROR, message)
         }
-        AppendError::Fenced => {
-            (ErrorCode::KAFKA_STORAGE_ERROR, "The flash of this gateway takes no more writes.")
-        }
+        AppendError::Fenced => (
+            ErrorCode::KAFKA_STORAGE_ERROR,
+            "This gateway's flash storage no longer accepts writes.",
+        ),
     };
     Refused { code, message: Some(message.into()), records: Vec::new() }
 }

@@ -37,8 +37,8 @@ impl Meters {
     fn add(&mut self, now: Time, (rate, payer): (f64, Payer), amount: f64) -> u64 {
         if !self.used.contains_key(&payer) && self.used.len() >= QUOTA_PAYERS_MAX {
             crate::limit_reached!(
-                "{QUOTA_PAYERS_MAX} clients have a quota in use, which is the limit: the usage of \
-                 those that used the least is forgotten"
+                "the limit of {QUOTA_PAYERS_MAX} clients with an active quota has been reached: \
+                 usage is reset for the least active clients"
             );
             self.make_room(now);
         }

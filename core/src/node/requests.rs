@@ -53,7 +53,8 @@ impl Node {
                         Err(_) => {
                             let name = api.name();
                             log::warn!(
-                                "connection {}: closed, as {name} version {version} is malformed",
+                                "connection {}: closed because its {name} request (version \
+                                 {version}) is malformed",
                                 conn.0
                             );
                             Answered::Close
@@ -71,7 +72,10 @@ impl Node {
             },
             Ok(_) => Answered::Close,
             Err(_) => {
-                log::warn!("connection {}: closed, as its request has no valid header", conn.0);
+                log::warn!(
+                    "connection {}: closed because its request has an invalid header",
+                    conn.0
+                );
                 Answered::Close
             }
         };
@@ -206,11 +210,15 @@ fn say_unserved(conn: ConnId, header: &RequestHeader) {
     let (conn, key, version) = (conn.0, header.api_key, header.api_version);
     match wire::unserved::unserved(key) {
         Some(api) => {
-            log::warn!("connection {conn}: closed, as {} is not served: {}", api.name, api.why);
+            log::warn!(
+                "connection {conn}: closed because {} is not supported: {}",
+                api.name,
+                api.why
+            );
         }
         None => {
             log::warn!(
-                "connection {conn}: closed, as version {version} of API {key} is not served"
+                "connection {conn}: closed because version {version} of API {key} is not supported"
             );
         }
     }

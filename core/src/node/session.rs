@@ -158,7 +158,8 @@ impl Sessions {
                 None => {
                     crate::limit_reached!(
                         "this gateway has reached its limit of {} fetch sessions or {} partitions \
-                         in them: further consumers send full fetch requests, which cost more",
+                         in sessions: additional consumers must send full fetch requests, which \
+                         are less efficient",
                         limits::FETCH_SESSIONS_MAX,
                         limits::FETCH_PARTITIONS_MAX
                     );

@@ -202,8 +202,8 @@ impl Node {
         let unnamed = self.log.keep_unnamed(is_named);
         if !unnamed.is_empty() {
             log::warn!(
-                "the log has {} partitions without a topic in the metadata: keeping their records \
-                 until the disk budget runs out",
+                "the log has {} partitions that belong to no topic in the metadata: keeping their \
+                 records until the disk budget runs out",
                 unnamed.len()
             );
         }

@@ -82,7 +82,8 @@ fn create_topic(
     // Before version 4 a client cannot leave the choice to the broker.
     let chosen = topic.assignments.is_empty();
     if version < 4 && chosen && (topic.num_partitions == -1 || topic.replication_factor == -1) {
-        let message = "Defaults are for CreateTopics 4 and above.";
+        let message = "The default partition count and replication factor require CreateTopics \
+                       version 4 or later.";
         return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
     }
     let mut new = NewTopic {
@@ -171,11 +172,11 @@ fn delete_topic<'a>(
         }
         None if asked.topic_id != TopicId::NONE => {
             let unknown =
-                || Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "There is no such topic id.");
+                || Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "The topic id does not exist.");
             image.topic_by_id(asked.topic_id).ok_or_else(unknown)?
         }
         _ => {
-            let message = "A topic is named either by name or by id.";
+            let message = "Specify a topic either by name or by id.";
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
         }
     };

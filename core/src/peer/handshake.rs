@@ -196,7 +196,10 @@ impl Handshake {
         match (state, kind) {
             (_, Kind::Refusal) => {
                 let said = postcard::from_bytes::<String>(payload).unwrap_or_default();
-                Step::Refused { send: None, why: format!("the peer refuses: {}", shown(&said)) }
+                Step::Refused {
+                    send: None,
+                    why: format!("the peer refused the connection: {}", shown(&said)),
+                }
             }
             (State::Listening, Kind::Hello) => self.on_hello(payload),
             (State::Dialed { expected }, Kind::Answer) => self.on_answer(expected, payload),
@@ -217,7 +220,10 @@ impl Handshake {
             (State::Proved { peer }, Kind::Welcome) => {
                 Step::Done { send: None, peer, purpose: self.purpose }
             }
-            _ => Step::Refused { send: None, why: "the peer does not speak this protocol".into() },
+            _ => Step::Refused {
+                send: None,
+                why: "the peer does not use the Weir peer protocol".into(),
+            },
         }
     }
 
@@ -275,7 +281,7 @@ impl Handshake {
             self.me.node.0,
             peer.node.0,
             match self.channel {
-                Some(_) => ". If it is the same, somebody between them reads along",
+                Some(_) => ". If the secrets are the same, the connection is being intercepted",
                 None => "",
             }
         );
@@ -283,7 +289,7 @@ impl Handshake {
     }
 
     fn malformed(&self, what: &str) -> Step {
-        self.refuse(format!("the {what} is malformed, or of a version before 1"))
+        self.refuse(format!("the {what} is malformed or uses a protocol version below 1"))
     }
 
     fn refuse(&self, why: String) -> Step {
@@ -296,43 +302,43 @@ impl Handshake {
         let (me, peer_node) = (&self.me, peer.node.0);
         if peer.version < me.version_min || me.version < peer.version_min {
             return Err(format!(
-                "gateway {peer_node} speaks versions {} to {} of the peer protocol and gateway {} \
-                 {} to {}: upgrade the older one",
+                "gateway {peer_node} speaks versions {} to {} of the peer protocol, but gateway {} \
+                 speaks {} to {}: upgrade the older gateway",
                 peer.version_min, peer.version, me.node.0, me.version_min, me.version
             ));
         }
         if self.channel.is_none() && me.version.min(peer.version) >= TLS_VERSION {
             return Err(format!(
-                "gateways {} and {peer_node} both know TLS and were connected without: something \
-                 between them prevents it",
+                "gateways {} and {peer_node} both support TLS but connected without it: something \
+                 on the network between them is blocking TLS",
                 me.node.0
             ));
         }
         if peer.node == me.node {
-            return Err(format!("two gateways have node.id {peer_node}: give one another id"));
+            return Err(format!("two gateways have node.id {peer_node}: change one of them"));
         }
         let other = |(node, directory): &(NodeId, [u8; 16])| {
             *node == peer.node && *directory != peer.directory
         };
         if self.connected.iter().any(other) {
             return Err(format!(
-                "two gateways have node.id {peer_node}: one is connected to gateway {} already, \
-                 give the other another id",
+                "two gateways have node.id {peer_node}: one is already connected to gateway {}. \
+                 Give the other a different id",
                 me.node.0
             ));
         }
         if let Some(expected) = expected.filter(|expected| *expected != peer.node) {
             return Err(format!(
-                "gateway {peer_node} answers where cluster.voters of gateway {} names {}: correct \
-                 the list or node.id",
+                "found gateway {peer_node} at the address that cluster.voters on gateway {} lists \
+                 for gateway {}: correct the list or node.id",
                 me.node.0, expected.0
             ));
         }
         match (me.cluster, peer.cluster) {
             (Some(mine), Some(theirs)) if mine != theirs => {
                 return Err(format!(
-                    "gateway {} is of cluster {} and gateway {peer_node} of {}: a gateway that \
-                     shall move needs an empty data folder",
+                    "gateway {} belongs to cluster {}, but gateway {peer_node} belongs to {}: to \
+                     move a gateway to another cluster, start it with an empty data directory",
                     me.node.0,
                     hex(&mine),
                     hex(&theirs)
@@ -340,7 +346,7 @@ impl Handshake {
             }
             (None, None) if me.voters != peer.voters => {
                 return Err(format!(
-                    "before the cluster is formed all gateways must have the same cluster.voters: \
+                    "all gateways must have the same cluster.voters until the cluster has formed: \
                      gateway {} has {} and gateway {peer_node} has {}",
                     me.node.0,
                     listed(&me.voters),
@@ -353,7 +359,7 @@ impl Handshake {
             && mine.abs_diff(theirs) > CLOCKS_APART_MS_MAX
         {
             return Err(format!(
-                "the clocks of gateways {} and {peer_node} are {} days apart: set the wrong one",
+                "the clocks of gateways {} and {peer_node} are {} days apart: fix the wrong clock",
                 me.node.0,
                 mine.abs_diff(theirs) / 86_400_000
             ));

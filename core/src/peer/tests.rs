@@ -128,7 +128,7 @@ fn a_gateway_in_the_middle_is_refused_though_both_sides_know_the_secret() {
     let ends = shake_over(channels, Purpose::Peers, [SECRET; 2], hello(1), hello(2));
     for side in [ends.0, ends.1] {
         let Step::Refused { why, .. } = side else { panic!("{side:?}") };
-        assert!(why.contains("somebody between them reads along"), "{why}");
+        assert!(why.contains("the connection is being intercepted"), "{why}");
     }
 }
 
@@ -143,7 +143,7 @@ fn only_an_older_release_is_taken_without_tls() {
         panic!("they took each other");
     };
     for why in [dialer, listener] {
-        assert!(why.contains("both know TLS and were connected without"), "{why}");
+        assert!(why.contains("both support TLS but connected without it"), "{why}");
     }
 }
 
@@ -159,16 +159,17 @@ fn both_sides_know_what_a_connection_is_for() {
 #[test]
 fn whoever_does_not_belong_here_is_refused_with_a_sentence_on_both_sides() {
     both_say(hello(2), hello(2), "two gateways have node.id 2");
-    both_say(hello(1), hello(3), "gateway 3 answers where cluster.voters");
+    both_say(hello(1), hello(3), "found gateway 3 at the address that cluster.voters");
     let newer = Hello { version: VERSION + 2, version_min: VERSION + 1, ..hello(2) };
     let speaks = alloc::format!("speaks versions {} to {}", VERSION + 1, VERSION + 2);
     both_say(hello(1), newer, &speaks);
     let older = Hello { version: 1, ..hello(1) };
     let raised = Hello { version_min: 2, ..hello(2) };
-    let both = alloc::format!("2 to {VERSION} of the peer protocol and gateway 1 1 to 1: upgrade");
+    let both =
+        alloc::format!("2 to {VERSION} of the peer protocol, but gateway 1 speaks 1 to 1: upgrade");
     both_say(older, raised, &both);
     let formed = |node, cluster| Hello { cluster: Some(cluster), ..hello(node) };
-    both_say(formed(1, [1; 16]), formed(2, [2; 16]), "is of cluster");
+    both_say(formed(1, [1; 16]), formed(2, [2; 16]), "belongs to cluster");
     let alone = Hello { voters: Vec::from([(NodeId(2), "gw2:9093".into())]), ..hello(2) };
     both_say(hello(1), alone.clone(), "gateway 2 has 2@gw2:9093");
     let at = |node, clock_ms| Hello { clock_ms: Some(clock_ms), ..hello(node) };
@@ -202,7 +203,7 @@ fn of_two_gateways_with_one_id_the_second_stays_outside() {
     };
     for why in [dialer, listener] {
         assert!(
-            why.contains("two gateways have node.id 1: one is connected to gateway 2"),
+            why.contains("two gateways have node.id 1: one is already connected to gateway 2"),
             "{why}"
         );
     }

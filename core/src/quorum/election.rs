@@ -69,7 +69,7 @@ impl Quorum {
             && !self.lacks_entries()
             && last.rank() >= self.last_position().rank()
             && self.may_be_elected(from, last);
-        log::trace!("node {} of term {term} asks for votes: {granted}", from.0);
+        log::trace!("node {} requests a vote in term {term}: {granted}", from.0);
         let body = Body::PreVoteReply { round, term: self.term(), granted };
         self.send(from, self.me.directory.into(), body);
     }
@@ -125,7 +125,7 @@ impl Quorum {
             now.plus_ms(if alone { settings.election_max_ms } else { settings.heartbeat_ms });
         if !self.hears_a_majority(now, self.settings.election_max_ms) {
             let term = self.term();
-            log::warn!("no majority of voters reachable: giving up leadership of term {term}");
+            log::warn!("cannot reach a majority of voters: resigning as leader of term {term}");
             return self.step_down(now);
         }
         self.raft.heartbeat();

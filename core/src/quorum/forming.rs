@@ -63,28 +63,29 @@ impl fmt::Display for Obstacle {
         };
         match self {
             Obstacle::Missing(nodes) => {
-                f.write_str("a new cluster begins when all its voters are heard; missing:")?;
+                f.write_str("a new cluster forms once all its voters are connected; missing:")?;
                 list(f, nodes)
             }
             Obstacle::ListsDiffer(nodes) => {
-                f.write_str("other voters than here are configured on:")?;
+                f.write_str("the voter list is different on these nodes:")?;
                 list(f, nodes)
             }
             Obstacle::TwoFounders(one, other) => write!(
                 f,
-                "nodes {} and {} both have metadata of their own: clear the data folder of one",
+                "nodes {} and {} both have existing metadata: clear the data directory of one of \
+                 them",
                 one.0, other.0
             ),
             Obstacle::SameStore => f.write_str(
-                "two nodes have the same store, copied from one to the other: clear one",
+                "two nodes have copies of the same store: clear the data directory of one of them",
             ),
             Obstacle::NotMember(cluster) => write!(
                 f,
-                "cluster {cluster:?} does not know the store of this node: add it, if it is new or \
-                 was cleared"
+                "this node's store is not a member of cluster {cluster:?}: if the node is new or \
+                 was cleared, add it to the cluster"
             ),
-            Obstacle::NotVoter => f.write_str("this node is not among the voters: add it"),
-            Obstacle::Agreeing => f.write_str("the voters are agreeing on the new cluster"),
+            Obstacle::NotVoter => f.write_str("this node is not in the voter list: add it"),
+            Obstacle::Agreeing => f.write_str("the voters are forming the new cluster"),
         }
     }
 }

@@ -256,7 +256,7 @@ impl Quorum {
             return;
         }
         if !message.body.is_sound() {
-            log::warn!("gateway {} sent a quorum message that exceeds a limit: ignored", from.0);
+            log::warn!("ignoring a quorum message from gateway {} that exceeds a limit", from.0);
             return;
         }
         let Message { mark, body } = message;
@@ -268,7 +268,7 @@ impl Quorum {
             // it learns that there is another.
             _ if self.formation.is_none() => self.say_hello(from),
             _ if !self.is_meant(from, mark, &body) => {
-                log::debug!("a quorum message of node {} is for another store", from.0);
+                log::debug!("a quorum message from node {} is addressed to another store", from.0);
             }
             Body::PreVote { round, term, last } => self.on_pre_vote(now, from, round, term, last),
             Body::PreVoteReply { round, term, granted } => {
@@ -389,7 +389,7 @@ impl Quorum {
     /// There is a cluster, and this node is in it from now on.
     fn form(&mut self, now: Time, formation: Formation) {
         if formation.voters.len() > 1 {
-            log::info!("the cluster {:?} has formed", formation.cluster);
+            log::info!("cluster {:?} has formed", formation.cluster);
         }
         self.journal.found(formation.members());
         let election_state = ElectionState { term: 0, vote: None, formation };

@@ -157,8 +157,8 @@ impl Quorum {
         if short_since.is_some_and(|since| since.plus_ms(self.settings.election_max_ms) <= now) {
             // The algorithm sends nothing again that was confirmed in its term.
             log::error!(
-                "node {} had confirmed metadata up to {confirmed} and has {}: its storage loses \
-                 what it says it has flushed. It gets that from the next leader",
+                "node {} had confirmed metadata up to {confirmed} but now has only {}: its storage \
+                 loses flushed data. It will get the missing entries from the next leader",
                 from.0,
                 last.index
             );

@@ -232,13 +232,15 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Error::ElectionStateMissing => {
-                "the metadata log has entries of a quorum but its vote is lost"
+                "the metadata log contains quorum entries, but the election state is missing"
             }
-            Error::EntriesMissing => "entries of the metadata log are missing in the store",
-            Error::CommittedDiffers => "the leader's metadata log differs from what is committed",
+            Error::EntriesMissing => "metadata log entries are missing from the store",
+            Error::CommittedDiffers => {
+                "the leader's metadata log differs from the committed entries"
+            }
             Error::SnapshotDiffers => "the leader's metadata log differs from the snapshot",
         })?;
-        f.write_str("; remove this voter, clear its data folder, and add it again")
+        f.write_str("; remove this voter, clear its data directory, and add it again")
     }
 }
 

@@ -241,8 +241,8 @@ impl Follower {
         }
         if to < self.high_watermark {
             log::error!(
-                "a partition is truncated to {to}, below its high watermark {}: the storage of \
-                 another replica has lost what it had confirmed",
+                "a partition was truncated to offset {to}, below its high watermark {}: the \
+                 storage of another replica has lost records that it had confirmed",
                 self.high_watermark
             );
             self.high_watermark = to;

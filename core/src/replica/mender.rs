@@ -215,12 +215,14 @@ pub enum Unfit {
 impl core::fmt::Display for Unfit {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Unfit::Covers(until) => write!(f, "it claims to end at {until}"),
+            Unfit::Covers(until) => write!(f, "the range claims to end at {until}"),
             Unfit::Malformed(error) => write!(f, "a batch is malformed: {error:?}"),
-            Unfit::Misplaced(base, end) => write!(f, "a batch from {base} to {end} is misplaced"),
-            Unfit::Large(bytes) => write!(f, "a batch has {bytes} bytes"),
+            Unfit::Misplaced(base, end) => {
+                write!(f, "the batch from {base} to {end} is out of order or out of range")
+            }
+            Unfit::Large(bytes) => write!(f, "a batch of {bytes} bytes is too large"),
             Unfit::Epoch(base, epoch) => {
-                write!(f, "the batch at {base} is of leader epoch {}", epoch.0)
+                write!(f, "the batch at {base} has an unexpected leader epoch, {}", epoch.0)
             }
         }
     }

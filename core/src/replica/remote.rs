@@ -95,8 +95,8 @@ impl Remote {
             self.owes = None;
         } else if self.owes.is_none() {
             log::error!(
-                "gateway {} had confirmed records up to {owed} and has {durable}: its storage \
-                 loses what it says it has flushed",
+                "gateway {} had confirmed records up to {owed} but now has only {durable}: its \
+                 storage loses flushed data",
                 self.node.0
             );
             self.lies += 1;

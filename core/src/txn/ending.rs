@@ -196,8 +196,13 @@ impl Transactions {
             return;
         }
         match (one.predates_restore(), one.timeout_ms) {
-            (true, _) => log::info!("transactional id {id:?}: aborted, as it was open in a backup"),
-            (false, ms) => log::info!("transactional id {id:?}: transaction aborted after {ms} ms"),
+            (true, _) => log::info!(
+                "transactional id {id:?}: aborted a transaction that was open in the restored \
+                 backup"
+            ),
+            (false, ms) => log::info!(
+                "transactional id {id:?}: transaction timed out after {ms} ms and was aborted"
+            ),
         }
         one.set_due(Some(now.plus_ms(MARK_AGAIN_MS)));
         let aborted = one.aborted(one.producer(), self.clock.wall_ms(now));

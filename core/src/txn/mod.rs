@@ -171,8 +171,9 @@ impl Transactions {
         if self.limit_said.is_none_or(|said| now >= said.plus_ms(SAY_EVERY_MS)) {
             self.limit_said = Some(now);
             log::warn!(
-                "transactional id {id:?}: refused, as this gateway has {TRANSACTIONAL_IDS_MAX}. \
-                 Unused ones are removed after a week; give a producer the same id at each start"
+                "transactional id {id:?} is refused: this gateway has reached its limit of \
+                 {TRANSACTIONAL_IDS_MAX} ids. Unused ids expire after a week. Give each producer a \
+                 fixed transactional.id"
             );
         }
     }

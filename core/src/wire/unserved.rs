@@ -13,7 +13,7 @@ pub struct Unserved {
 }
 
 const TOKENS: &str = "delegation tokens are not supported";
-const SHARE_STATE: &str = "coordinators of share groups keep their offsets themselves";
+const SHARE_STATE: &str = "group coordinators manage the state of share groups internally";
 
 macro_rules! unserved {
     ($($key:literal $name:ident $why:expr;)*) => {

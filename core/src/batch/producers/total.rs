@@ -27,9 +27,10 @@ impl Producers {
                 cap -= cap.div_ceil(10);
             }
             limit_reached!(
-                "this gateway has reached its limit of {max} idempotent producers, counted in each \
-                 partition, and keeps the {cap} most recent of each. A retry by an older one may \
-                 be stored twice. Reuse producers instead of starting new ones"
+                "this gateway has reached its limit of {max} idempotent producers (counted per \
+                 partition) and keeps only the {cap} most recent in each partition. Retries by \
+                 older producers may create duplicates. Reuse producers instead of starting new \
+                 ones"
             );
             all.iter_mut().for_each(|one| one.keep_newest(cap));
         }

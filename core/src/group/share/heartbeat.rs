@@ -91,7 +91,9 @@ impl Groups {
             true => Ok(()),
             false => {
                 let known = member.epoch;
-                let why = format!("Member {id} has epoch {known}, and its heartbeat {epoch}.");
+                let why = format!(
+                    "Member {id} is at epoch {known}, but its heartbeat has epoch {epoch}."
+                );
                 Err((ErrorCode::FENCED_MEMBER_EPOCH, why))
             }
         }

@@ -120,7 +120,7 @@ impl Groups {
         if !has_room {
             crate::limit_reached!(
                 "share groups have reached their limit of {SHARE_BATCHES_MAX} batches of delivery \
-                 state: acknowledged records may be delivered again after a change of leader"
+                 state: acknowledged records may be redelivered after a leader change"
             );
         }
         let state_batches = if has_room { asked.state_batches } else { Vec::new() };

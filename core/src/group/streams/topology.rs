@@ -94,7 +94,9 @@ impl<'a> PartitionCounts<'a> {
             for group in &subtopology.copartition_groups {
                 let external = members(&group.source_topics, external);
                 let internal = members(&group.repartition_source_topics, internal);
-                let unknown = || invalid("A copartition group names a topic that is not there.");
+                let unknown = || {
+                    invalid("A copartition group refers to a topic that is not in its subtopology.")
+                };
                 let (external, internal) = external.zip(internal).ok_or_else(unknown)?;
                 self.copartition(&external, &internal)?;
             }
@@ -125,7 +127,7 @@ impl<'a> PartitionCounts<'a> {
     fn size_repartition_topics(&mut self) -> Result<(), TopologyError> {
         let fixed = self.repartition_topics().filter(|topic| topic.partitions != 0);
         if fixed.clone().any(|topic| topic.partitions < 0) {
-            return Err(invalid("A repartition topic has less than no partitions."));
+            return Err(invalid("A repartition topic has a negative partition count."));
         }
         self.decided = fixed.map(|topic| (topic.name.as_str(), topic.partitions)).collect();
         self.fixed = self.decided.keys().copied().collect();
@@ -230,7 +232,8 @@ impl<'a> PartitionCounts<'a> {
             configured.push(ConfiguredSubtopology { key, tasks, is_stateful });
         }
         if all > STREAMS_TASKS_MAX as i64 {
-            let why = format!("The topology has {all} tasks, and may have {STREAMS_TASKS_MAX}.");
+            let why =
+                format!("The topology has {all} tasks, but the limit is {STREAMS_TASKS_MAX}.");
             return Err(TopologyError::Invalid(why));
         }
         if missing.is_empty() {

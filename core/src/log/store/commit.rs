@@ -153,11 +153,11 @@ impl Store {
     fn commit_failed(&mut self, now: Time, commit: Commit) {
         self.writer.failures_in_row += 1;
         if self.writer.failures_in_row >= 2 {
-            return self.fence("two writes failed in a row");
+            return self.fence("two consecutive writes failed");
         }
         log::warn!(
-            "a write or flush of the log failed: its slots are abandoned, its records are written \
-             to others"
+            "a log write or flush failed: its slots are abandoned and its records are rewritten to \
+             other slots"
         );
         self.undo(&commit);
         self.abandon(&commit);
@@ -271,7 +271,8 @@ impl Store {
 
     pub(super) fn fence(&mut self, reason: &str) {
         log::error!(
-            "the log is fenced, as {reason}: rejecting writes until a restart; reads go on"
+            "the log is fenced because {reason}: writes are rejected until the gateway is \
+             restarted; reads still work"
         );
         self.phase = Phase::Fenced;
         self.emit(Event::Fenced);

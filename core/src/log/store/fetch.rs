@@ -280,7 +280,7 @@ impl Store {
             Question::Fetch(spec) => {
                 let partition = self.partitions.get(&spec.partition);
                 if partition.is_none_or(|partition| partition.suspect != Some(from)) {
-                    log::error!("partition {}: damaged bytes at offset {from}", spec.partition.0);
+                    log::error!("partition {}: damaged data at offset {from}", spec.partition.0);
                 }
                 self.suspect(spec.partition, from);
                 Err(FetchError::Damaged { until: until.max(from.plus(1)) })

@@ -120,7 +120,10 @@ impl Store {
         match read {
             SlotRead::Footer(Some(index)) => return self.footer_found(slot, load, index),
             SlotRead::Footer(None) => {
-                log::warn!("the footer of slot {slot} is bad: reading the slot's groups instead");
+                log::warn!(
+                    "the footer of slot {slot} is invalid: scanning the slot's commit groups \
+                     instead"
+                );
                 load.reader.walk(None);
             }
             SlotRead::More => load.unread |= unread,

@@ -40,7 +40,7 @@ impl Store {
         headers.iter().for_each(|header| partition.producers.transactions.read(header));
         partition.producers.transactions.read_up_to(next);
         if partition.producers.transactions().to_read().is_none() {
-            log::info!("partition {}: rebuilt the state of its transactions", number.0);
+            log::info!("partition {}: rebuilt its transaction state", number.0);
             self.emit(Event::Stable { partition: number });
         }
     }

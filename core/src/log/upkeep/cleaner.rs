@@ -252,7 +252,7 @@ impl Cleaner {
                 return self.exclude(cleaned);
             };
             if copy_frames(live, &runs.1, &extent, seed, &mut copies).is_none() {
-                log::error!("slot {slot} has damaged live records: not cleaning it");
+                log::error!("slot {slot} contains damaged live records and will not be cleaned");
                 return self.exclude(cleaned);
             }
         }
@@ -275,7 +275,7 @@ impl Task for Cleaner {
         let Some((from, until, live)) = next_live(store, slot) else {
             return self.exclude(cleaned);
         };
-        log::debug!("cleaning slot {slot}: {} stretches, {from} to {until}", live.len());
+        log::debug!("cleaning slot {slot}: {} ranges, {from} to {until}", live.len());
         self.state = State::Reading { slot: cleaned, at: from, live };
         Want::Slot { slot, at: from, len: until - from }
     }

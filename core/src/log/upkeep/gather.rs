@@ -111,8 +111,8 @@ impl Gatherer {
         let full = store.is_index_full();
         if full && !self.is_full {
             log::warn!(
-                "partition index is full ({} runs): rejecting produce until runs are merged; fewer \
-                 partitions, or more bytes in each, need fewer runs",
+                "the partition index is full ({} runs): rejecting produce requests until runs have \
+                 been merged. To need fewer runs, use fewer partitions or write more data to each",
                 store.space().runs
             );
         }
@@ -136,7 +136,7 @@ impl Gatherer {
                 for &(_, slot) in order.iter().skip(chosen * width).take(width) {
                     slots[slot as usize] = true;
                 }
-                log::debug!("gathering {width} slots, {} runs in all", store.space().runs);
+                log::debug!("defragmenting {width} slots, {} runs in total", store.space().runs);
                 let done = (PartitionNumber(0), Offset(i64::MIN));
                 self.work = Some(Work { slots, stretch: None, done, moved: false });
                 return;

@@ -41,17 +41,17 @@ pub fn note(pressure: &mut Pressure, space: &Space, is_passing: bool) {
         Pressure::Roomy => log::info!("{share} % of the disk budget is free again"),
         Pressure::Low => log::warn!(
             "{share} % of the disk budget is free: below {} %, the oldest records are expired \
-             early where topics allow it. Lower retention, or raise flash.bytes",
+             early in topics that allow it. Reduce retention or raise flash.bytes",
             space.pressure() * 100 / count.max(1)
         ),
         Pressure::Expiring => log::warn!(
-            "{share} % of the disk budget is free: expiring the oldest records early where \
-             topics allow it; below {} %, produce will be rejected",
+            "{share} % of the disk budget is free: expiring the oldest records early in topics \
+             that allow it. Below {} %, produce requests will be rejected",
             space.reserve() * 100 / count.max(1)
         ),
         Pressure::Refusing => log::error!(
-            "{share} % of the disk budget is free: rejecting produce; fetches and offset \
-             commits go on. Lower retention.ms or retention.bytes, or delete a topic"
+            "{share} % of the disk budget is free: rejecting produce requests; fetches and offset \
+             commits still work. Reduce retention.ms or retention.bytes, or delete a topic"
         ),
     }
 }

@@ -146,7 +146,7 @@ fn judge(
 /// These offsets are lost from now on, also after a restart.
 fn mark_lost(store: &mut Store, number: PartitionNumber, from: Offset, until: Offset) {
     let last = until.plus(-1);
-    log::error!("partition {}: offsets {from} to {last} are lost to damage", number.0);
+    log::error!("partition {}: offsets {from} to {last} are damaged and have been lost", number.0);
     store.quarantine(number, from, until);
 }
 

@@ -59,7 +59,7 @@ impl Controller {
     ) -> Decision<Result<(), Refusal>> {
         self.run(now, image);
         if let Err(refusal) = self.check_registration(now, image, asked) {
-            log::warn!("registration of gateway {} refused: {}", asked.node.0, refusal.message);
+            log::warn!("refused to register gateway {}: {}", asked.node.0, refusal.message);
             return Decision::only(Err(refusal));
         }
         self.hear(now, asked.node);
@@ -103,7 +103,7 @@ impl Controller {
             && theirs != ours
         {
             let why =
-                format!("Gateway {node} belongs to the cluster {theirs}, and this is {ours}.");
+                format!("Gateway {node} belongs to cluster {theirs}, but this is cluster {ours}.");
             return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID, why);
         }
         let twin = image
@@ -111,8 +111,8 @@ impl Controller {
             .find(|other| other.node != asked.node && other.directory == asked.directory);
         if let Some(twin) = twin {
             let why = format!(
-                "The data of gateway {node} are a copy of those of gateway {}; it has to start \
-                 with an empty data folder, or the other one has to be removed from the cluster.",
+                "The data of gateway {node} is a copy of the data of gateway {}. Start it with an \
+                 empty data directory, or remove the other gateway from the cluster.",
                 twin.node.0
             );
             return refuse(ErrorCode::INVALID_REGISTRATION, why);
@@ -121,7 +121,7 @@ impl Controller {
             if image.brokers().count() < limits::BROKERS_MAX {
                 return Ok(());
             }
-            let why = format!("A cluster has at most {} gateways.", limits::BROKERS_MAX);
+            let why = format!("A cluster can have at most {} gateways.", limits::BROKERS_MAX);
             return refuse(ErrorCode::POLICY_VIOLATION, why);
         };
         let session = self.sessions.get(&known.node);
@@ -137,8 +137,8 @@ impl Controller {
             return Ok(());
         }
         let why = format!(
-            "Node id {node} is taken by the gateway at {}:{}, which was heard within the last \
-             {} ms. Give this one another [node] id, or wait.",
+            "Node id {node} is in use by the gateway at {}:{}, which was seen within the last {} \
+             ms. Give this gateway a different [node] id, or wait.",
             known.peer.0, known.peer.1, self.settings.session_ms
         );
         refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, why)
@@ -213,7 +213,7 @@ impl Controller {
         let refuse =
             |why: String| Decision::only(Err(Refusal::new(ErrorCode::INVALID_REQUEST, why)));
         if !broker.fenced && !self.is_silent(now, node) {
-            return refuse(format!("Gateway {} is alive; stop it first.", node.0));
+            return refuse(format!("Gateway {} is still running; stop it first.", node.0));
         }
         let only = |state: &&PartitionState| {
             let mut complete = state.isr.iter().chain(&state.elr).peekable();
@@ -223,8 +223,8 @@ impl Controller {
         let needed = states.filter(only).count();
         if needed > 0 {
             return refuse(format!(
-                "Gateway {} has the only complete copy of {needed} partition(s): elect another \
-                 leader for them (unclean) or delete their topics first.",
+                "Gateway {} has the only complete copy of {needed} partition(s). Run an unclean \
+                 leader election for them, or delete their topics first.",
                 node.0
             ));
         }

@@ -115,7 +115,10 @@ impl Controller {
         let mut draft = Draft::new(image);
         for broker in image.brokers().filter(|broker| !broker.fenced) {
             if self.is_silent(now, broker.node) {
-                log::warn!("gateway {} has sent no heartbeat for a session: fenced", broker.node.0);
+                log::warn!(
+                    "gateway {} sent no heartbeat within the session timeout and is now fenced",
+                    broker.node.0
+                );
                 draft.fence(broker.node);
             }
         }

@@ -48,7 +48,8 @@ impl Plan<'_> {
         let sets = changes.iter().filter(|(_, operation, _)| *operation != ConfigOperation::Delete);
         if let Some((name, ..)) = sets.into_iter().find(|(name, ..)| own.contains_key(name)) {
             let why = format!(
-                "{name} stands in [topic_defaults] of weir.toml, which wins: change it there."
+                "{name} is set in [topic_defaults] in weir.toml, which takes precedence. Change it \
+                 there."
             );
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
         }

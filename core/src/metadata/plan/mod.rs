@@ -364,7 +364,7 @@ impl<'a> Plan<'a> {
                 limits::PARTITIONS_MAX
             );
             let message = format!(
-                "A gateway has at most {} partitions; {} exist already.",
+                "A gateway can have at most {} partitions, and {} already exist.",
                 limits::PARTITIONS_MAX,
                 self.partitions_count
             );
@@ -413,6 +413,6 @@ fn check_not_internal(name: &str) -> Result<(), Refusal> {
     if !is_internal(name) && name != crate::types::MQTT_DELIVERY {
         return Ok(());
     }
-    let message = format!("Topic {name} is internal and is not changed by clients.");
+    let message = format!("Topic {name} is internal and cannot be changed by clients.");
     Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
 }

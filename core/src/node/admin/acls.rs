@@ -62,7 +62,8 @@ pub(super) fn create(
                 placeholder.filter(|it| access.acls.contains(it) && !replaced.contains(it));
             if placeholder.is_none() && access.acls.len() + new.len() - replaced.len() >= ACLS_MAX {
                 crate::limit_reached!("a new ACL is rejected: the limit is {ACLS_MAX} ACLs");
-                let why = format!("A site has at most {ACLS_MAX} ACLs, placeholders included.");
+                let why =
+                    format!("A site can have at most {ACLS_MAX} ACLs, including placeholders.");
                 return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why));
             }
             if image.level() < ACCESS_LEVEL {
@@ -78,7 +79,7 @@ pub(super) fn create(
     let mut records = records(new, replaced);
     if !fits(&records) {
         records.clear();
-        let error_message = Some("These are too many ACLs for one request.".into());
+        let error_message = Some("The request contains too many ACLs.".into());
         let result = AclCreationResult { error_code: ErrorCode::INVALID_REQUEST, error_message };
         results.fill(result);
     }
@@ -135,7 +136,10 @@ fn acl_of(new: AclCreation) -> Result<Acl, Refusal> {
         ));
     }
     if acl.name.len() + acl.principal.len() + acl.host.len() > ACL_BYTES_MAX {
-        return invalid(format!("The names of an ACL have at most {ACL_BYTES_MAX} bytes."));
+        return invalid(format!(
+            "The resource name, principal and host of an ACL must not exceed {ACL_BYTES_MAX} bytes \
+             in total."
+        ));
     }
     Ok(acl)
 }
@@ -152,8 +156,8 @@ fn check_first_administrator(
         return Ok(());
     }
     invalid(format!(
-        "There is no user '{user}' yet, and nobody else could change anything any more: add the \
-         user first."
+        "User '{user}' does not exist. Making it the first administrator would lock out all other \
+         users. Add the user first."
     ))
 }
 
@@ -196,7 +200,7 @@ pub(super) fn delete(
         records.clear();
         let result = DeleteAclsFilterResult {
             error_code: ErrorCode::INVALID_REQUEST,
-            error_message: Some("These are too many ACLs for one request.".into()),
+            error_message: Some("The request affects too many ACLs.".into()),
             matching_acls: Vec::new(),
         };
         filter_results.fill(result);
@@ -230,15 +234,15 @@ pub(super) fn check_last_administrator(
         removed.iter().all(|acl| acl.principal.strip_prefix("User:") != Some(user.as_str()))
     };
     let why = if access.users.keys().chain(&local.names).any(is_other) {
-        "there are other users"
+        "other users still exist"
     } else if access.acls.len() > removed.len() {
-        "there are other ACLs, which would no longer be enforced"
+        "the remaining ACLs would no longer be enforced"
     } else if local.mqtt.is_some() {
-        "without one Kafka and HTTP would open what auth.acl_file closes"
+        "Kafka and HTTP clients would gain access to data that auth.acl_file restricts"
     } else {
         return Ok(());
     };
-    let why = format!("This is the last administrator, and {why}.");
+    let why = format!("The last administrator cannot be removed: {why}.");
     Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
 }
 

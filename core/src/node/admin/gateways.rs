@@ -36,8 +36,8 @@ pub(super) fn removed(
 
 pub(super) fn is_voter(node: i32) -> Refusal {
     let why = format!(
-        "Gateway {node} is a voter of the metadata quorum; take its vote first (weir cluster \
-         quorum remove {node})."
+        "Gateway {node} is a voter in the metadata quorum. Remove it from the quorum first (weir \
+         cluster quorum remove {node})."
     );
     Refusal::new(ErrorCode::INVALID_REQUEST, why)
 }
@@ -51,7 +51,9 @@ pub(in crate::node) fn alter_gateway(
 ) -> Result<Vec<Record>, Refusal> {
     let invalid = |why: String| Refusal::new(ErrorCode::INVALID_REQUEST, why);
     let node = name.parse().map(NodeId).map_err(|_| {
-        invalid(format!("'{name}' is no broker id; only single brokers' configs are altered."))
+        invalid(format!(
+            "'{name}' is not a broker id. This config can only be altered for a single broker."
+        ))
     })?;
     let mut records = Vec::new();
     for config in configs {
@@ -63,14 +65,14 @@ pub(in crate::node) fn alter_gateway(
             _ if is_deletion(config) => Vec::new(),
             name if DEFINITIONS.iter().any(|definition| definition.broker_name == name) => {
                 return Err(invalid(format!(
-                    "{name} is altered for all gateways at once: --entity-default, without a \
-                     broker id."
+                    "{name} can only be altered for all gateways: use --entity-default instead of \
+                     a broker id."
                 )));
             }
             name => {
                 return Err(invalid(format!(
-                    "{name} comes from weir.toml; only {DRAINING}, {} and {} are altered while a \
-                     gateway runs.",
+                    "{name} is set in weir.toml. Only {DRAINING}, {} and {} can be altered while a \
+                     gateway is running.",
                     THROTTLES[0], THROTTLES[1]
                 )));
             }
@@ -98,7 +100,7 @@ fn alter_throttle(
         (Some(ConfigOperation::Delete), _) => None,
         (Some(ConfigOperation::Set), Some(Ok(rate))) if rate > 0 => Some(rate.to_string()),
         _ => {
-            let why = format!("{name} is set to bytes a second, 1 or more.");
+            let why = format!("{name} must be at least 1 (bytes per second).");
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
         }
     };
@@ -116,7 +118,7 @@ fn alter_draining(
         (Some(ConfigOperation::Set), Some("true")) => true,
         (Some(ConfigOperation::Set), Some("false")) | (Some(ConfigOperation::Delete), _) => false,
         _ => {
-            let why = format!("{DRAINING} is set to true or false.");
+            let why = format!("{DRAINING} must be true or false.");
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));
         }
     };

@@ -137,7 +137,8 @@ impl Node {
         let ours = self.check_cluster(request.cluster_id.as_deref());
         let asked = ours.and_then(|()| match self.site.quorum_mut() {
             Some(quorum) if !quorum.members().is_voter(&voter) => {
-                let why = format!("Gateway {} with this directory id is no voter.", voter.node.0);
+                let why =
+                    format!("Gateway {} with this directory id is not a voter.", voter.node.0);
                 Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, why))
             }
             Some(quorum) => quorum.demote_voter(now, voter.node).map_err(refusal),
@@ -162,7 +163,10 @@ impl Node {
         match asked.is_none_or(|asked| ours.as_deref() == Some(asked)) {
             true => Ok(()),
             false => {
-                let why = format!("This cluster is {}.", ours.unwrap_or_default());
+                let why = format!(
+                    "The cluster id does not match: this is cluster {}.",
+                    ours.unwrap_or_default()
+                );
                 Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, why))
             }
         }
@@ -193,14 +197,14 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
     let later = |why| Refusal::new(ErrorCode::REQUEST_TIMED_OUT, why);
     match quorum.members().directory(voter.node) {
         _ if quorum.members().is_voter(&voter) => {
-            let why = format!("Gateway {node} is a voter already.");
+            let why = format!("Gateway {node} is already a voter.");
             Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, why))
         }
         Some(directory) if directory == voter.directory => {
             quorum.add_voter(now, voter).map(|begun| begun.index).map_err(refusal)
         }
         Some(_) => {
-            let why = format!("Gateway {node} is recorded with another directory id.");
+            let why = format!("Gateway {node} is registered with a different directory id.");
             Err(later(why))
         }
         None if !quorum.status(now).applicants.contains(&voter) => {
@@ -208,7 +212,9 @@ fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
         }
         None => {
             quorum.add_observer(now, voter).map_err(refusal)?;
-            Err(later(format!("Gateway {node} follows from now on, and has to catch up first.")))
+            Err(later(format!(
+                "Gateway {node} was added as an observer and must catch up first; try again."
+            )))
         }
     }
 }
@@ -217,15 +223,20 @@ fn refusal(refused: Refused) -> Refusal {
     let (code, why) = match refused {
         Refused::NotLeader => (ErrorCode::NOT_CONTROLLER, "This gateway is not the controller."),
         Refused::ChangeInProgress => {
-            (ErrorCode::REQUEST_TIMED_OUT, "Another change of the quorum is under way; try again.")
+            (ErrorCode::REQUEST_TIMED_OUT, "Another quorum change is in progress; try again.")
         }
         Refused::Busy => (ErrorCode::REQUEST_TIMED_OUT, "The quorum is busy; try again."),
-        Refused::NotCaughtUp => {
-            (ErrorCode::REQUEST_TIMED_OUT, "It has not caught up with the quorum yet; try again.")
+        Refused::NotCaughtUp => (
+            ErrorCode::REQUEST_TIMED_OUT,
+            "The gateway has not caught up with the quorum yet; try again.",
+        ),
+        Refused::AlreadyMember => {
+            (ErrorCode::DUPLICATE_VOTER, "The gateway is already a member of the quorum.")
         }
-        Refused::AlreadyMember => (ErrorCode::DUPLICATE_VOTER, "It is recorded already."),
-        Refused::UnknownMember => (ErrorCode::VOTER_NOT_FOUND, "The quorum does not know it."),
-        Refused::LastVoter => (ErrorCode::INVALID_REQUEST, "It is the last voter."),
+        Refused::UnknownMember => {
+            (ErrorCode::VOTER_NOT_FOUND, "The gateway is not known to the quorum.")
+        }
+        Refused::LastVoter => (ErrorCode::INVALID_REQUEST, "The last voter cannot be removed."),
         Refused::TooMany => (ErrorCode::INVALID_REQUEST, "The quorum has too many members."),
         Refused::TooLarge => (ErrorCode::INVALID_REQUEST, "The change is too large."),
     };

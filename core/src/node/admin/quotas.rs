@@ -41,13 +41,17 @@ pub(in crate::node) fn alter_quotas(
     for altered in request.entries {
         let planned = entity_of(&altered.entity).and_then(|entity| {
             if !seen.insert(entity.clone()) {
-                return invalid("An entity is named twice.");
+                return invalid("The request contains a duplicate entity.");
             }
             let is_new = image.quotas().iter().all(|(known, _)| *known != entity);
             count += usize::from(is_new);
             if is_new && count > QUOTA_ENTITIES_MAX {
-                crate::limit_reached!("a quota is rejected: the limit is {QUOTA_ENTITIES_MAX}");
-                return invalid(format!("A site has quotas of {QUOTA_ENTITIES_MAX} entities."));
+                crate::limit_reached!(
+                    "a new quota is rejected: the limit is {QUOTA_ENTITIES_MAX} entities"
+                );
+                return invalid(format!(
+                    "A site can have quotas for at most {QUOTA_ENTITIES_MAX} entities."
+                ));
             }
             let planned = plan(image, &entity, &altered)?;
             match planned.is_empty() || image.level() >= TOOLS_LEVEL {
@@ -65,7 +69,8 @@ pub(in crate::node) fn alter_quotas(
 
 /// Why a change waits whose record older gateways would not understand.
 pub(in crate::node) fn too_early() -> Refusal {
-    let why = "Not all gateways of this site are connected and of a release that knows this.";
+    let why = "This change requires all gateways of the site to be connected and to run a release \
+               that supports it.";
     Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why)
 }
 
@@ -77,14 +82,14 @@ fn plan(image: &Image, entity: &Entity, altered: &AlteredQuotas) -> Result<Vec<R
             // What is not there is gone already.
             None if operation.remove => {}
             None if operation.key == "controller_mutation_rate" => {
-                return invalid("A gateway does not limit how often topics are changed.");
+                return invalid("Quotas on the rate of topic changes are not supported.");
             }
             None => return invalid(format!("Invalid configuration key {}", operation.key)),
             Some(key) => {
                 let value =
                     if operation.remove { None } else { Some(check(entity, key, operation)?) };
                 if requested.insert(key, value).is_some() {
-                    return invalid(format!("{} is named twice.", operation.key));
+                    return invalid(format!("{} is specified twice.", operation.key));
                 }
             }
         }
@@ -132,13 +137,13 @@ fn entity_of(parts: &[EntityData]) -> Result<Entity, Refusal> {
             return invalid(format!("{} is not a valid IP.", name.unwrap_or_default()));
         }
         if entity.insert(kind, part.entity_name.clone()).is_some() {
-            return invalid(format!("{} is named twice in an entity.", part.entity_type));
+            return invalid(format!("{} is specified twice in one entity.", part.entity_type));
         }
     }
     match entity.len() {
         0 => invalid("Invalid empty client quota entity"),
         2.. if entity.contains_key(&EntityKind::Ip) => {
-            invalid("An ip is not combined with a user or a client-id.")
+            invalid("An ip entity cannot be combined with a user or client-id.")
         }
         _ => Ok(entity),
     }
@@ -214,14 +219,16 @@ fn filters(components: &[ComponentData]) -> Result<Vec<Filter<'_>>, Refusal> {
             (DEFAULT, None) => Some(None),
             (ANY, None) => None,
             (EXACT..=ANY, _) => {
-                return invalid("Only an exact match has a name, and needs one.");
+                return invalid(
+                    "An exact match requires a name, and other match types must not have one.",
+                );
             }
             (unknown, _) => return invalid(format!("Unknown match type {unknown}")),
         };
         filters.push(Filter { kind, name });
     }
     match filters.len() > 1 && filters.iter().any(|filter| filter.kind == EntityKind::Ip) {
-        true => invalid("An ip is not combined with a user or a client-id."),
+        true => invalid("An ip entity cannot be combined with a user or client-id."),
         false => Ok(filters),
     }
 }

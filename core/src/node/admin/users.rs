@@ -71,7 +71,7 @@ pub(super) fn alter(
         records.clear();
         for result in &mut results {
             result.error_code = ErrorCode::INVALID_REQUEST;
-            result.error_message = Some("These are too many users for one request.".into());
+            result.error_message = Some("The request contains too many users.".into());
         }
     }
     let response = AlterUserScramCredentialsResponse { results, ..Default::default() };
@@ -97,7 +97,7 @@ fn plan(
     }
     let refusal = if after.users.len() > USERS_MAX {
         crate::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
-        let why = format!("A site has at most {USERS_MAX} users.");
+        let why = format!("A site can have at most {USERS_MAX} users.");
         Refusal::new(ErrorCode::POLICY_VIOLATION, why)
     } else if after.users.contains_key(user) || !is_only_administrator(after, user) {
         return Ok(changes);
@@ -150,7 +150,9 @@ fn upsert(asked: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
         return unacceptable("The salt is empty or too long");
     }
     if asked.salted_password.len() != mechanism.bytes() {
-        return unacceptable("The salted password is not as long as the mechanism's hash");
+        return unacceptable(
+            "The length of the salted password does not match the mechanism's hash",
+        );
     }
     let (salt, salted) = (&asked.salt, &asked.salted_password);
     let credential = Some(Credential::new(mechanism, salt, iterations, salted));
@@ -161,10 +163,10 @@ fn check(user: &str, mechanism: i8) -> Result<Mechanism, Refusal> {
     match user {
         "" => return unacceptable("Username must not be empty"),
         // ACLs mean everybody by the one, and those who do not log in by the other.
-        "*" | "ANONYMOUS" => return unacceptable("No user can have this name"),
-        _ if user.len() > USER_NAME_BYTES_MAX => return unacceptable("The name is too long"),
+        "*" | "ANONYMOUS" => return unacceptable("This username is reserved"),
+        _ if user.len() > USER_NAME_BYTES_MAX => return unacceptable("The username is too long"),
         _ if user.contains(char::is_control) => {
-            return unacceptable("The name has a control character");
+            return unacceptable("The username contains a control character");
         }
         _ => {}
     }

@@ -58,11 +58,13 @@ impl Node {
         let set = set.into_iter().flatten().filter(|(name, _)| *name != TLS_PORT);
         known.extend(set.map(|(name, value)| {
             if name == RESTORE_POINT {
-                let about = "The first producer id, and the first leader epoch after each restore.";
+                let about = "The first producer id and the first leader epoch after each restore.";
                 return broker_config((name, value.clone(), STRING, about), Source::DynamicBroker);
             }
             let documentation = match name == FOLLOWER_RATE {
-                true => "Bytes a second that are taken for replicas that are moved here.",
+                true => {
+                    "The maximum rate, in bytes per second, for copying replicas to this gateway."
+                }
                 false => "No effect: followers are throttled, not leaders.",
             };
             let described = (name.as_str(), value.clone(), LONG, documentation);
@@ -170,37 +172,35 @@ fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourc
 /// Type and documentation of a gateway's own config.
 fn about(name: &str) -> (i8, &'static str) {
     match name {
-        "advertised.listeners" => (STRING, "Where clients are told to connect."),
+        "advertised.listeners" => (STRING, "The addresses that clients are told to connect to."),
         "auto.create.topics.enable" => {
-            (BOOLEAN, "Whether a topic is created when a client asks for it.")
+            (BOOLEAN, "Whether a topic is created automatically when a client requests it.")
         }
-        "broker.id" | "node.id" => (INT, "The number of this gateway."),
-        "broker.rack" => (STRING, "Where this gateway stands: replicas are spread over racks."),
-        "default.replication.factor" => {
-            (INT, "Replicas of a topic that does not say how many it wants.")
-        }
+        "broker.id" | "node.id" => (INT, "The node id of this gateway."),
+        "broker.rack" => (STRING, "The rack of this gateway. Replicas are spread across racks."),
+        "default.replication.factor" => (INT, "The default replication factor for new topics."),
         "delete.topic.enable" => (BOOLEAN, "Topics can always be deleted."),
         "fetch.max.bytes" => {
-            (INT, "Bytes of records in one answer at most, unless the first batch is larger.")
+            (INT, "The maximum record bytes in a fetch response, unless the first batch is larger.")
         }
         "group.initial.rebalance.delay.ms" => {
-            (INT, "How long the first member of a classic group waits for others.")
+            (INT, "How long the first rebalance of a classic group waits for more members.")
         }
         "log.cleaner.backoff.ms" => {
-            (LONG, "How often the gateway looks for partitions to compact.")
+            (LONG, "How often the gateway checks for partitions to compact.")
         }
-        "num.partitions" => (INT, "Partitions of a topic that does not say how many it wants."),
+        "num.partitions" => (INT, "The default number of partitions for new topics."),
         "offset.metadata.max.bytes" => {
-            (INT, "Characters that a group may keep beside a committed offset.")
+            (INT, "The maximum length, in characters, of the metadata of a committed offset.")
         }
         "offsets.topic.num.partitions" => {
-            (INT, "Partitions of __consumer_offsets when it is created.")
+            (INT, "The number of partitions that __consumer_offsets is created with.")
         }
         "offsets.topic.replication.factor" => {
-            (INT, "Replicas of __consumer_offsets when it is created.")
+            (INT, "The replication factor that __consumer_offsets is created with.")
         }
-        "process.roles" => (STRING, "A gateway serves clients, and can lead the metadata quorum."),
-        "socket.request.max.bytes" => (INT, "The largest request that is taken, in bytes."),
+        "process.roles" => (STRING, "A gateway serves clients and can lead the metadata quorum."),
+        "socket.request.max.bytes" => (INT, "The maximum size of a request, in bytes."),
         _ => unreachable!("the node has no other configs of its own"),
     }
 }
@@ -234,14 +234,15 @@ pub(in crate::node) fn other_configs(
             invalid("Client metrics subscription name must not be empty")
         }
         CLIENT_METRICS => Ok(Vec::new()),
-        BROKER_LOGGER => invalid("What a gateway logs is set at its start, by WEIR_LOG."),
-        _ => invalid("This kind of resource has no configs."),
+        BROKER_LOGGER => invalid("Log levels are set at startup with WEIR_LOG."),
+        _ => invalid("This resource type has no configs."),
     }
 }
 
 fn draining_config(draining: bool) -> DescribeConfigsResourceResult {
     let source = if draining { Source::DynamicBroker } else { Source::Default };
-    let documentation = "Whether this gateway gives up its partitions, before maintenance.";
+    let documentation =
+        "Whether this gateway hands over partition leadership to prepare for maintenance.";
     let described = (DRAINING, draining.to_string(), BOOLEAN, documentation);
     DescribeConfigsResourceResult { read_only: false, ..broker_config(described, source) }
 }

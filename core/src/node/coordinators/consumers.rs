@@ -46,12 +46,12 @@ impl Node {
         let (error_code, why) = match self.level_of_those_here() < GROUPS_LEVEL {
             true => (
                 ErrorCode::UNSUPPORTED_VERSION,
-                "A gateway of this site has an older release, without the consumer group protocol \
-                 of KIP-848: use group.protocol=classic.",
+                "A gateway in this site runs an older release that does not support the KIP-848 \
+                 consumer group protocol. Use group.protocol=classic.",
             ),
             false => (
                 ErrorCode::COORDINATOR_NOT_AVAILABLE,
-                "The consumer group protocol of KIP-848 cannot be enabled while a gateway of this \
+                "The KIP-848 consumer group protocol cannot be enabled while a gateway in this \
                  site is unreachable.",
             ),
         };

@@ -385,8 +385,7 @@ impl Node {
                     if coordinator.take(batch).is_err() {
                         let number = number.0;
                         log::error!(
-                            "partition {number} of an internal topic: skipped a record that cannot \
-                             be read"
+                            "partition {number} of an internal topic: skipped an unreadable record"
                         );
                     }
                 }
@@ -394,8 +393,8 @@ impl Node {
             Err(FetchError::Damaged { until }) => {
                 let number = number.0;
                 log::error!(
-                    "partition {number} of an internal topic: offsets {from} to {until} are \
-                     damaged: skipped"
+                    "partition {number} of an internal topic: skipped damaged offsets {from} to \
+                     {until}"
                 );
                 coordinator.skip_to((*until).max(from.plus(1)));
             }
@@ -404,7 +403,10 @@ impl Node {
                 self.coordinators.reading = Some(Reading { ticket: None, failures, ..reading });
             }
             Err(error) => {
-                log::error!("partition {} of consumer groups cannot be read: {error:?}", number.0);
+                log::error!(
+                    "partition {} of an internal topic cannot be read: {error:?}",
+                    number.0
+                );
                 coordinator.skip_to(end);
             }
         }

@@ -75,13 +75,15 @@ impl Node {
             return Some(match self.level_of_those_here() < STREAMS_LEVEL {
                 true => (
                     ErrorCode::UNSUPPORTED_VERSION,
-                    "A gateway of this site has an older release, without streams groups \
-                     (KIP-1071): use group.protocol=classic."
+                    "A gateway in this site runs an older release that does not support streams \
+                     groups (KIP-1071). Use group.protocol=classic."
                         .into(),
                 ),
                 false => (
                     ErrorCode::COORDINATOR_NOT_AVAILABLE,
-                    "Streams groups (KIP-1071) wait for a gateway that is away.".into(),
+                    "Streams groups (KIP-1071) cannot be enabled while a gateway in this site is \
+                     unreachable."
+                        .into(),
                 ),
             });
         }
@@ -133,7 +135,7 @@ impl Node {
         });
         let failures = failures.collect::<Vec<String>>().join(", ");
         if !failures.is_empty() {
-            log::warn!("internal topics of streams group {group} were not created: {failures}");
+            log::warn!("could not create the internal topics of streams group {group}: {failures}");
         }
         let number = partition_of_group(&self.image, group);
         if let Ok(groups) = number.and_then(|number| self.coordinators.serving(number)) {

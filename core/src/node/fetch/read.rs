@@ -54,10 +54,7 @@ pub(super) fn read_one(
             Err(FetchError::Damaged { until })
                 if until > from && !replicas.may_come_back(partition, until) =>
             {
-                log::warn!(
-                    "partition {}: offsets {from} to {until} are damaged: skipped",
-                    partition.0
-                );
+                log::warn!("partition {}: skipped damaged offsets {from} to {until}", partition.0);
                 from = until;
             }
             Err(error) => return (Found::error(code_of(error)), nothing),

@@ -63,7 +63,7 @@ pub(super) fn may_wait(partitions: usize) -> bool {
     if partitions > FETCH_PARTITIONS_MAX {
         crate::limit_reached!(
             "waiting fetches have reached their limit of {FETCH_PARTITIONS_MAX} partitions: \
-             further ones are answered immediately, so their consumers poll more often"
+             further fetches return immediately, so their consumers will poll more often"
         );
     }
     partitions <= FETCH_PARTITIONS_MAX

@@ -215,7 +215,7 @@ pub(super) fn check_enrolled(
     let is_current = |last| version >= ENROLS_FROM || last == producers.last_offset_of(id);
     if !enrolled.is_some_and(is_current) {
         send_back(sent_back, (number, id), sequence);
-        let message = "The transaction has changed since its coordinator was asked.";
+        let message = "The transaction changed while it was being verified with its coordinator.";
         return refuse(ErrorCode::NOT_ENOUGH_REPLICAS, message);
     }
     sent_back.remove(&(number, id));

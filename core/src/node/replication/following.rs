@@ -87,15 +87,15 @@ impl Node {
             match step {
                 Step::Truncate(to) => {
                     log::info!(
-                        "partition {}: truncated to {to}, where its log and the new leader's agree",
+                        "partition {}: truncated to offset {to} to match the new leader's log",
                         number.0
                     );
                     self.log.truncate(now, number, to);
                 }
                 Step::RestartAt(start) => {
                     log::info!(
-                        "partition {}: local copy discarded; copying from the leader from {start} \
-                         on",
+                        "partition {}: local copy discarded; copying from the leader, starting at \
+                         offset {start}",
                         number.0
                     );
                     self.log.restart_at(now, number, start);
@@ -187,11 +187,11 @@ impl Unfit {
     fn log(&self, PartitionNumber(number): PartitionNumber) {
         match self {
             Unfit::Log(AppendError::TooLarge) => log::warn!(
-                "partition {number}: the leader sent a batch that does not fit a slot of this log, \
-                 so this replica stays out of sync until the batch expires. Give this gateway a \
-                 new log with the leader's flash.slot_bytes, or lower max.message.bytes"
+                "partition {number}: the leader sent a batch that is larger than a slot of this \
+                 log, so this replica stays out of sync until the batch expires. Recreate this \
+                 gateway's log with the leader's flash.slot_bytes, or lower max.message.bytes"
             ),
-            _ => log::warn!("partition {number}: cannot append what the leader sent: {self:?}"),
+            _ => log::warn!("partition {number}: cannot append the leader's records: {self:?}"),
         }
     }
 }

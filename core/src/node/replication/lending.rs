@@ -65,7 +65,8 @@ impl Node {
         if fetch.from < Offset::ZERO || fetch.from >= fetch.until {
             let (node, RangeFetch { from, until, .. }) = (to.0, fetch);
             log::warn!(
-                "gateway {node} asks for an empty range of offsets, {from} to {until}: refused"
+                "refused a repair request from gateway {node}: the offset range {from} to {until} \
+                 is empty"
             );
             return refuse(ErrorCode::INVALID_REQUEST);
         }

@@ -93,7 +93,7 @@ impl Node {
         for number in leaves {
             self.replicas.leaving.insert(number);
             log::warn!(
-                "partition {}: damaged here; handing its leadership to another replica",
+                "partition {}: the local copy is damaged; handing leadership to another replica",
                 number.0
             );
             self.ask(now, Ask::Lost { node, epoch, number }, After::Nothing);
@@ -216,8 +216,8 @@ impl Node {
                     Err(unfit) => {
                         let (gateway, number) = (from.0, number.0);
                         log::error!(
-                            "gateway {gateway} was asked for offsets {} to {} of partition \
-                             {number}: {unfit}",
+                            "gateway {gateway} sent an invalid response to the repair request for \
+                             offsets {} to {} of partition {number}: {unfit}",
                             asked.from,
                             asked.until.plus(-1)
                         );
@@ -283,7 +283,7 @@ impl Node {
         }
         let last = until.plus(-1);
         log::error!(
-            "partition {}: offsets {from} to {last} are damaged on every replica: lost",
+            "partition {}: offsets {from} to {last} are lost: they are damaged on every replica",
             number.0
         );
         self.put_in_place(now, number, (from, until), Vec::new());
@@ -300,7 +300,8 @@ impl Node {
             return;
         }
         log::info!(
-            "partition {}: local copy discarded; copying from the leader from {start} on",
+            "partition {}: local copy discarded; copying from the leader, starting at offset \
+             {start}",
             number.0
         );
         self.replicas.refills += 1;

@@ -149,7 +149,11 @@ impl Node {
                 return self.fail_share(place, ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
             code if is_late => {
-                log::warn!("group {}: its state cannot be kept ({})", place.group, code.name());
+                log::warn!(
+                    "group {}: could not store its share state ({})",
+                    place.group,
+                    code.name()
+                );
                 return self.fail_share(place, ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
             _ => {

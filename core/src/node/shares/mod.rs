@@ -175,7 +175,7 @@ impl Shares {
         if self.open >= SHARE_RECORDS_MAX {
             crate::limit_reached!(
                 "share groups have reached their limit of {SHARE_RECORDS_MAX} records in flight: \
-                 consumers get no more until some are acknowledged"
+                 delivery pauses until some are acknowledged"
             );
         }
         let room = before + SHARE_RECORDS_MAX.saturating_sub(self.open);

@@ -153,7 +153,8 @@ impl Sessions {
 fn limit_reached() -> ErrorCode {
     crate::limit_reached!(
         "a share consumer is rejected: this gateway has reached its limit of {SHARE_SESSIONS_MAX} \
-         share sessions or {SHARE_PARTITIONS_MAX} partitions in them. Run fewer share consumers"
+         share sessions or {SHARE_PARTITIONS_MAX} partitions in sessions. Run fewer share \
+         consumers"
     );
     ErrorCode::SHARE_SESSION_LIMIT_REACHED
 }

@@ -113,7 +113,7 @@ impl Node {
             (Told::Registered(Err(why)), _) => {
                 if self.site.asks.refused != why {
                     log::error!(
-                        "the controller, gateway {}, refuses to register this gateway: {why}",
+                        "the controller (gateway {}) refused to register this gateway: {why}",
                         from.0
                     );
                 }

@@ -91,8 +91,8 @@ impl Node {
         let outcome = match self.level_needed(caller, request) {
             Ok(Some(level)) if !request.validate_only || self.level_of_those_here() < level => {
                 Err(failed(&format!(
-                    "It needs cluster level {level}: every gateway must be connected and run a \
-                     release that supports it."
+                    "The feature requires cluster level {level}: every gateway must be connected \
+                     and run a release that supports it."
                 )))
             }
             outcome => outcome,

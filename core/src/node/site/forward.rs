@@ -188,8 +188,8 @@ impl Node {
             false if identity.standing == Standing::Administrator => Message::Request(frame),
             false => {
                 log::warn!(
-                    "{} is refused to {:?}: the controller, gateway {}, has an older release, \
-                     which knows no rights",
+                    "{} from {:?} is refused: the controller (gateway {}) runs an older release \
+                     that does not support ACLs",
                     caller.api.name(),
                     identity.principal.name(),
                     peer.0

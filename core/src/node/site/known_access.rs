@@ -161,7 +161,7 @@ impl Node {
                 true => "every client must log in until an administrator is added on this gateway",
                 false => "check `weir user list` and `weir acl list`",
             };
-            log::error!("users and ACLs may have been lost with the damaged metadata: {advice}");
+            log::error!("the metadata is damaged, so users and ACLs may have been lost: {advice}");
         }
         let is_complete = is_alone || copy.is_some() || was_registered && !is_damaged;
         self.site.access = match is_complete {
@@ -178,7 +178,7 @@ impl Node {
         let lost = if is_sole { difference(self.image.access(), stored) } else { Vec::new() };
         if !lost.is_empty() {
             log::warn!(
-                "the damaged metadata lacks {} changes of users and ACLs: restoring them from the \
+                "the damaged metadata is missing {} user and ACL changes: restoring them from the \
                  copy in the data directory",
                 lost.len()
             );

@@ -35,7 +35,8 @@ impl Node {
         if may_stop || leave_by <= now {
             if !may_stop {
                 log::warn!(
-                    "the other gateways have not taken over: they will when this one is gone"
+                    "the other gateways have not taken over leadership yet: they will after this \
+                     one has stopped"
                 );
             }
             self.site.leave_by = None;

@@ -154,7 +154,8 @@ impl Found {
         }
         if let Some(lost) = self.first_lost {
             log::warn!(
-                "the metadata log is damaged: fetching entries from {lost} on from other gateways"
+                "the metadata log is damaged: fetching entries from other gateways, starting at \
+                 {lost}"
             );
             self.entries.truncate(lost.saturating_sub(self.first_index) as usize);
         }

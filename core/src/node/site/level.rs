@@ -114,7 +114,10 @@ impl Node {
         let due = all.filter(|_| since + self.settings.release.settle <= now);
         self.site.level = Level { next, known, proposed: due };
         if let Some(level) = due {
-            log::info!("every gateway supports cluster level {level}: raising the cluster to it");
+            log::info!(
+                "every gateway supports cluster level {level}: raising the cluster to that level. \
+                 Older releases can no longer join"
+            );
             self.name_peers();
             self.change(now, Change::Record(Record::Level { level }));
         }
@@ -128,7 +131,10 @@ impl Node {
         }
         let known = self.level_of_all(now).filter(|all| *all >= level);
         let Some(level) = known else { return };
-        log::info!("raising the cluster to level {level}, which a request needs");
+        log::info!(
+            "raising the cluster to level {level} because a request requires it. Older releases \
+             can no longer join"
+        );
         self.site.level.proposed = Some(level);
         self.name_peers();
         self.change(now, Change::Record(Record::Level { level }));
@@ -163,8 +169,8 @@ impl Node {
         let level = self.level();
         if version < level {
             log::warn!(
-                "gateway {} supports cluster level {version} at most, and the cluster is at \
-                 {level}: upgrade it",
+                "gateway {} supports cluster levels up to {version}, but the cluster is at level \
+                 {level}: upgrade that gateway",
                 node.0
             );
             self.name_peers();

@@ -99,7 +99,8 @@ impl Node {
         };
         let lost = lost.find(silent)?;
         log::warn!(
-            "gateway {} has another store than the one that votes: the new one takes its place",
+            "gateway {} has a new store: it replaces the old store as a voter in the metadata \
+             quorum",
             lost.node.0
         );
         Some(Record::Voter { node: lost.node, directory: lost.directory.0 })

@@ -153,7 +153,7 @@ impl Site {
     pub fn propose(&mut self, now: Time, records: &[Record]) -> Option<Position> {
         let proposed = self.quorum.as_mut()?.propose(now, payload(records));
         proposed
-            .inspect_err(|why| log::error!("the metadata quorum refuses a change: {why:?}"))
+            .inspect_err(|why| log::error!("the metadata quorum refused a change: {why:?}"))
             .ok()
     }
 }
@@ -201,7 +201,7 @@ impl Node {
         let settings = quorum::Settings::new(me, voters, self.rng.next_u64());
         match Quorum::start(now, settings, store) {
             Ok(quorum) => self.site.quorum = Some(quorum),
-            Err(error) => log::error!("this gateway does not join the metadata quorum: {error}"),
+            Err(error) => log::error!("this gateway cannot join the metadata quorum: {error}"),
         }
         self.name_peers();
         self.poll_quorum(now);
@@ -396,7 +396,7 @@ impl Node {
 
     /// This gateway decides from now on.
     fn on_leads(&mut self, now: Time, term: u64) {
-        log::debug!("this gateway is the controller, in term {term}");
+        log::debug!("this gateway is now the controller (term {term})");
         let settings = metadata::controller::Settings::new(self.settings.node);
         let mut controller = Controller::new(now, settings, &self.image);
         for (node, heard) in &self.site.heard {

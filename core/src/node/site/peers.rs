@@ -117,5 +117,5 @@ fn said<T: DeserializeOwned>(from: NodeId, bytes: &Bytes) -> Option<T> {
 }
 
 fn sound<T>(from: NodeId, decoded: postcard::Result<T>) -> Option<T> {
-    decoded.inspect_err(|_| log::warn!("gateway {} sent a malformed message: ignored", from.0)).ok()
+    decoded.inspect_err(|_| log::warn!("ignoring a malformed message from gateway {}", from.0)).ok()
 }

@@ -41,11 +41,13 @@ impl Node {
         let History { restored, durable_group } = self.settings.history;
         let is_older = self.log.stats().durable_group < durable_group;
         if restored {
-            log::info!("this log was restored from a backup: clients are told of the truncation");
+            log::info!(
+                "this log was restored from a backup: clients will be notified of the truncation"
+            );
         } else if is_older {
             log::warn!(
-                "the flash log is older than the rest of the data folder: it was copied back, or \
-                 has lost its newest records. It is treated as a restored backup"
+                "the flash log is older than the rest of the data directory: it was replaced by an \
+                 older copy or has lost its newest records. Treating it as a restored backup"
             );
         }
         self.site.rollback = match (restored, is_older) {

@@ -74,17 +74,19 @@ impl RetentionClock {
         }
         match (started, ahead_ms > 0) {
             (true, true) => log::warn!(
-                "the wall clock is {minutes} minutes ahead of the log: the gateway was off for so \
-                 long, or the clock is wrong. No record expires for it: retention counts the time \
-                 that the gateway runs"
+                "the wall clock is {minutes} minutes ahead of the log: either the gateway was off \
+                 for that long or the clock is wrong. No records expire as a result, because \
+                 retention counts only the gateway's running time"
             ),
             (true, false) => log::warn!(
-                "the wall clock is {minutes} minutes behind the log: it is wrong, or was. No \
-                 record expires for it; new ones get its time until it is set (NTP)"
+                "the wall clock is {minutes} minutes behind the log: the clock is wrong now or was \
+                 wrong earlier. No records expire as a result, but new records are timestamped \
+                 with this clock. Check the time and NTP"
             ),
             (false, ahead) => log::warn!(
-                "the wall clock went {} by {minutes} minutes: it was set, or is wrong. No record \
-                 expires for it: retention counts the time that the gateway runs",
+                "the wall clock jumped {} by {minutes} minutes: it was adjusted or is wrong. No \
+                 records expire as a result, because retention counts only the gateway's running \
+                 time",
                 if ahead { "ahead" } else { "back" }
             ),
         }

@@ -187,7 +187,7 @@ pub fn parse_root(body: Bytes) -> Result<(u64, Vec<PartPlace>, Bytes)> {
     let mut input = Reader::new(body);
     let version = input.u8()?;
     if version != VERSION {
-        log::warn!("ignoring a checkpoint of another release (format {version})");
+        log::warn!("ignoring a checkpoint written by another release (format {version})");
         return Err(Malformed);
     }
     let as_of = input.u64()?;

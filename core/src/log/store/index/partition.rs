@@ -119,7 +119,7 @@ impl Partition {
 
     pub fn mark_lost(&mut self, number: PartitionNumber, from: Offset, until: Offset) {
         let (PartitionNumber(number), last) = (number, until.plus(-1));
-        log::error!("partition {number}: offsets {from} to {last} are lost to damage");
+        log::error!("partition {number}: offsets {from} to {last} are damaged and have been lost");
         self.damaged.push((from, until));
     }
 

@@ -214,7 +214,10 @@ impl Recovery {
             }
             // The first read found it intact. Its frames are salvaged.
             Content::Group(header) => {
-                log::error!("slot {slot}: the group at {at} was intact and cannot be read again");
+                log::error!(
+                    "slot {slot}: the commit group at {at} was intact earlier in recovery but now \
+                     cannot be read"
+                );
                 self.verdict.missing += 1;
                 (Some(header.group_seq > self.replay.covered), header.group_seq)
             }

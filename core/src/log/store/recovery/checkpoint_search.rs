@@ -128,7 +128,7 @@ impl Recovery {
     }
 
     fn bad_checkpoint(&mut self, disk: &mut Disk) -> Option<Outcome> {
-        log::warn!("a checkpoint is damaged: looking for the one before");
+        log::warn!("a checkpoint is damaged: falling back to the previous one");
         self.checkpoint = None;
         self.next_root(disk)
     }

@@ -114,7 +114,9 @@ impl Recovery {
             Start::Recover => disk.read(Purpose::Start(0), 0, BLOCK),
             Start::Format { store, slot_bytes, slots } => {
                 if !superblock::is_usable(slot_bytes, slots) {
-                    let what = alloc::format!("{slots} slots of {slot_bytes} bytes are no log");
+                    let what = alloc::format!(
+                        "{slots} slots of {slot_bytes} bytes are not a valid log layout"
+                    );
                     return Err(OpenError::Settings(what));
                 }
                 let geometry = Geometry { store, slot_bytes, slots, ..recovery.geometry };
@@ -202,7 +204,7 @@ impl Recovery {
         }
         if self.geometry.node != self.settings.node.0 {
             let what = alloc::format!(
-                "the log belongs to node {}, this is node {}",
+                "the log belongs to node {}, but this is node {}",
                 self.geometry.node,
                 self.settings.node.0
             );
@@ -407,7 +409,9 @@ impl Recovery {
             let at = self.geometry.slot_bytes.checked_sub(footer.len() as u32);
             // The index of a damaged slot may need more room than was reserved.
             let Some(at) = at.filter(|at| index.used() <= *at) else {
-                log::warn!("slot {slot} has no room for a footer: each restart will scan it");
+                log::warn!(
+                    "slot {slot} has no space for a footer: it will be scanned at every restart"
+                );
                 continue;
             };
             disk.write(Purpose::Start(0), self.geometry.place(*slot, at), footer);

@@ -208,12 +208,12 @@ impl Task for Compactor {
             Got::Batches(Err(FetchError::UnknownPartition | FetchError::Device)) => self.job = None,
             Got::Repacked(batch) => job.repacked(batch),
             Got::Replaced(Err(ReplaceError::Full)) => {
-                log::debug!("partition {}: compaction waits for room", job.number.0);
+                log::debug!("partition {}: compaction is waiting for free space", job.number.0);
                 self.no_room_at = Some((store.space().free(), store.space().next_seg_seq));
                 self.job = None;
             }
             Got::Replaced(Err(error)) => {
-                log::warn!("partition {}: not compacted: {error:?}", job.number.0);
+                log::warn!("partition {}: compaction failed: {error:?}", job.number.0);
                 self.job = None;
             }
             Got::Replaced(Ok(_)) | Got::Index | Got::Slot(_) => {}

@@ -82,7 +82,7 @@ fn who_keeps_two_gateways_from_tls_keeps_them_apart() {
         let middle = Rc::new(Middle { refuses_tls: true, ..Middle::default() });
         one.join_at(&[(2, middle.listen(&two.address, executor).await)], 1);
         two.join_at(&[], 1);
-        until(|| one.said("both know TLS") && two.said("both know TLS")).await;
+        until(|| one.said("both support TLS") && two.said("both support TLS")).await;
         assert_eq!((one.heard(), two.heard()), (vec![], vec![]));
         // Once the site is at that level, it is not even tried.
         one.level.set(TLS_VERSION);
