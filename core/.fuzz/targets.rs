@@ -1,7 +1,8 @@
-//! What the fuzz targets do with bytes. A plain test (`core/tests/wire_golden/fuzz.rs`) runs the
-//! same on mutations of golden bytes, so that it is exercised without nightly.
+//! The bodies of the fuzz targets. An ordinary test (`core/tests/wire_golden/fuzz.rs`) runs the
+//! same code on mutated golden bytes, so it is exercised without a nightly toolchain.
 //!
-//! Besides "no panic" each has a law: what was decoded and encoded again decodes to the same.
+//! Each target checks that nothing panics, and that a decoded value survives an encode and decode
+//! round trip.
 #![allow(dead_code, reason = "each target uses one of them")]
 
 use bytes::Bytes;

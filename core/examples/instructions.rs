@@ -1,6 +1,6 @@
-//! `instructions CASE COUNT`: the node does the same thing so many times, on a disk of memory. How
-//! many instructions one of them takes on a board is what `tests/bench/run instructions` measures,
-//! by an emulator that counts: a virtual machine's time says nothing about a Raspberry Pi.
+//! `instructions CASE COUNT`: runs one operation COUNT times on a node with an in-memory disk.
+//! `tests/bench/run instructions` runs this under an emulator to count the instructions per
+//! operation on a board, because timings on a virtual machine say nothing about a Raspberry Pi.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;

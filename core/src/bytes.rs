@@ -1,8 +1,8 @@
-//! Reading and writing bytes: the only code that slices input.
+//! Reads and writes bytes. This is the only code that slices input.
 //!
-//! A [`Reader`] never panics and never allocates by a size that the input claims: every claim is
-//! checked against the bytes that are really there first. Slices that it hands out share the
-//! input's buffer.
+//! A [`Reader`] never panics and never allocates based on a length in the input: every length is
+//! first checked against the bytes that are actually available. The slices that it returns share
+//! the input's buffer.
 
 use crate::limits::DECODED_BYTES_MAX;
 use alloc::string::String;

@@ -1,7 +1,7 @@
-//! Kafka's error codes, by Kafka's names: what an answer says when the client is at fault or must
-//! retry.
+//! Kafka's error codes, under Kafka's names. Responses use them to report client errors and
+//! retriable conditions.
 //!
-//! The table is the one of Apache Kafka 4.3.1 (`org.apache.kafka.common.protocol.Errors`).
+//! The table matches Apache Kafka 4.3.1 (`org.apache.kafka.common.protocol.Errors`).
 
 use core::fmt;
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,10 @@
-//! Everything in Weir that decides, as values without input or output.
+//! All of Weir's decision logic, as state machines without I/O.
 //!
-//! The crate is `no_std`, so the compiler itself keeps clocks, files, sockets, threads and random
-//! numbers out of it: time and the seed are arguments, disk and network are [`node::Output`] and
-//! come back as [`node::Input`]. The modules stand in data-flow order; imports point down only:
-//! vocabulary < `wire`, `batch`, `auth` < `log`, `peer`, `coordinator` < `quorum`, `metadata`,
-//! `group`, `share`, `txn` < `replica` < `node`.
+//! The crate is `no_std`, so the compiler keeps clocks, files, sockets, threads and random numbers
+//! out of it. Time and the random seed are arguments; disk and network operations are requested
+//! through [`node::Output`] and complete through [`node::Input`]. Modules are listed in data-flow
+//! order, and each imports only from lower layers: vocabulary < `wire`, `batch`, `auth` < `log`,
+//! `peer`, `coordinator` < `quorum`, `metadata`, `group`, `share`, `txn` < `replica` < `node`.
 
 #![no_std]
 

@@ -1,5 +1,6 @@
-//! Every limit of the core, with its reason. Nothing is allocated by a size that a peer claims;
-//! what has no bound of its own has one here. Limits that depend on the machine are in [`Memory`].
+//! Every limit in the core, with its rationale. Nothing is allocated based on a size that a peer
+//! claims, and anything without a natural bound gets one here. Limits that depend on the machine
+//! are in [`Memory`].
 
 mod memory;
 

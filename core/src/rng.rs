@@ -1,7 +1,7 @@
 //! The core's only source of randomness: a small generator whose seed is an argument.
 //!
-//! Not for secrets. It names producers, spreads time-outs and drives the simulation, so that a run
-//! is repeated from its seed alone.
+//! Not for secrets. It names producers, adds jitter to timeouts and drives the simulation, so a run
+//! can be reproduced from its seed.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! The vocabulary that every module shares: small types that keep two bare integers apart.
+//! Types that all modules share: newtypes that keep different kinds of integers apart.
 
 use alloc::string::String;
 use core::fmt;

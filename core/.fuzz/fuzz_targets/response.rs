@@ -1,4 +1,4 @@
-//! Fuzzes a response frame, as our client gets it.
+//! Fuzzes a response frame as received by our client.
 #![no_main]
 
 #[path = "../targets.rs"]

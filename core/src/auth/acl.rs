@@ -1,4 +1,4 @@
-//! Access control lists in Kafka's terms, with one type of resource more: MQTT topics.
+//! Access control lists as in Kafka, with one additional resource type: MQTT topics.
 
 use alloc::string::String;
 use serde::{Deserialize, Serialize};

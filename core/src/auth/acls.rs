@@ -1,4 +1,4 @@
-//! The ACLs of a site, sorted so that those of a resource and a user are found in logarithmic time.
+//! The ACLs of a site, sorted so that lookups by resource and user take logarithmic time.
 
 use super::mqtt::MqttRules;
 use super::sorted::SortedSet;

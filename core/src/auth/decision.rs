@@ -1,4 +1,4 @@
-//! The authorizer's answers, each with its reason, which `weir acl check` shows.
+//! Authorization decisions and their reasons, as shown by `weir acl check`.
 
 use super::{Acl, MqttRule, Permission};
 

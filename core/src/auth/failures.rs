@@ -1,6 +1,6 @@
-//! Failed logins, whatever protocol they come by: who has failed waits for the next answer, whether
-//! that is right or wrong. So nobody tries passwords faster, from one address or for one name, and
-//! hanging up early does not help.
+//! Throttles logins after failures, for all protocols. After a failed login, the response to the
+//! next attempt is delayed whether or not that attempt succeeds. This limits password guessing per
+//! address and per username, and disconnecting early does not avoid the delay.
 
 use crate::limits::LOGIN_FAILURES_MAX;
 use crate::types::{Nanos, Time};

@@ -4,13 +4,13 @@
 //! |---|---|
 //! | [`Access`] | the site's users and ACLs, from the metadata |
 //! | [`Local`] | this gateway's `[auth]` settings and Mosquitto files |
-//! | [`Rights`] | both; immutable, so a change makes a new one |
+//! | [`Rights`] | both; immutable, so a change creates a new value |
 //!
 //! The first row that applies decides:
 //!
 //! | client or resource | decision |
 //! |---|---|
-//! | a gateway of the site, or a user whom an ACL allows ALL on the cluster | allowed |
+//! | a gateway of the site, or a user with an ACL allowing ALL on the cluster | allowed |
 //! | there is no administrator yet, and the client is local or the gateway is open | allowed |
 //! | an ACL denies it | denied |
 //! | an ACL allows it | allowed |
@@ -20,9 +20,9 @@
 //!
 //! ACLs match as in Kafka's `StandardAuthorizer`: by literal name, by prefix, or by `*`.
 //!
-//! Why there are placeholders ([`Acl::placeholder`]): with `auth.default = "allow"`, removing the
-//! last ACL that allows something on a resource would open it to all users. A placeholder is an
-//! ordinary ACL that names no user, so older releases honour it, too.
+//! Why placeholders exist ([`Acl::placeholder`]): with `auth.default = "allow"`, removing the last
+//! ACL that allows something on a resource would open it to all users. A placeholder is an ordinary
+//! ACL that names no user, so older releases also honour it.
 
 mod acl;
 mod acls;

@@ -1,13 +1,13 @@
-//! SCRAM (RFC 5802, RFC 7677): a login that shows the password to nobody, and the one form in which
-//! passwords are kept. Both sides are here; how a password is salted is the caller's, as that takes
-//! milliseconds.
+//! SCRAM (RFC 5802, RFC 7677): authentication that never reveals the password, and the only form in
+//! which passwords are stored. Implements both the client and the server side. Salting the password
+//! takes milliseconds, so it is left to the caller.
 //!
-//! | server | hears | says | next |
+//! | server | receives | sends | next |
 //! |---|---|---|---|
 //! | [`Exchange::begin`] | `n,,n=USER,r=NONCE` | `r=NONCE...,s=SALT,i=ITERATIONS` | waits |
-//! | [`Exchange::finish`] | `c=biws,r=NONCE...,p=PROOF` | `v=SIGNATURE` | over |
+//! | [`Exchange::finish`] | `c=biws,r=NONCE...,p=PROOF` | `v=SIGNATURE` | done |
 //!
-//! Does not bind to a TLS channel, as Kafka does not.
+//! As in Kafka, TLS channel binding is not supported.
 
 use alloc::format;
 use alloc::string::{String, ToString};

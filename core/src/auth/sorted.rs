@@ -1,9 +1,9 @@
 //! A sorted set whose copies share their memory.
 //!
-//! Why: every change of an ACL makes a new [`super::Rights`] while other threads still use the old
-//! one. Copying a `BTreeSet` for that makes adding n ACLs cost n². Here a copy takes one pointer
-//! per chunk, and a change copies one chunk. Lookups take a comparison instead of a key, so they
-//! allocate nothing.
+//! Why: every change of an ACL creates a new [`super::Rights`] while other threads still use the
+//! old one. Copying a `BTreeSet` for that makes adding n ACLs cost n². Here a copy takes one
+//! pointer per chunk, and a change copies one chunk. Lookups take a comparison instead of a key, so
+//! they allocate nothing.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

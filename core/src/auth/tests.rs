@@ -1,4 +1,4 @@
-//! Users and rights as people meet them.
+//! Tests of users and permissions from the user's point of view.
 
 mod kafka;
 mod rules;

@@ -1,5 +1,5 @@
-//! Builds batches: one growing buffer with room for the header in front, so that nothing is copied
-//! or allocated for a record and the finished batch is that same buffer.
+//! Builds record batches in a single growing buffer with space reserved for the header. Adding a
+//! record needs no extra copy or allocation, and the buffer itself becomes the finished batch.
 
 use super::header::{CODEC_BITS, CONTROL, Codec, HEADER_BYTES, Header, TRANSACTIONAL, stamp};
 use super::marker::Marker;

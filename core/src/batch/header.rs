@@ -16,11 +16,11 @@
 //! 51      2  producer epoch
 //! 53      4  base sequence           -1: none
 //! 57      4  records count
-//! 61      …  records, compressed as the attributes say
+//! 61      …  records, compressed as set in the attributes
 //! ```
 //!
-//! Source: Kafka's documentation, "Record Batch", and KIP-98. Magic 0 and 1 keep their magic at the
-//! same place, so an old message set is told from a damaged batch.
+//! Source: Kafka's documentation, "Record Batch", and KIP-98. Magic 0 and 1 have the magic byte at
+//! the same position, so an old message set can be distinguished from a damaged batch.
 //!
 //! Kafka leaves bits 7 to 15 of the attributes unused, and clients ignore them (Java's
 //! `DefaultRecordBatch` reads the low byte only). See [`Header::is_external`] for bit 14.

@@ -6,8 +6,8 @@
 //! value  i16 version, 0; i32 epoch of the coordinator
 //! ```
 //!
-//! Source: KIP-98, and what Apache Kafka 4.3.1 writes. Other types of control records stand in the
-//! metadata's log of Kafka only.
+//! Source: KIP-98, and the output of Apache Kafka 4.3.1. Other control record types appear only in
+//! Kafka's metadata log.
 
 use super::header::HEADER_BYTES;
 use super::records::records;

@@ -1,7 +1,7 @@
-//! Kafka's record batch, magic 2: its layout, its checksum, the records inside, producers'
-//! sequences.
+//! Kafka's record batch, magic 2: its layout, its checksum, its records, and producer sequence
+//! numbers.
 //!
-//! Does not compress and does not decompress: batches pass through unchanged, and the driver
+//! This module neither compresses nor decompresses: batches pass through unchanged, and the driver
 //! decompresses those whose records are needed ([`crate::log::Io::Unpack`]). `header` has the
 //! layout of a batch, `records` that of a record.
 //!

@@ -1,18 +1,18 @@
-//! The sequences of one partition's idempotent producers, which reveal repeated batches.
+//! Tracks the sequence numbers of a partition's idempotent producers to detect duplicate batches.
 //!
-//! [`Producers::check`] validates a batch against everything appended before; [`Producers::apply`]
-//! records it when it is appended, replicated or found on flash. The state depends only on the log,
-//! so it is the same after a restart.
+//! [`Producers::check`] validates a batch against everything appended before it;
+//! [`Producers::apply`] records the batch when it is appended, replicated or recovered from flash.
+//! The state depends only on the log, so it is the same after a restart.
 //!
-//! One more batch is kept than is checked: at most five batches of a producer are unacknowledged,
-//! so if those are truncated, the last acknowledged one is still known, whatever its epoch.
+//! One more batch is kept than is checked. A producer has at most five unacknowledged batches, so
+//! if those are truncated, the last acknowledged batch is still available, whatever its epoch.
 //!
-//! The encoded form, for checkpoints, all integers varints: version; number of producers; for each,
-//! ascending by id: id minus the one before, epoch, newest timestamp, last offset, number of
-//! batches; for each batch, oldest first: its epoch, last sequence, last offset delta, last offset,
-//! timestamp. Version 2 ends there, and is written where there never was a transaction. In version
-//! 3 each producer's coordinator epoch comes before its number of batches, and the transactions
-//! follow ([`Transactions`]).
+//! Checkpoint encoding (all integers are varints): version; number of producers; for each producer,
+//! in ascending id order: id minus the previous id, epoch, newest timestamp, last offset, number of
+//! batches; for each batch, oldest first: epoch, last sequence, last offset delta, last offset,
+//! timestamp. Version 2 ends there and is written if the partition has never had a transaction. In
+//! version 3, each producer's coordinator epoch precedes its number of batches, and the
+//! transactions follow ([`Transactions`]).
 
 mod total;
 

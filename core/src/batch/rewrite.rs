@@ -1,13 +1,13 @@
 //! Rewrites a batch with fewer records, for compaction.
 //!
-//! Unchanged are base offset and last offset delta, so that offsets keep their meaning; producer
-//! id, epoch and base sequence, so that a repeated batch is still recognised; the leader epoch and
-//! the attributes. The largest timestamp becomes that of the remaining records; a batch without
-//! records keeps it, as in Kafka.
+//! These fields are preserved: base offset and last offset delta, so that offsets keep their
+//! meaning; producer id, epoch and base sequence, so that duplicates are still detected; the leader
+//! epoch and the attributes. The max timestamp is recomputed from the remaining records. As in
+//! Kafka, an empty batch keeps its max timestamp.
 //!
-//! Delete horizon (KIP-534): a tombstone is removed `delete.retention.ms` after it was first seen.
-//! That time is stored in its batch: bit 6 of the attributes is set, the base timestamp is the time
-//! from which tombstones may be removed, and the records' timestamps are deltas to it.
+//! Delete horizon (KIP-534): a tombstone is removed `delete.retention.ms` after compaction first
+//! sees it. That time is stored in its batch: bit 6 of the attributes is set, the base timestamp is
+//! the time from which tombstones may be removed, and record timestamps are relative to it.
 
 use super::header::{BatchError, Codec, DELETE_HORIZON, HEADER_BYTES, Header};
 use super::records::{Record, put_record, raw_records};

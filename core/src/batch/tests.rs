@@ -1,4 +1,4 @@
-//! Batches of real clients, damaged batches, and producers in seeded disorder.
+//! Tests with batches from real clients, corrupt batches, and randomized producer sequences.
 
 #![allow(clippy::unwrap_used)]
 

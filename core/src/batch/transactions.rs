@@ -1,32 +1,34 @@
-//! The transactions of one partition: which are open, and which were aborted (KIP-98).
+//! Tracks the open and aborted transactions of one partition (KIP-98).
 //!
-//! The state follows from batches and markers alone, in the order of their offsets: live, on
-//! followers, during recovery, and when they are truncated again.
+//! The state is derived only from batches and markers, in offset order. This applies on the leader,
+//! on followers, during recovery and on truncation.
 //!
-//! | event | then |
+//! | event | result |
 //! |---|---|
-//! | the first batch of a producer in a transaction | it is open |
-//! | a marker | it has ended, and is aborted if the marker says so |
-//! | the high watermark passes the marker | its end cannot be truncated any more |
+//! | a producer's first batch in a transaction | the transaction is open |
+//! | a marker | it has ended, and is aborted if the marker is an abort marker |
+//! | the high watermark passes the marker | its end can no longer be truncated |
 //! | a truncation at or below the marker | it is open again |
-//! | a truncation at or below its first batch | there was none |
+//! | a truncation at or below its first batch | it is forgotten |
 //!
-//! Readers of committed records get what lies below the *last stable offset*: every transaction
-//! below it has ended, and its marker is on all in-sync replicas. So it never goes back.
+//! `read_committed` consumers read up to the *last stable offset*: every transaction below it has
+//! ended, and its marker is on all in-sync replicas. The last stable offset therefore never
+//! decreases.
 //!
-//! **Rebuilding.** Some events leave gaps in the state: recovery without a checkpoint, a lost batch
-//! that is restored from another gateway, a truncation below the high watermark. Then the partition
-//! is read again from its start. The last stable offset moves along with the reader, and newer
-//! events are kept until the reader gets there.
+//! **Rebuilding.** Some events leave gaps in the state: recovery without a checkpoint, restoring a
+//! lost batch from another gateway, and truncation below the high watermark. The partition is then
+//! read again from the start. The last stable offset advances with that read, and newer events are
+//! buffered until the read reaches them.
 //!
-//! The encoded form, for checkpoints, all integers varints:
+//! Checkpoint encoding (all integers are varints):
 //!
-//! - open transactions: number; for each producer id, first offset;
-//! - ended ones: number; for each producer id, first offset, marker less first offset;
-//! - aborted ones: number; for each, ascending by marker: producer id less the one before, marker
-//!   less the one before, marker less first offset, marker less stable offset;
-//! - the offset below which ended ones are forgotten;
-//! - up to where the partition is to be read; -1: it is not.
+//! - open transactions: count; for each: producer id, first offset;
+//! - ended transactions: count; for each: producer id, first offset, marker minus first offset;
+//! - aborted transactions: count; for each, in ascending marker order: producer id minus the
+//!   previous one, marker minus the previous one, marker minus first offset, marker minus stable
+//!   offset;
+//! - the offset below which ended transactions are forgotten;
+//! - the offset up to which the partition must be read again, or -1.
 
 use super::header::Header;
 use super::marker::Marker;

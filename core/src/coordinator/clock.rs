@@ -1,4 +1,4 @@
-//! The wall clock of coordinators, for the timestamps of records.
+//! The wall clock that coordinators use for record timestamps.
 
 use crate::types::{Time, WallTime};
 

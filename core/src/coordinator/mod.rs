@@ -1,21 +1,22 @@
-//! The coordinator of one partition of an internal topic: of the consumer groups in a partition of
-//! `__consumer_offsets`, or of the transactions in one of `__transaction_state`.
+//! The coordinator for one partition of an internal topic: it manages the groups in a partition of
+//! `__consumer_offsets`, or the transactions in a partition of `__transaction_state`.
 //!
-//! Kafka's hash assigns each id to a partition, and the leader of the partition is the coordinator.
-//! A new leader reads the partition to its end before it takes requests, and waits until the high
-//! watermark is there: no client is told anything that the next leader might not have.
+//! Kafka's hash maps each id to a partition, and that partition's leader is the coordinator. Before
+//! a new leader accepts requests, it reads the partition to the end and waits for the high
+//! watermark to get there, so clients never see state that the next leader might lack.
 //!
-//! How a node uses it:
+//! Usage:
 //!
-//! - It becomes the leader: [`Coordinator::new`], with the bounds of the partition. While
-//!   [`Coordinator::to_read`] returns offsets, read there and pass the batches to
+//! - On becoming leader, call [`Coordinator::new`] with the partition's bounds. While
+//!   [`Coordinator::to_read`] returns offsets, read them and pass the batches to
 //!   [`Coordinator::take`].
-//! - The high watermark has moved, or a read has ended: [`Coordinator::advance`].
-//! - After every call, [`Coordinator::poll`] until `None`. An [`Output::Append`] is one batch for
-//!   the partition: append it in the order of the outputs, then call [`Coordinator::appended`] with
-//!   the offset behind it, or [`Coordinator::refused`] if the log has rejected it.
-//! - A transaction marker was appended: [`Coordinator::ended`].
-//! - It is not the leader any more, or in another epoch: [`Coordinator::resign`].
+//! - When the high watermark moves or a read completes, call [`Coordinator::advance`].
+//! - After every call, call [`Coordinator::poll`] until it returns `None`. Each [`Output::Append`]
+//!   is one batch for the partition. Append the batches in order, and after each call
+//!   [`Coordinator::appended`] with its end offset, or [`Coordinator::refused`] if the log rejected
+//!   it.
+//! - When a transaction marker is appended, call [`Coordinator::ended`].
+//! - When leadership is lost or the epoch changes, call [`Coordinator::resign`].
 
 mod clock;
 mod outbox;

@@ -1,5 +1,5 @@
-//! The outputs of a state machine: answers, batches to append, and what follows when a batch is
-//! durable.
+//! The outputs of a coordinator's state machine: responses, batches to append, and actions to run
+//! once a batch is durable.
 
 use crate::batch::ProducerStamp;
 use crate::error::ErrorCode;

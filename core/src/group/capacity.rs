@@ -1,10 +1,11 @@
-//! The limits that all groups of a gateway share, and what happens when one is reached.
+//! Enforces the limits that all groups on a gateway share.
 //!
-//! Kafka has no such limits and so no error code for them. Clients retry COORDINATOR_NOT_AVAILABLE
-//! forever without telling their user, so a rejected member gets GROUP_MAX_SIZE_REACHED and a
-//! rejected commit INVALID_COMMIT_OFFSET_SIZE, which they report.
+//! Kafka has no such limits, and therefore no error codes for them. Clients silently retry
+//! COORDINATOR_NOT_AVAILABLE forever, so a rejected member gets GROUP_MAX_SIZE_REACHED and a
+//! rejected commit gets INVALID_COMMIT_OFFSET_SIZE, both of which clients report.
 //!
-//! Committed offsets are never evicted to make room: their consumer would skip or repeat records.
+//! Committed offsets are never evicted to free memory, because their consumer would skip or repeat
+//! records.
 
 use super::Groups;
 use super::offsets::Committed;

@@ -1,4 +1,4 @@
-//! Configs of a single group, which operators alter while it runs.
+//! Per-group configs, which operators can alter while the group is running.
 
 /// Those of consumer groups (KIP-848).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! JoinGroup: the members of the next generation, and when it begins.
+//! JoinGroup: collects the members of the next generation and decides when it starts.
 
 use super::outbox::{Context, Then};
 use super::state::{Group, InitialDelay, Member, State, join_error};

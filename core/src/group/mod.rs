@@ -1,24 +1,23 @@
-//! The group coordinator: groups of all protocols and their committed offsets. These files have the
-//! classic protocol; [`consumer`] has consumer groups (KIP-848), [`share`] share groups (KIP-932),
-//! [`streams`] streams groups (KIP-1071).
+//! The group coordinator: groups of all protocols and their committed offsets. This module
+//! implements the classic protocol; [`consumer`] implements consumer groups (KIP-848), [`share`]
+//! share groups (KIP-932), and [`streams`] streams groups (KIP-1071).
 //!
-//! [`Groups`] is a value without input or output. Its durable state is records of
-//! `__consumer_offsets` in Kafka's format. The members of classic groups and their sessions are in
-//! memory only, and restored from the last assignment after a restart.
+//! [`Groups`] is a state machine without I/O. Its durable state is stored in `__consumer_offsets`
+//! in Kafka's format. Members of classic groups and their sessions are held only in memory, and are
+//! restored from the last assignment after a restart.
 //!
-//! How a node uses it:
+//! Usage:
 //!
-//! - When the gateway becomes the leader of the partition, a [`Coordinator`] loads the groups by
-//!   the methods of [`Machine`]; then [`Groups::forget_deleted_topics`]. Requests come after that.
-//! - A request is one call. Some are answered by its return value; the others take a [`Ticket`] and
-//!   are answered by [`Output::Answer`], which may take minutes (a join waits for other members).
-//! - From time to time: [`Groups::expire_offsets`]; after topics were deleted:
-//!   [`Groups::forget_deleted_topics`]. Both write tombstones, and key compaction keeps the topic
-//!   small.
+//! - When the gateway becomes the partition's leader, a [`Coordinator`] loads the groups through
+//!   [`Machine`]. Call [`Groups::forget_deleted_topics`] before handling requests.
+//! - Each request is one call. Some calls return the response. The others take a [`Ticket`] and
+//!   respond through [`Output::Answer`], which may take minutes (a join waits for other members).
+//! - Call [`Groups::expire_offsets`] periodically, and [`Groups::forget_deleted_topics`] after
+//!   topics are deleted. Both write tombstones, and compaction keeps the topic small.
 //!
-//! Source: the group coordinator of Apache Kafka 4.3, with its rules and error codes. Unlike Kafka,
-//! no record is written for a group without assignment and offsets, nor for a member's commit that
-//! only repeats the one before.
+//! Source: the group coordinator of Apache Kafka 4.3, with its rules and error codes. Unlike in
+//! Kafka, no record is written for a group with neither an assignment nor offsets, or for a
+//! member's commit that repeats the previous one.
 
 mod capacity;
 mod configs;

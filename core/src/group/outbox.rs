@@ -1,4 +1,4 @@
-//! The context of a group's state machine, and what follows when a batch is durable.
+//! The context of a group's state machine, and the actions to run once a batch is durable.
 
 use super::state::{join_error, sync_error};
 use super::{Settings, Ticket};

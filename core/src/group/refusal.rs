@@ -1,4 +1,4 @@
-//! Refusals of requests about groups, if this gateway is not the coordinator or is still loading.
+//! Error responses to group requests when this gateway is not the coordinator or is still loading.
 
 use super::state::{join_error, sync_error};
 use super::tools::GROUPS_FROM;

@@ -1,4 +1,4 @@
-//! Requests about groups of all protocols: the checks before a group processes them.
+//! Validates requests for groups of all protocols before a group processes them.
 
 use super::capacity::check_member_bytes;
 use super::consumer::Commit;

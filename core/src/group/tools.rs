@@ -1,4 +1,4 @@
-//! Requests of tools: ListGroups, DescribeGroups and OffsetFetch; and the groups for the console.
+//! ListGroups, DescribeGroups and OffsetFetch, and the group list for the console.
 
 use super::offsets::{Committed, TOPIC_IDS_FROM};
 use super::state::{Group, Member, State};

@@ -1,4 +1,4 @@
-//! What the group coordinator needs of topics, and of the configs of groups.
+//! The group coordinator's view of topics and group configs.
 
 use super::{GroupConfigs, ShareConfigs, StreamsConfigs};
 use crate::types::TopicId;

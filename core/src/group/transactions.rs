@@ -5,9 +5,10 @@
 //! | none | TxnOffsetCommit is durable | uncommitted: not returned to clients |
 //! | uncommitted | a commit marker | the group's offset |
 //! | uncommitted | an abort marker | none |
-//! | uncommitted | OffsetCommit or OffsetDelete for the partition | none: the last one counts |
+//! | uncommitted | OffsetCommit or OffsetDelete for the partition | none: the last write wins |
 //!
-//! Meanwhile OffsetFetch with `require_stable` returns UNSTABLE_OFFSET_COMMIT.
+//! While an offset is uncommitted, OffsetFetch with `require_stable` returns
+//! UNSTABLE_OFFSET_COMMIT.
 
 use super::consumer::Commit;
 use super::offsets::{Committed, decide_commit};

@@ -1,8 +1,8 @@
 //! Limits that scale with the memory that the gateway may use.
 //!
 //! Each is a share of that memory, chosen for the 128 MiB of a Raspberry Pi Zero 2 W. The system
-//! test `limits` fills them under that cap. A limit only rejects new state: a gateway with less
-//! memory than before still loads everything that it has stored.
+//! test `limits` reaches all of them within that much memory. A limit only rejects new state: a
+//! gateway with less memory than before still loads everything that it has stored.
 
 const MIB: usize = 1 << 20;
 

@@ -1,4 +1,4 @@
-//! What the log's owner says to it and hears from it.
+//! The log's interface: settings, requests and events.
 
 use crate::batch::{Codec, Header as BatchHeader};
 use crate::log::stats::{Card, Damage, Life, ScrubPlan};

@@ -1,7 +1,7 @@
-//! Faults that the simulation puts into the log, to prove that its checkers notice them.
+//! Faults that the simulation injects into the log to prove that its checkers detect them.
 //!
-//! Only the feature `faults` compiles them, which tests switch on: without it [`Faults::has`] is
-//! always false, and nothing is left of what it asks for.
+//! They are compiled only with the `faults` feature, which tests enable. Without it,
+//! [`Faults::has`] is always false and the faulty code is optimized away.
 
 /// A guard that is disabled, or a bug that is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! A codec for tests: it turns every byte over. What matters is that the core cannot read it.
+//! A test codec that flips every byte, so that the core cannot read the records itself.
 
 use super::IoResult;
 use crate::batch::{Codec, HEADER_BYTES, repack};

@@ -1,7 +1,8 @@
-//! Looking into a log that no node has open: what `weir log check`, `dump` and `stat` show.
+//! Offline inspection of a log, for `weir log check`, `dump` and `stat`.
 //!
 //! [`overview`] runs recovery and discards every write; [`walk`] visits all slots, including free
-//! ones that still hold something. Both read through a function of the caller and change nothing.
+//! slots that still contain data. Both read through a function supplied by the caller and change
+//! nothing.
 
 use crate::batch::{Codec, Header as BatchHeader};
 use crate::log::Log;

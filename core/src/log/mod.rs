@@ -1,7 +1,7 @@
-//! The flash log: one sequential stream that holds everything that has to survive a restart.
+//! The flash log: one sequential stream that holds everything that must survive a restart.
 //!
-//! [`Log`] is a state machine without I/O: [`Log::poll_io`] gives the disk operations to perform,
-//! [`Log::done`] takes their results, and [`Log::poll_event`] reports what happened. The driver
+//! [`Log`] is a state machine without I/O: [`Log::poll_io`] returns the disk operations to perform,
+//! [`Log::done`] accepts their results, and [`Log::poll_event`] reports what happened. The driver
 //! performs writes, flushes and zeroing in the order in which they were requested.
 //!
 //! | from the bottom up | |

@@ -1,4 +1,4 @@
-//! The gateways of the cluster: who registered, where it is found, and whether it may lead.
+//! The registered gateways of the cluster, their addresses, and whether they may lead partitions.
 
 use super::configs::{Configs, TLS_PORT};
 use super::{Image, PartitionState, Record};

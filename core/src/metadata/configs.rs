@@ -1,11 +1,11 @@
-//! Kafka's topic configs: names, types, defaults and bounds as in Apache Kafka 4.3, and the policy
-//! that a topic's configs add up to.
+//! Kafka's topic configs, with names, types, defaults and bounds as in Apache Kafka 4.3, and the
+//! log policy derived from them.
 //!
-//! Every config that Kafka's tools and MirrorMaker 2 set is taken, kept and shown. A config without
-//! effect on a gateway says so in its documentation; refusing it would only break those who copy
-//! topics. A `max.message.bytes` above what a gateway takes is refused, since a producer would
-//! count on it. Releases before took such values, and `weir.toml` may have one: what holds, and is
-//! shown, is the gateway's own limit then.
+//! Every config that Kafka's tools and MirrorMaker 2 set is accepted, stored and shown. If a config
+//! has no effect on a gateway, its documentation says so; rejecting it would only break tools that
+//! copy topics. A `max.message.bytes` above the gateway's limit is rejected, because producers
+//! would rely on it. Earlier releases accepted such values, and `weir.toml` may contain one; in
+//! that case the gateway's own limit applies and is shown.
 
 use crate::batch::Codec;
 use crate::limits;

@@ -1,5 +1,5 @@
-//! Configs of single groups (KIP-848, KIP-932, KIP-1071), by Kafka's names. They are kept here, as
-//! any gateway may become the coordinator of a group.
+//! Per-group configs (KIP-848, KIP-932, KIP-1071), under Kafka's names. They are part of the
+//! metadata because any gateway may become a group's coordinator.
 
 use super::configs::Configs;
 use super::plan::{Change, ConfigOperation};

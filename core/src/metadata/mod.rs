@@ -1,11 +1,11 @@
-//! The cluster image: topics, partitions, configs and the ids that were given out.
+//! The cluster image: topics, partitions, configs and allocated ids.
 //!
-//! As in KRaft, the image is what the records of `__cluster_metadata` add up to. It changes in
-//! [`Image::apply`] only, at the start and while running alike. A [`Plan`] judges a request against
-//! the image and says which records would fulfil it; it changes nothing.
+//! As in KRaft, the image is the result of applying the records of `__cluster_metadata`. It changes
+//! only in [`Image::apply`], both at startup and while running.
 //!
-//! What clients and operators request is judged by a [`Plan`]; what happens to gateways and
-//! partitions is decided by the [`controller`].
+//! A [`Plan`] validates a client's or operator's request against the image and returns the records
+//! that would fulfil it, without changing anything. The [`controller`] makes the decisions about
+//! gateways and partitions.
 
 mod brokers;
 pub mod configs;

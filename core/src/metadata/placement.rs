@@ -1,10 +1,10 @@
 //! Chooses the gateways that hold a new partition.
 //!
-//! As in Kafka: on as many racks as there are replicas, if the racks suffice; gateways that are
-//! fenced or drained only where the others are too few. Unlike Kafka, which deals partitions out in
-//! turn, a gateway that holds fewest is taken first: a site is small, and one that was added later
-//! or was refilled should not stay empty. Among equals chance decides, so that what one gateway
-//! leaves behind falls to different ones.
+//! As in Kafka, replicas go to different racks if there are enough racks, and fenced or drained
+//! gateways are used only if there are too few others. Kafka assigns partitions round-robin; Weir
+//! prefers the gateway with the fewest, because a site is small and a gateway that was added or
+//! rebuilt later should not stay empty. Ties are broken randomly, so that a failed gateway's
+//! partitions move to different gateways.
 
 use super::{Image, PartitionState, Refusal};
 use crate::error::ErrorCode;

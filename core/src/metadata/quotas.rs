@@ -1,8 +1,8 @@
-//! Client quotas (KIP-13, KIP-546): for whom they are, and which one holds for a client.
+//! Client quotas (KIP-13, KIP-546): their entities, and which quota applies to a client.
 //!
-//! The most exact entity that sets a quota wins, as Kafka's documentation has it ("Client quotas"):
+//! The most specific entity that sets a quota wins, as in Kafka's documentation ("Client quotas"):
 //!
-//! | entity | whoever shares the quota |
+//! | entity | the quota is shared by |
 //! |---|---|
 //! | user and client id; user and any client id | connections of that user and client id |
 //! | user | connections of that user |

@@ -1,8 +1,8 @@
-//! The records of `__cluster_metadata`: postcard in the entries of the quorum's log.
+//! The records of `__cluster_metadata`, encoded with postcard in the entries of the quorum's log.
 //!
-//! postcard writes a variant as its number, so variants are only ever added at the end and their
-//! fields never change; a changed meaning is a new variant. One that is added is of a new level,
-//! and is written when the cluster has that (`node::site::level`).
+//! postcard encodes a variant by its index, so new variants go at the end and existing fields never
+//! change; a change of meaning needs a new variant. A new variant belongs to a new cluster level,
+//! and is written only once the cluster has reached that level (`node::site::level`).
 
 use super::PartitionState;
 use super::quotas::{Entity, QuotaKey};

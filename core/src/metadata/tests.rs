@@ -1,4 +1,4 @@
-//! What the image and the plans must hold.
+//! Tests of the metadata image and of plans.
 
 use super::*;
 use crate::auth::scram::{Credential, Mechanism};

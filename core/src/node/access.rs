@@ -1,5 +1,5 @@
-//! Authorizes requests that are about the whole cluster, before they are handled. Requests about
-//! topics and groups are authorized in the files of their API families.
+//! Authorizes cluster-wide requests before they are handled. Requests about topics and groups are
+//! authorized in the files of their API families.
 //!
 //! Operations and errors are those of Apache Kafka 4.3 (`KafkaApis`, `ControllerApis`, `AclApis`).
 

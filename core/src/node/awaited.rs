@@ -1,5 +1,5 @@
-//! Requests whose answer waits for something in several partitions, such as what DeleteRecords and
-//! WriteTxnMarkers ask for.
+//! Delayed requests whose response waits on several partitions, such as DeleteRecords and
+//! WriteTxnMarkers.
 
 use super::connections::Caller;
 use crate::types::PartitionNumber;

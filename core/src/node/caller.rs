@@ -1,4 +1,4 @@
-//! The request that an answer belongs to, and the ways to answer it.
+//! Identifies the request that a response belongs to, and sends the response.
 
 use crate::types::ConnId;
 use crate::wire::{self, ApiKey, Frame, Message};

@@ -1,5 +1,5 @@
-//! Changes of the metadata: what is requested, and what follows when it is applied. `decide` takes
-//! them one after the other.
+//! Metadata change requests, and the effects of applying them. `decide` processes them one at a
+//! time.
 
 use super::connections::Caller;
 use crate::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! Configs: describe and alter. Those of topics are in the metadata, and so are the defaults of the
-//! whole cluster; those of a gateway come from its `weir.toml` (`configs::brokers`).
+//! Describes and alters configs. Topic configs and cluster-wide defaults are in the metadata; a
+//! gateway's own configs come from its `weir.toml` (`configs::brokers`).
 
 mod brokers;
 

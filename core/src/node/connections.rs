@@ -1,7 +1,7 @@
-//! Connections of clients: their requests in progress, answered in the order of arrival.
+//! Client connections and their requests in progress, which are answered in arrival order.
 //!
-//! Kafka's clients match answers to requests by their order. A request opens a slot; its answer is
-//! put into the slot whenever it is there, and leaves when everything in front of it has left.
+//! Kafka clients match responses to requests by order. Each request reserves a slot. Its response
+//! is placed in the slot when it is ready, and sent once all earlier responses have been sent.
 
 pub(super) use super::caller::{Answered, Caller};
 

@@ -1,8 +1,8 @@
-//! Decides changes of the metadata, one after the other; they are applied when they are committed.
+//! Decides metadata changes one at a time. They are applied once they are committed.
 //!
-//! A change waits until the one before it is applied, so what is decided is decided on everything
-//! that is true. Only the controller decides. Here the API families are joined: each has functions
-//! that say which records a request becomes.
+//! A change waits until the previous one has been applied, so every decision is based on the
+//! current state. Only the controller decides. This module dispatches to the API families, each of
+//! which has functions that turn a request into records.
 
 use super::changes::{Ask, Asker, Change, InFlight, Then, Told};
 use super::site::TRANSACTIONS_LEVEL;

@@ -1,16 +1,16 @@
-//! DeleteRecords: answered when the records cannot come back, whichever gateway leads next.
+//! DeleteRecords: responds once the records cannot reappear, whichever gateway leads next.
 //!
 //! | state | event | next state |
 //! |---|---|---|
-//! | new | they are gone from the flash of all in-sync replicas already | answered |
-//! | new | | waiting; consumers of this gateway do not get them any more |
-//! | waiting | they are gone there | answered |
-//! | waiting | the request's timeout | answered with REQUEST_TIMED_OUT |
+//! | new | the deletion is already durable on all in-sync replicas | answered |
+//! | new | otherwise | waiting; this gateway no longer serves the records |
+//! | waiting | the deletion is durable on all in-sync replicas | answered |
+//! | waiting | the request times out | answered with REQUEST_TIMED_OUT |
 //! | waiting | another gateway leads, or the topic is deleted | answered with that error |
 //!
-//! As Kafka (`DelayedDeleteRecords`), which waits for all replicas that are alive, and for no
-//! flash. What was asked for goes on when the request has timed out. The timeout is for other
-//! gateways: the flash of this one is waited for as long as it takes, as by producers.
+//! This follows Kafka (`DelayedDeleteRecords`), which waits for all live replicas but not for a
+//! flush. The deletion continues after the request times out. The timeout applies only to other
+//! gateways: as for producers, the wait for the local flush is unlimited.
 
 use super::Node;
 use super::awaited::Awaited;

@@ -1,14 +1,14 @@
-//! Fetch: record batches below the high watermark, at once or when there are enough of them.
+//! Fetch: returns record batches below the high watermark, immediately or once there are enough.
 //!
 //! | state | event | next state |
 //! |---|---|---|
 //! | new | an error, enough bytes, or no time to wait | reading |
 //! | new | too few bytes | waiting |
-//! | waiting | enough bytes became durable, or the time is over | reading |
+//! | waiting | enough bytes became durable, or the wait has expired | reading |
 //! | reading | every partition is read, from memory or from the disk | answered |
 //!
-//! Who reads committed records gets what lies below the last stable offset, and a list of aborted
-//! transactions, whose records he skips himself (KIP-98).
+//! A `read_committed` consumer gets the records below the last stable offset, plus a list of
+//! aborted transactions whose records it must skip (KIP-98).
 
 mod answer;
 mod read;

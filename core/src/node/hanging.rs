@@ -1,15 +1,15 @@
-//! Hanging transactions: they are open in a partition, and their coordinator does not know them,
-//! because records were lost on all replicas. Consumers with `read_committed` would wait until an
-//! operator aborts them (`kafka-transactions`).
+//! Aborts hanging transactions: those that are open in a partition but unknown to their
+//! coordinator, because records were lost on all replicas. Otherwise `read_committed` consumers
+//! would be blocked until an operator aborted them (`kafka-transactions`).
 //!
-//! | each minute | action |
+//! | checked every minute | action |
 //! |---|---|
-//! | a transaction has been open for a minute | coordinators are asked for its transactional id |
-//! | there is an id | its coordinator is asked whether the partition is in the transaction |
-//! | no coordinator knows it, twice in a row | it is aborted |
+//! | a transaction has been open for a minute | query the coordinators for its transactional id |
+//! | an id is found | check with its coordinator that the partition is in the transaction |
+//! | no coordinator knows it, twice in a row | abort it |
 //!
-//! Twice, because a gateway may not have the newest metadata and so not know what it coordinates. A
-//! transaction whose producer has written since is not hanging.
+//! Two checks are needed because a gateway with stale metadata may not know what it coordinates. A
+//! transaction is not hanging if its producer has written in the meantime.
 
 use super::Node;
 use super::coordinators::EnrolmentFor;

@@ -1,4 +1,4 @@
-//! The identity of a client, and authorization by it.
+//! A client's identity, and the authorization checks based on it.
 
 use crate::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
 use crate::error::ErrorCode;

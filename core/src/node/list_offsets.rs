@@ -1,4 +1,5 @@
-//! ListOffsets and OffsetForLeaderEpoch: where a partition begins and ends, and where a time leads.
+//! ListOffsets and OffsetForLeaderEpoch: a partition's start and end offsets, and lookups by
+//! timestamp or epoch.
 
 use super::Node;
 use super::connections::Caller;

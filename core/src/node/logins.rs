@@ -1,20 +1,20 @@
-//! Logins of Kafka clients: SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN (KIP-43, KIP-84, KIP-152).
+//! Authenticates Kafka clients: SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN (KIP-43, KIP-84, KIP-152).
 //!
 //! | state | event | next state |
 //! |---|---|---|
 //! | none | SaslHandshake | chosen |
 //! | chosen, SCRAM | the client's first message | proving |
 //! | proving | the client's proof | judged |
-//! | chosen, PLAIN | name and password | checking: threads beside do it |
+//! | chosen, PLAIN | name and password | checking: done on other threads |
 //! | checking | [`super::Input::PasswordChecked`] | judged |
-//! | judged | the pause is over | none: he has logged in, or the connection ends |
+//! | judged | the delay has passed | none: the client is logged in, or is disconnected |
 //!
-//! How long the pause is, [`Failures`] says.
+//! [`Failures`] determines the delay.
 //!
-//! A password that others could read on their way is not asked for: PLAIN is offered on encrypted
-//! connections and on the gateway itself. Sessions have no end, so clients never log in again by
-//! themselves; those that do must be the same user, by the same mechanism (KIP-368). Raw tokens
-//! after SaslHandshake 0 are not taken.
+//! PLAIN is offered only on encrypted and local connections, where the password cannot be
+//! intercepted. Sessions do not expire, so clients never need to re-authenticate; a client that
+//! does must use the same user and mechanism (KIP-368). Raw tokens after SaslHandshake version 0
+//! are not accepted.
 
 use super::caller::{Answered, Caller};
 use super::identity::{Identity, Standing};

@@ -7,7 +7,7 @@
 //! | waiting | the high watermark has passed all markers | answered |
 //! | waiting | another gateway leads, or the topic is deleted | answered, with an error |
 //!
-//! There is no time-out: the coordinator would only write the same markers again.
+//! There is no timeout: the coordinator would only write the same markers again.
 
 use super::Node;
 use super::awaited::Awaited;

@@ -1,13 +1,13 @@
-//! The broker as a value: inputs in, outputs out, nothing else.
+//! The broker as a state machine: it consumes inputs and produces outputs, and performs no I/O.
 //!
-//! The driver calls [`Node::handle`] with what happened, then [`Node::poll`] until `None`, performs
-//! every output, and calls again at [`Node::deadline`] with [`Input::Tick`].
+//! The driver passes each event to [`Node::handle`], calls [`Node::poll`] until it returns `None`,
+//! performs every output, and sends [`Input::Tick`] at [`Node::deadline`].
 //!
-//! The node joins what the layers below decide: a request is read (`requests`), answered by the
-//! file of its API family, and its answer leaves in its turn (`connections`). Three things wait: a
-//! produce for the flash (`produce`), a fetch for records or for the disk (`fetch`), a change of
-//! the metadata for its record to be durable (`changes`). Everything that waits is woken by an
-//! event of the log or by the clock.
+//! The node connects the layers below it. A request is decoded (`requests`) and handled by the
+//! module for its API family, and its response is sent in order (`connections`). Three kinds of
+//! request wait: a produce for the flush (`produce`), a fetch for records or the disk (`fetch`),
+//! and a metadata change for its record to become durable (`changes`). Log events and timers resume
+//! them.
 
 mod access;
 mod admin;

@@ -1,10 +1,11 @@
-//! Produce: record batches are judged, appended, and answered when they are on flash.
+//! Produce: validates and appends record batches, and responds once they are on flash.
 //!
-//! The answer is put together at once, since the offsets are known when a batch is appended, and
-//! waits as a frame until its batches are on this gateway's flash (`acks=1`) or on that of every
-//! in-sync replica (`acks=all`), which is what the high watermark says. With `acks=0` nobody reads
-//! an answer, but the request is over at the same time as with `acks=1`: a client that sends faster
-//! than the flash takes is read no faster, and what waits stays within the requests' bound.
+//! Offsets are assigned on append, so the response is built immediately. The encoded response then
+//! waits until its batches are on this gateway's flash (`acks=1`), or on that of every in-sync
+//! replica (`acks=all`), as shown by the high watermark. With `acks=0` there is no response, but
+//! the request completes at the same point as with `acks=1`. This applies backpressure to a client
+//! that sends faster than the flash can write, and keeps pending data within the request memory
+//! limit.
 
 mod checks;
 mod enrolling;

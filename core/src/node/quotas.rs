@@ -1,18 +1,18 @@
-//! Client quotas: described, altered, and enforced (KIP-13, KIP-219).
+//! Describes, alters and enforces client quotas (KIP-13, KIP-219).
 //!
-//! Each gateway meters its own clients, as each broker does in Kafka. A client that goes beyond a
-//! quota is answered at once, and told in `throttle_time_ms` for how long the gateway reads nothing
-//! more from its connection: the driver leaves the socket alone ([`Output::Mute`]).
+//! Each gateway meters its own clients, as each broker does in Kafka. A client that exceeds a quota
+//! gets its response immediately, and `throttle_time_ms` tells it how long the driver will stop
+//! reading from its connection ([`Output::Mute`]).
 //!
-//! | quota | what counts | when |
+//! | quota | measures | charged |
 //! |---|---|---|
 //! | `producer_byte_rate` | bytes of a Produce request | when it arrives |
 //! | `consumer_byte_rate` | bytes of a Fetch response | with the next request |
 //! | `request_percentage` | how long the driver was busy with a request | with the next request |
 //! | `connection_creation_rate` | a connection from an address | when it is opened |
 //!
-//! Connections without an address are the gateway's own (MQTT, mirrors): they have no quota. Who
-//! has not logged in is `ANONYMOUS`, as Kafka calls him.
+//! Connections without an address are the gateway's own (MQTT, mirrors): they have no quota. As in
+//! Kafka, a client that has not logged in is `ANONYMOUS`.
 
 use super::{Node, Output};
 use crate::limits::QUOTA_PAYERS_MAX;

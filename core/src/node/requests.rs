@@ -1,8 +1,8 @@
-//! Requests: a frame is read and given to the file of its API family.
+//! Decodes request frames and dispatches them to the module for their API family.
 //!
-//! An API or version that is not served ends the connection, as in Kafka, because nobody knows what
-//! an answer in it would look like; only ApiVersions has an answer for that (KIP-511). So do
-//! malformed bytes.
+//! As in Kafka, an unsupported API or version closes the connection, because its response format is
+//! unknown; only ApiVersions has a response for this case (KIP-511). A malformed request also
+//! closes the connection.
 
 use super::changes::{AdminRequest, Change};
 use super::configs::{GROUP, is_of_cluster};

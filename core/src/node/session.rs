@@ -1,4 +1,4 @@
-//! Fetch sessions (KIP-227): a client names its partitions once, then only what changes.
+//! Fetch sessions (KIP-227): a client lists its partitions once, and then sends only changes.
 //!
 //! | session epoch of the request | session id | meaning |
 //! |---|---|---|
@@ -6,9 +6,9 @@
 //! | 0 | any | a full fetch that opens a session; the named session ends |
 //! | the next one | of a session | an incremental fetch |
 //!
-//! An incremental answer holds only partitions with records, errors, or a moved high watermark or
-//! log start offset. Partitions that had records go to the end of the session's order, so that busy
-//! ones do not starve the others.
+//! An incremental response contains only partitions with records, errors, or a moved high watermark
+//! or log start offset. Partitions that had records go to the end of the session's order, so that
+//! busy ones do not starve the others.
 
 use crate::error::ErrorCode;
 use crate::limits;

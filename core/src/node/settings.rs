@@ -1,4 +1,4 @@
-//! What a node is told at its start.
+//! The settings that a node is started with.
 
 use super::{History, Release};
 use crate::auth::Local;

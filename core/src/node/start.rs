@@ -1,4 +1,4 @@
-//! The start: the metadata is read from the log before clients are served.
+//! Startup: the metadata is read from the log before clients are served.
 //!
 //! | phase | event | next phase |
 //! |---|---|---|
@@ -8,8 +8,8 @@
 //! | Replaying | everything is read | Joining: the quorum starts |
 //! | Joining | this gateway is registered and not fenced | Serving |
 //!
-//! The time for it is bounded: a snapshot replaces the metadata log when that is several times as
-//! long (`site`). Groups and transactions are loaded later (`coordinators`).
+//! Startup time is bounded, because a snapshot replaces the metadata log once the log is several
+//! times the snapshot's size (`site`). Groups and transactions are loaded later (`coordinators`).
 
 use super::{Node, Output, Phase, site};
 use crate::log::{Answer, Batches, FetchError, FetchSpec, Policy, RetentionClass, Ticket};

@@ -1,7 +1,7 @@
-//! What a node says of itself: the one source of console, metrics and command line.
+//! The node's status: the single source for the console, metrics and command line.
 //!
-//! A status is built when somebody asks, by walking the image, the log and the groups; nothing is
-//! counted twice to keep it ready.
+//! It is built on request from the image, the log and the groups, so no duplicate counters need to
+//! be maintained.
 
 use super::Node;
 use crate::error::ErrorCode;

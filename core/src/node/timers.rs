@@ -1,4 +1,4 @@
-//! What the node does by the clock.
+//! The node's timers and periodic work.
 
 use super::{Node, Phase};
 use crate::types::{Nanos, Time};

@@ -1,7 +1,7 @@
-//! Topics: create, grow, delete.
+//! Creates, expands and deletes topics.
 //!
-//! The deciders plan against the image and build the answer at once; it leaves when the records of
-//! the plan are durable (`changes`).
+//! Each request is planned against the image and its response is built immediately. The response is
+//! sent once the plan's records are durable (`changes`).
 
 use super::changes::Then;
 use super::changes::said;

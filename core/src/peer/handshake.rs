@@ -1,5 +1,5 @@
-//! Two gateways prove to each other that they know the cluster's secret, and find out whether they
-//! belong together.
+//! The peer handshake: two gateways prove to each other that they know the cluster secret, and
+//! check that they belong to the same cluster.
 //!
 //! | step | dialer | listener |
 //! |---|---|---|
@@ -8,19 +8,20 @@
 //! | 3 | proof | |
 //! | 4 | | welcome |
 //!
-//! A proof is HMAC-SHA256 (RFC 2104) with the secret over the role and both hellos, each of which
-//! has 32 fresh random bytes: it cannot be repeated, turned around, or be had for a hello that was
-//! changed on its way. Instead of step 3 or 4 either side may say a refusal: a sentence that both
-//! log. What a hello says is judged after its sender has proved itself; only a refusal comes from
-//! somebody unproved, and nothing but a line in the log follows from it.
+//! A proof is HMAC-SHA256 (RFC 2104), keyed with the secret, over the role and both hellos. Each
+//! hello contains 32 fresh random bytes, so a proof cannot be replayed, reflected, or obtained for
+//! a hello that was modified in transit. Instead of step 3 or 4, either side may send a refusal: an
+//! error message that both sides log. A hello's contents are validated only after its sender is
+//! authenticated. A refusal is the only message accepted from an unauthenticated peer, and its only
+//! effect is a log line.
 //!
-//! All of this is said over TLS 1.3, whose certificates nobody checks. Instead the proofs cover the
+//! The handshake runs over TLS 1.3 without certificate verification. Instead, the proofs cover the
 //! connection's exporter value (RFC 9266), which differs on the two sides of a man in the middle.
-//! Releases before version 4 know no TLS. Both sides see the other's version in a proved hello, so
-//! two gateways that know TLS never accept each other without it, whoever prevents it.
+//! Releases before version 4 do not support TLS. Both sides see the other's version in an
+//! authenticated hello, so two gateways that support TLS can never be downgraded to plaintext.
 //!
-//! A dialer may prove itself in another role: as the Kafka client that a gateway is to the others.
-//! After the welcome such a connection carries Kafka's frames, both ways.
+//! A dialer may also authenticate in a second role, as a Kafka client of the other gateway. After
+//! the welcome, such a connection carries Kafka frames in both directions.
 
 use super::{Kind, TLS_VERSION, VERSION, VERSION_MIN, frame};
 use crate::types::NodeId;

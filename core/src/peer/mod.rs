@@ -1,9 +1,9 @@
-//! What gateways say to each other: frames on one connection a pair, TLS over TCP.
+//! The peer protocol: each pair of gateways exchanges frames over one TLS connection.
 //!
 //! ```text
 //! at  bytes  field
-//!  0      4  bytes behind this field
-//!  4      4  CRC-32C over what follows
+//!  0      4  bytes after this field
+//!  4      4  CRC-32C over the rest of the frame
 //!  8      1  kind
 //!  9         payload
 //! ```
@@ -17,14 +17,14 @@
 //! | 20 ask, 21 told | postcard | for the controller, by its peers |
 //! | 22 fetch, 24 range fetch | postcard | between replicas |
 //! | 23 records, 25 range | size (2 bytes), postcard, record batches | between replicas |
-//! | 26 client request | size (2 bytes), postcard of who asks, a Kafka frame | as 18 |
+//! | 26 client request | size (2 bytes), postcard client identity, a Kafka frame | as 18 |
 //!
-//! Requests are answered in their order. What replicas say to each other is one frame a partition,
-//! so that none waits for another.
+//! Requests are answered in order. Replication uses one frame per partition, so that partitions do
+//! not wait for each other.
 //!
-//! Kinds and fields are only ever added; both sides use the lower of their newest versions. The
-//! version is the level of a release, which counts for what gateways write, too: what is new in
-//! each, and when it is used, says `node::site::level`.
+//! Kinds and fields are only ever added, and both sides use the lower of their newest versions. The
+//! version is the release's level, which also governs the records that gateways write. See
+//! `node::site::level` for what each level adds and when it is used.
 
 pub mod handshake;
 

@@ -1,4 +1,4 @@
-//! Frames as they arrive, and every way in which two gateways do not belong together.
+//! Tests of frame decoding, and of every reason for rejecting a handshake.
 
 use super::handshake::{Handshake, Hello, Purpose, Step};
 use super::{BadFrame, HANDSHAKE_BYTES_MAX, Kind, Message, VERSION, frame, frame_len, open};

@@ -1,9 +1,9 @@
-//! Changes of the members: one at a time, voters by joint consensus.
+//! Membership changes: one at a time, with joint consensus for voters.
 //!
-//! A new voter comes as an observer and is promoted when it has caught up, so that a change never
-//! waits for a log to be copied. The end of a change is [`super::Output::Members`] without new
-//! voters. Removes no voter by itself: that a store was wiped is for an operator to judge, or for
-//! the controller.
+//! A new voter joins as an observer and is promoted once it has caught up, so a change never waits
+//! for a log to be copied. A change is complete when [`super::Output::Members`] has no new voters.
+//! This module never removes a voter on its own: an operator or the controller decides whether a
+//! store was wiped.
 
 use super::Quorum;
 use super::message::{config, id};

@@ -1,19 +1,20 @@
-//! Forms the quorum of a new cluster: new stores find each other and agree on its first members.
+//! Bootstraps the quorum of a new cluster: new stores find each other and agree on the first
+//! members.
 //!
-//! Unanimity, in two steps that survive restarts and wipes at any moment. A node that has heard all
-//! configured voters, each with a new store, *proposes* the cluster that follows from their
-//! directory ids. A node that has heard all others propose the same cluster persists it: it has
-//! *formed*. So two different clusters cannot both begin: each would need the proposals of all. A
-//! node that was not quick enough learns from one that has formed; it may take that over because
-//! its own store is named in it.
+//! Agreement is unanimous and takes two steps, which survive restarts and wipes at any point. A
+//! node that has heard from all configured voters, each with a new store, *proposes* the cluster
+//! derived from their directory ids. A node that has seen all others propose the same cluster
+//! persists it: it has *formed*. Two different clusters can never both form, because each would
+//! need every node's proposal. A slower node learns the result from one that has formed, and may
+//! adopt it because it includes the node's own store.
 //!
 //! | state | event | next state |
 //! |---|---|---|
-//! | alone in its list | start | formed |
-//! | hears | all others were heard, with the same list, at most one with entries | proposes |
-//! | proposes | all others propose the same | formed |
-//! | hears, proposes | a formed node names this store as voter or member | formed |
-//! | hears, proposes | a formed node does not | waits until it is added through the log |
+//! | only voter in its list | start | formed |
+//! | listening | all others were seen, with the same list, at most one with entries | proposing |
+//! | proposing | all others propose the same cluster | formed |
+//! | listening, proposing | a formed node lists this store as a voter or member | formed |
+//! | listening, proposing | a formed node does not list it | waits to be added through the log |
 
 use super::message::Hello;
 use super::types::{ClusterId, Directory, Formation, Member};

@@ -1,7 +1,7 @@
-//! The entries behind the newest snapshot, in memory, with what they hold.
+//! The in-memory entries after the newest snapshot, with their contents.
 //!
-//! The algorithm keeps positions only; this keeps the same log with payloads and directory ids.
-//! Entries are few and small: a snapshot takes their place before they are many.
+//! The Raft implementation keeps only positions; this is the same log with payloads and directory
+//! ids. Entries are few and small, because a snapshot replaces them before they accumulate.
 
 use super::types::{Content, Entry, Members, Position};
 use alloc::collections::{BTreeMap, VecDeque};

@@ -1,8 +1,8 @@
 //! Messages between the nodes of a quorum, and their checks before the algorithm sees them.
 //!
 //! A message may be lost, repeated, late or out of order. Each carries a [`Mark`] that ties it to a
-//! store: without it an old acknowledgement of a store that was wiped since could count for the new
-//! one.
+//! store: without it, an old acknowledgement from a store that has since been wiped could count for
+//! the new one.
 
 use super::types::{ClusterId, Content, Directory, Entry, Formation, Member, Members, Position};
 use crate::limits::{

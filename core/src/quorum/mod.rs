@@ -1,35 +1,37 @@
-//! The metadata quorum: which of the gateways decides, and the log of what was decided.
+//! The metadata quorum: elects the controller and replicates the log of its decisions.
 //!
-//! [`Quorum`] is a value without input or output around the Raft of `noraft`. How a node uses it:
+//! [`Quorum`] is a state machine without I/O, built on the Raft implementation in `noraft`. Usage:
 //!
-//! - [`Quorum::start`] with what the store holds. After that and after every call,
-//!   [`Quorum::poll`] until `None`.
-//! - [`Output::Persist`] is written in the order of the tokens; when it is durable,
-//!   [`Quorum::durable`] says so, once for any number of tokens. [`Output::Send`] goes to a peer,
-//!   which hands it to [`Quorum::handle`]; it may be lost.
-//! - At [`Quorum::deadline`], [`Quorum::tick`].
-//! - The state machine is what [`Output::Restore`] and then each [`Output::Committed`] say. From
-//!   [`Output::Leads`] until [`Output::Lost`] this node decides, by [`Quorum::propose`]; all that
-//!   was committed before its term has been handed out by then. Now and then the node gives the
-//!   state as a snapshot, [`Quorum::snapshot_taken`].
+//! - Call [`Quorum::start`] with the store's contents. After that and every other call, call
+//!   [`Quorum::poll`] until it returns `None`.
+//! - Write each [`Output::Persist`] in token order, and call [`Quorum::durable`] when it is
+//!   durable; one call can cover many tokens. Deliver each [`Output::Send`] to the peer's
+//!   [`Quorum::handle`]; messages may be lost.
+//! - Call [`Quorum::tick`] at [`Quorum::deadline`].
+//! - Build the replicated state from [`Output::Restore`] and each later [`Output::Committed`].
+//!   Between [`Output::Leads`] and [`Output::Lost`], this node may call [`Quorum::propose`]; by
+//!   then, all entries committed before its term have been delivered. Periodically pass a snapshot
+//!   of the state to [`Quorum::snapshot_taken`].
 //!
-//! A cluster of one voter is the same thing: it elects itself, and entries are committed when they
-//! are durable.
+//! A single-voter cluster uses the same code: the voter elects itself, and entries are committed
+//! once they are durable.
 //!
-//! Why (2026-11-21): what `noraft` leaves to its user, and how it is done here.
+//! `noraft` leaves the following to its user:
 //!
-//! - *Persist before send.* A message leaves when everything that was asked for before it is
-//!   durable. A leader counts its own log at once, so an acknowledgement of entries that are not
-//!   durable here waits until they are, and what a single voter commits is handed out when it is
+//! - *Persist before send.* A message is sent only when all earlier writes are durable. A leader
+//!   counts its own log immediately, so an acknowledgement of entries that are not yet durable
+//!   locally is held until they are, and a single voter's commits are delivered once they are
 //!   durable.
-//! - *Pre-vote.* Before a node raises its term it asks whether it could win; nobody says yes who
-//!   has heard a leader within the shortest election timeout. A node that comes back from a
-//!   partition has its old term and disturbs nobody. Requests for votes meet the same test.
-//! - *Check-quorum.* A leader that hears of no majority for the longest election timeout steps
-//!   down. `noraft` has no call for that: the node is restarted from its own state, in its term.
-//! - *Stores, not nodes, vote.* Members are recorded with their directory ids, and what a wiped
-//!   store says counts for nothing until it is removed and added through the log.
-//! - *An error of `noraft`* ends this node's part with a named [`Error`].
+//! - *Pre-vote.* Before a node increases its term, it checks whether it could win. A node that has
+//!   heard from a leader within the minimum election timeout says no. A node that returns from a
+//!   network partition therefore still has its old term and causes no disruption. Vote requests
+//!   pass the same check.
+//! - *Check-quorum.* A leader that has not heard from a majority for the maximum election timeout
+//!   steps down. `noraft` has no call for this, so the node is restarted from its own state, in the
+//!   same term.
+//! - *Stores, not nodes, vote.* Members are recorded with their directory ids, and a wiped store is
+//!   ignored until it is removed and added again through the log.
+//! - *An error in `noraft`* ends this node's participation with a specific [`Error`].
 
 mod changes;
 mod election;

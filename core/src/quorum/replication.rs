@@ -1,5 +1,5 @@
-//! The quorum's log: entries are persisted, sent when they are durable, and handed out when they
-//! are committed.
+//! The quorum's log: entries are persisted, sent when they are durable, and delivered when they are
+//! committed.
 
 use super::message::{Body, Mark, config, id, node, outline};
 use super::types::{Content, Entry, Error, Members, Persist, Position, Refused, Token};

@@ -1,7 +1,7 @@
-//! Snapshots: taken by the node, and sent in pieces to nodes that are too far behind.
+//! Snapshots: taken by the node, and sent in chunks to followers that lag too far.
 //!
-//! One piece is on its way to a follower at a time; the answer to it asks for the next, and what
-//! is not answered is sent again. The answer to the last is the follower's log end.
+//! Each follower has one chunk in flight at a time. Its response requests the next chunk, and
+//! unanswered chunks are resent. The response to the last chunk is the follower's log end.
 
 use super::message::{Body, Chunk, config};
 use super::replication::{Follower, Source};

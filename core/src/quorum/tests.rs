@@ -1,5 +1,5 @@
-//! What a single node does, and what it makes of bytes that no peer should send. The rest is the
-//! matter of the simulation, `core/tests/sim/quorum`.
+//! Tests of a single node, including invalid messages from peers. The simulation in
+//! `core/tests/sim/quorum` covers the rest.
 
 #![allow(clippy::unwrap_used)]
 

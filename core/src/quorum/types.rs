@@ -1,7 +1,8 @@
-//! What the quorum persists and says: positions, entries, members, election states, snapshots.
+//! The types that the quorum stores and sends: positions, entries, members, election state and
+//! snapshots.
 //!
-//! Everything here that is persisted is a serde type; its postcard bytes are what stands on flash
-//! and goes to peers. Fields and variants are only ever added at the end.
+//! Every persisted type is a serde type whose postcard encoding is written to flash and sent to
+//! peers. Fields and variants are only ever added at the end.
 
 use crate::limits::{OBSERVERS_MAX, VOTERS_MAX};
 use crate::types::NodeId;

@@ -1,5 +1,5 @@
-//! A follower of one leader epoch: fetches, truncates to where its log and the leader's agree, and
-//! reports what is on flash.
+//! A follower in one leader epoch: fetches, truncates its log to match the leader's, and reports
+//! its durable end offset.
 
 use super::{Answer, Content, Fetch, LogState, Starts};
 use crate::types::{LeaderEpoch, Nanos, Offset, Time};

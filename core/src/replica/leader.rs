@@ -1,4 +1,4 @@
-//! The leader of one epoch: judges fetches, keeps the in-sync set true, and moves the high
+//! A leader in one epoch: validates fetches, maintains the in-sync set, and advances the high
 //! watermark.
 
 use super::remote::Remote;

@@ -1,39 +1,38 @@
-//! One partition's replication as Kafka does it, with one difference: ends count once they are on
-//! flash.
+//! Replication of one partition, as in Kafka, with one difference: records count only once they are
+//! on flash.
 //!
-//! [`Leader`] and [`Follower`] are values that hold no log, no clock and no connection. Their owner
-//! tells them where the log stands ([`LogState`]), asks its log where epochs end, performs the
-//! steps, and carries what gateways say to each other:
+//! [`Leader`] and [`Follower`] are state machines with no log, clock or connection. Their owner
+//! passes in the state of the log ([`LogState`]), looks up epoch end offsets, performs the
+//! requested steps, and delivers the messages between gateways:
 //!
-//! | from | what | to | answered by |
+//! | from | message | to | response |
 //! |---|---|---|---|
 //! | follower | [`Fetch`]: log end, durable end, last epoch | leader | [`Answer`] |
-//! | who has lost something | [`RangeFetch`]: these offsets | any other replica | [`RangeAnswer`] |
-//! | leader | [`AlterPartition`]: who should be in sync | controller | the new state, or an error |
+//! | damaged replica | [`RangeFetch`]: the lost offsets | any other replica | [`RangeAnswer`] |
+//! | leader | [`AlterPartition`]: the new in-sync set | controller | the new state, or an error |
 //! | controller | [`PartitionState`](crate::metadata::PartitionState) | all | |
 //!
-//! The high watermark is the least *durable* end over the maximal in-sync set: the committed one
-//! united with everyone who may be in it by now because the leader asked for it. So whoever the
-//! controller takes from the in-sync set as the next leader has everything that was committed, also
-//! after a power cut of all at once.
+//! The high watermark is the lowest *durable* end offset in the maximal in-sync set: the committed
+//! set plus every replica that the leader has asked to add. Any in-sync replica that the controller
+//! elects therefore has all committed records, even after a site-wide power cut.
 //!
-//! Rules that the owner has to keep:
+//! The owner must follow these rules:
 //!
-//! - A gateway that starts over is a new incarnation with a new broker epoch (KIP-903). It neither
-//!   leads nor fetches before the controller has registered it, and it never leads in an epoch that
-//!   it led before: followers may have what its log has lost.
-//! - The controller raises the partition epoch with every request that it grants, also when the set
-//!   stays as it was: what was requested under the older partition epoch cannot happen any more.
-//! - Consumers see the high watermark of a new leader once [`Leader::is_settled`] (KIP-207).
+//! - A restarted gateway is a new incarnation with a new broker epoch (KIP-903). It neither leads
+//!   nor fetches until the controller has registered it, and it never leads in an epoch that it led
+//!   before, because followers may have records that its log has lost.
+//! - The controller increases the partition epoch with every request that it grants, even if the
+//!   set is unchanged, so that requests made under the older epoch can no longer succeed.
+//! - Consumers see a new leader's high watermark only once [`Leader::is_settled`] (KIP-207).
 //!
-//! Deleted records stay deleted whoever leads next: whoever enters the in-sync set begins its log,
-//! on flash, no lower than the leader began its own when its epoch began, nor below what was
-//! deleted since. A deletion is answered when that holds for the whole set
+//! Deleted records stay deleted whichever replica leads next. To join the in-sync set, a replica's
+//! durable log start offset must be at least the leader's at the start of its epoch, and must cover
+//! all deletions since. A deletion is acknowledged once this holds for the whole set
 //! ([`Leader::is_deleted_below`]).
 //!
-//! Why durable ends (2026-11): Kafka counts what a follower has fetched, which a power cut of the
-//! whole site takes back. Followers report again when their flush is done instead of waiting with
-//! the next fetch for it, so that the leader's flush and theirs go on at the same time.
+//! Why durable end offsets: Kafka counts the records that a follower has fetched, which a site-wide
+//! power cut can lose. Followers do not delay their next fetch until their flush completes; they
+//! report again afterwards, so that the leader and the followers flush in parallel.
 
 mod follower;
 mod leader;

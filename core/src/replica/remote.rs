@@ -1,4 +1,4 @@
-//! The leader's state of one follower.
+//! The leader's view of one follower.
 
 use super::{Fetch, LogState, Starts};
 use crate::types::{Nanos, NodeId, Offset, Time};

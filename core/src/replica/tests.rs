@@ -1,4 +1,4 @@
-//! The rules of replication one by one; `core/tests/sim/replica` plays them all together.
+//! Unit tests of the replication rules; `core/tests/sim/replica` tests them in combination.
 
 mod empty;
 mod joining;

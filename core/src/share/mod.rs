@@ -13,14 +13,14 @@
 //! Adjacent records with the same state are one run. There are at most twice as many runs as
 //! records that are available or acquired, and their number is limited.
 //!
-//! [`SharePartition`] is a value without input or output. Its durable part is
+//! [`SharePartition`] is a state machine without I/O. Its durable part is
 //! [`SharePartition::state`], to be written after each change except [`SharePartition::acquire`].
 //!
-//! A record that is delivered again and again is delivered with fewer and fewer others, and finally
-//! alone, so that a record that crashes its members does not take others with it (as in Kafka 4.2).
+//! A record that keeps being redelivered is sent in ever smaller batches, and finally on its own,
+//! so that a record that crashes its consumers does not affect other records (as in Kafka 4.2).
 //!
-//! Source: `SharePartition` of Apache Kafka 4.3, with its rules. Unlike there, the limit does not
-//! count records in between that are done.
+//! Source: `SharePartition` of Apache Kafka 4.3, with its rules. Unlike in Kafka, completed records
+//! between in-flight records do not count towards the limit.
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,9 @@
-//! Members of a share group as small models in seeded disorder: they hang, die and come back, the
-//! gateway restarts, retention takes what is in flight.
+//! Randomized simulation of share group members: they hang, crash and rejoin, the gateway restarts,
+//! and retention deletes records in flight.
 //!
-//! Four checkers watch: HeldByOne, DoneStaysDone, DeliveredToTheEnd, InFlightIsBounded. For each
-//! there is a [`Mutation`] that it finds. `GROUP_SEEDS` runs more seeds than the short default.
+//! There are four checkers: HeldByOne, DoneStaysDone, DeliveredToTheEnd and InFlightIsBounded. Each
+//! has a [`Mutation`] that it must catch. Set `GROUP_SEEDS` to run more seeds than the short
+//! default.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

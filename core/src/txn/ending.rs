@@ -1,4 +1,4 @@
-//! Markers, time-outs, and the records of what changes without a request.
+//! Transaction markers, timeouts, and the records of state changes that no request triggers.
 
 use super::state::{self, Partitions, Protocol, State, Transaction};
 use super::{Then, Transactions};

@@ -1,5 +1,5 @@
 //! Requests that wait until an earlier change of the same transactional id is complete. Kafka
-//! answers CONCURRENT_TRANSACTIONS at once, and clients retry.
+//! instead returns CONCURRENT_TRANSACTIONS immediately, and clients retry.
 
 use super::requests::uninitialised;
 use super::{Enrolment, Transactions};

@@ -1,47 +1,50 @@
 //! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890).
 //!
-//! [`Transactions`] is a value without input or output: the state of all transactional ids of one
-//! partition of `__transaction_state`, whose records have Kafka's format. A
+//! [`Transactions`] is a state machine without I/O. It holds the state of all transactional ids in
+//! one partition of `__transaction_state`, whose records use Kafka's format. A
 //! [`Coordinator`](crate::coordinator::Coordinator) loads it and reports which records are on
 //! flash.
 //!
-//! How a node uses it, beside what [`Machine`] says:
+//! Usage, in addition to [`Machine`]:
 //!
-//! - A request is one call, answered by its ticket. InitProducerId needs a new producer id if
-//!   [`Transactions::needs_producer_id`] is true.
-//! - After every call, [`Transactions::poll_markers`] until `None`: send WriteTxnMarkers to the
-//!   leaders of the partitions, and report the outcome for each by [`Transactions::marked`].
-//! - From time to time: [`Transactions::expire`].
+//! - Each request is one call, and its response is identified by its ticket. InitProducerId needs a
+//!   new producer id if [`Transactions::needs_producer_id`] is true.
+//! - After every call, call [`Transactions::poll_markers`] until it returns `None`. Send
+//!   WriteTxnMarkers to the partition leaders, and report each outcome with
+//!   [`Transactions::marked`].
+//! - Call [`Transactions::expire`] periodically.
 //!
-//! EndTxn is answered when the outcome is on flash. The markers follow, and a partition may get one
-//! twice. CompleteCommit or CompleteAbort is not written at once, as the record that begins the
-//! next transaction implies it: that saves a flush. After a restart in between, markers are sent
-//! again.
+//! EndTxn is answered once the outcome is on flash. The markers follow, and a partition may receive
+//! one twice. CompleteCommit and CompleteAbort are not written immediately, because the record that
+//! starts the next transaction implies them, which saves a flush. After a restart in between, the
+//! markers are resent.
 //!
 //! # Flushes
 //!
-//! | what | flushes, if all is on this gateway alone | otherwise |
+//! | request | flushes if everything is on this gateway only | otherwise |
 //! |---|---|---|
-//! | AddPartitionsToTxn, by clients of the first protocol | 1 | 1 |
-//! | Produce: the partition joins the transaction, the records | 1 | 2; 1 in the first protocol |
-//! | EndTxn: how it ends, the markers | 1 | 2 |
+//! | AddPartitionsToTxn (protocol version 1) | 1 | 1 |
+//! | Produce: adding the partition, and the records | 1 | 2; 1 in version 1 |
+//! | EndTxn: the outcome, and the markers | 1 | 2 |
 //!
-//! Within one log, what depends on a record is appended right behind it, and one flush takes both
-//! (see [`Transactions::appended`]): a power cut that loses the first loses the second, too. A
-//! replica on another gateway could have the second alone and become the leader, so there the first
-//! is on all in-sync replicas before the second is appended.
+//! Within one log, a dependent record is appended directly after the record that it depends on, and
+//! one flush covers both (see [`Transactions::appended`]): a power cut that loses the first also
+//! loses the second. A replica on another gateway could receive only the second and then become
+//! leader, so with replication the first must be on all in-sync replicas before the second is
+//! appended.
 //!
-//! Clients of the first protocol need a flush more, as they send nothing before AddPartitionsToTxn
-//! is answered. It is not answered early: after a power cut that loses the record, the client's
-//! Produce would be refused like one that comes late, which is fatal for the producer.
+//! Clients of protocol version 1 need an extra flush, because they send nothing until
+//! AddPartitionsToTxn is answered. It cannot be answered early: if a power cut lost the record, the
+//! client's Produce would be rejected as late, which is fatal for the producer.
 //!
-//! Source: `TransactionCoordinator` of Apache Kafka 4.3.1, with its rules and error codes. Two
-//! things differ. A request that comes while the last transaction's markers are written is held for
-//! a moment, where Kafka refuses it and the client retries. And `transaction.timeout.ms` is
-//! measured by the monotonic clock, from when this gateway became the coordinator at the earliest.
+//! Source: `TransactionCoordinator` of Apache Kafka 4.3.1, with its rules and error codes. There
+//! are two differences. A request that arrives while the previous transaction's markers are being
+//! written is held briefly, whereas Kafka rejects it and the client retries. And
+//! `transaction.timeout.ms` is measured by the monotonic clock, starting no earlier than when this
+//! gateway became the coordinator.
 //!
-//! The protocol of a transaction is that of its producer: the first one, or the second one
-//! (KIP-890, see `second`). Two-phase commits (KIP-939) are not supported.
+//! Each transaction uses its producer's protocol: version 1, or version 2 (KIP-890, see `second`).
+//! Two-phase commit (KIP-939) is not supported.
 
 mod ending;
 mod held;

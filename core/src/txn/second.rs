@@ -1,10 +1,10 @@
-//! The second protocol (KIP-890): each transaction has its own epoch.
+//! Transaction protocol version 2 (KIP-890): each transaction has its own epoch.
 //!
 //! EndTxn raises the epoch, in the record that decides the outcome, and returns the producer's id
 //! and epoch for the next transaction. The markers carry the raised epoch, so that partitions
-//! refuse late batches. The leader of a partition verifies with the coordinator that the partition
-//! is in the transaction before it appends the first batch, also for producers of the first
-//! protocol: otherwise no marker might ever end it.
+//! reject late batches. The leader of a partition verifies with the coordinator that the partition
+//! is in the transaction before it appends the first batch, even for version 1 producers; otherwise
+//! the transaction might never get a marker.
 
 use super::requests::fail;
 use super::state::{NO_PRODUCER, Protocol, State, Transaction};

@@ -1,4 +1,4 @@
-//! Which versions of which APIs both sides speak: ApiVersions (KIP-35, KIP-511, KIP-584).
+//! ApiVersions: negotiates the supported APIs and versions (KIP-35, KIP-511, KIP-584).
 
 use super::schema::message;
 use super::versions::SUPPORTED;

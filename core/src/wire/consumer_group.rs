@@ -1,4 +1,4 @@
-//! Consumer groups, the protocol of KIP-848: heartbeats, and what tools ask.
+//! Consumer groups (KIP-848): heartbeats and admin requests.
 
 use super::schema::message;
 use crate::error::ErrorCode;

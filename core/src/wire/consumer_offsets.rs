@@ -1,21 +1,21 @@
-//! Keys and values of the topic `__consumer_offsets`, byte for byte as Kafka's group coordinator
-//! writes them (4.3.1), so that its tools read ours.
+//! Keys and values of the `__consumer_offsets` topic, byte for byte as Kafka's group coordinator
+//! (4.3.1) writes them, so that Kafka's tools can read them.
 //!
-//! Each starts with an i16: in a key it says what the record is about, in a value it is the
-//! version. Kafka writes no value, a tombstone, for what is gone.
+//! Each starts with an i16: the record type in a key, and the version in a value. A deletion is a
+//! tombstone, a record without a value.
 //!
-//! | key | about | names |
+//! | type | record | key fields |
 //! |---|---|---|
 //! | 0, 1 | a committed offset; 0 in old logs | group, topic, partition |
 //! | 2 | a classic group with all its members | group |
 //! | 3 to 8, 16 | a consumer group of KIP-848: [`ConsumerGroupPart`] | group, maybe another |
 //! | 11 | a share group (KIP-932) | group |
 //! | 17, 19 to 23 | a streams group of KIP-1071, likewise | group, maybe a member |
-//! | 932 | how far a share group is in a partition | group, topic id, partition |
+//! | 932 | a share group's progress in a partition | group, topic id, partition |
 //!
-//! Kafka keeps the last in a topic of its own, `__share_group_state`, with the same value. Only its
-//! brokers read that. Here it stands beside the groups, so that whoever coordinates a share group
-//! has all of it, and a gateway has no third internal topic to replicate and to compact.
+//! Kafka stores the last type in a separate topic, `__share_group_state`, with the same value; only
+//! its brokers read that topic. Weir stores it with the groups, so that a share group's coordinator
+//! has all of its state and there is no third internal topic to replicate and compact.
 
 use super::Writer;
 use super::schema::{Message, message};

@@ -1,6 +1,6 @@
-//! What consumers put into the opaque bytes of JoinGroup and SyncGroup: their subscription and
-//! their assignment. The broker does not look inside; our own consumer, and tools that describe
-//! groups, do.
+//! The subscription and assignment that consumers embed in the opaque bytes of JoinGroup and
+//! SyncGroup. The broker treats them as opaque; our own consumer and the tools that describe groups
+//! decode them.
 
 use super::Writer;
 use super::schema::{Message, message};

@@ -1,4 +1,4 @@
-//! Record batches from the leader, and fetch sessions (KIP-227): Fetch.
+//! Fetch: reads record batches from the leader, with fetch sessions (KIP-227).
 
 use super::schema::{Records, message};
 use crate::error::ErrorCode;

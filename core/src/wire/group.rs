@@ -1,4 +1,4 @@
-//! Consumer groups, the classic protocol: the coordinator, members, and what tools ask.
+//! The classic group protocol: coordinator lookup, membership and admin requests.
 
 use super::schema::message;
 use crate::error::ErrorCode;

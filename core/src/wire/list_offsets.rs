@@ -1,4 +1,4 @@
-//! The first, the last, and the offset at a time: ListOffsets.
+//! ListOffsets: the earliest offset, the latest offset, or the offset at a timestamp.
 
 use super::schema::message;
 use crate::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! Where partitions lie and how large they are: DescribeLogDirs, AlterReplicaLogDirs.
+//! Partition locations and sizes: DescribeLogDirs and AlterReplicaLogDirs.
 
 use super::schema::message;
 use crate::error::ErrorCode;

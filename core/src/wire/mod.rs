@@ -1,17 +1,17 @@
-//! Kafka's protocol: one field list a message gives the struct, its decoder and its encoder.
+//! Kafka's wire protocol. A single field list per message generates its struct, decoder and
+//! encoder.
 //!
-//! A file a family of APIs, of `message!` lists only; [`schema`] says how they stand on the wire,
-//! [`versions`] which versions are spoken, and this file how frames and their headers look. Fields
-//! and structs have the names of Kafka's own message schemas, so Kafka's documentation is theirs
-//! too.
+//! Each API family has one file, which contains only `message!` lists. [`schema`] defines their
+//! encoding, [`versions`] the supported versions, and this file the frames and headers. Fields and
+//! structs are named as in Kafka's message schemas, so Kafka's documentation applies to them.
 //!
 //! ```text
 //! request frame     i32 size; i16 API key, i16 version, i32 correlation id, client id; message
 //! response frame    i32 size; i32 correlation id; message
 //! ```
 //!
-//! In flexible versions (KIP-482) both headers end with tagged fields; the client id keeps its old
-//! two-byte length. A response to ApiVersions never has tagged fields in its header (KIP-511).
+//! In flexible versions (KIP-482), both headers end with tagged fields; the client id keeps its old
+//! two-byte length. An ApiVersions response never has tagged fields in its header (KIP-511).
 
 pub mod acls;
 pub mod api_versions;

@@ -1,4 +1,4 @@
-//! Record batches to the leader: Produce.
+//! Produce: writes record batches to the leader.
 
 use super::schema::{Records, message};
 use crate::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! Idempotent producers: their ids, and what a partition remembers of them (KIP-664).
+//! Idempotent producers: their ids, and their state in a partition (KIP-664).
 
 use super::schema::message;
 use crate::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! The metadata quorum: who votes and how far each is (KIP-595, KIP-836), and changes of its voters
+//! The metadata quorum: its voters and their progress (KIP-595, KIP-836), and voter changes
 //! (KIP-853).
 
 use super::schema::message;

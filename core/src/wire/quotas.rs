@@ -1,5 +1,5 @@
-//! Client quotas (KIP-546), and the logins that `kafka-configs --entity-type users` shows beside
-//! them (KIP-554).
+//! Client quotas (KIP-546), and the SCRAM credentials that `kafka-configs --entity-type users`
+//! shows with them (KIP-554).
 
 use super::schema::message;
 use crate::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! Who holds and leads partitions: elections (KIP-460), reassignments (KIP-455), and gateways that
-//! go for good.
+//! Partition leadership and placement: elections (KIP-460), reassignments (KIP-455), and
+//! unregistering gateways.
 
 use super::schema::message;
 use crate::error::ErrorCode;

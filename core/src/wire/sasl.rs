@@ -1,4 +1,4 @@
-//! Logins: a mechanism is chosen (KIP-43), then its messages go back and forth (KIP-152).
+//! SASL authentication: mechanism selection (KIP-43) and the message exchange (KIP-152).
 
 use super::schema::message;
 use crate::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! The schema: how each type stands on the wire, and the [`message!`] macro that makes a struct,
-//! its default, its decoder and its encoder of one field list.
+//! The wire encoding of each type, and the [`message!`] macro, which generates a struct with its
+//! default, decoder and encoder from one field list.
 //!
 //! ```text
 //! type           versions before the flexible ones   flexible versions (KIP-482)
@@ -12,11 +12,11 @@
 //! tagged fields  none                                uvarint count; each: tag, size, value
 //! ```
 //!
-//! A field that a version lacks decodes to its default and is left out when that version is
-//! encoded, whatever it holds. (Kafka's own encoder throws for some of these; here the caller knows
-//! the version.) Nullable fields default to `None`. A tagged field is written when it is not its
-//! default; unknown ones are skipped. Schemas do not nest in themselves, so decoding has a fixed
-//! depth.
+//! A field that a version lacks decodes to its default, and is omitted when that version is
+//! encoded, whatever its value. (Kafka's own encoder throws in some of these cases; here the caller
+//! knows the version.) Nullable fields default to `None`. A tagged field is written only if it
+//! differs from its default, and unknown tags are skipped. Schemas are not recursive, so decoding
+//! has a fixed depth.
 
 use super::Writer;
 use crate::bytes::{Malformed, Reader, Result};

@@ -1,4 +1,4 @@
-//! Records for members of share groups, and what they say of them: ShareFetch, ShareAcknowledge.
+//! ShareFetch and ShareAcknowledge: share group members fetch and acknowledge records.
 
 use super::schema::{Records, message};
 use crate::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! Share groups (KIP-932): heartbeats, what tools ask, and the offsets that tools see and set.
+//! Share groups (KIP-932): heartbeats, admin requests, and reading and setting offsets.
 
 pub use super::consumer_group::{
     Assignment, MemberAssignment, NamedTopicPartitions, TopicPartitions,

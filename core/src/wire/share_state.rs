@@ -1,5 +1,5 @@
-//! How far a share group is in a partition: what the partition's leader asks of the gateway that
-//! keeps it, and has it keep: ReadShareGroupState, WriteShareGroupState.
+//! ReadShareGroupState and WriteShareGroupState: a partition leader reads and stores a share
+//! group's progress at the group's coordinator.
 
 use super::schema::message;
 use crate::error::ErrorCode;

@@ -1,5 +1,5 @@
-//! Streams groups (KIP-1071): heartbeats that bring a topology and are told tasks, and what tools
-//! ask.
+//! Streams groups (KIP-1071): heartbeats, which send a topology and return tasks, and admin
+//! requests.
 
 use super::schema::message;
 use crate::error::ErrorCode;

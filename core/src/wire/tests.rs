@@ -1,5 +1,5 @@
-//! What a frame looks like, and what bad bytes do. Every message is compared with other
-//! implementations, and with bytes of real clients, in the tests outside of this crate.
+//! Tests of framing and malformed input. Tests outside this crate compare every message with other
+//! implementations and with bytes from real clients.
 #![allow(clippy::unwrap_used)]
 
 use super::api_versions::{ApiVersionsRequest, ApiVersionsResponse};

@@ -1,8 +1,8 @@
 //! Keys and values of the topic `__transaction_state`, byte for byte as Kafka's transaction
-//! coordinator writes them (4.3.1), so that its tools read ours.
+//! coordinator writes them (4.3.1), so that Kafka's tools can read them.
 //!
-//! Each starts with an i16, its version. Values have version 0 as long as the site speaks the first
-//! protocol; version 1 came with KIP-890.
+//! Each starts with an i16, its version. Values have version 0 while the site uses transaction
+//! protocol version 1; value version 1 was added by KIP-890.
 
 use super::Writer;
 use super::consumer_offsets::Value;

@@ -1,5 +1,5 @@
-//! Transactions: what producers say to the coordinator and our own client to a central Kafka, and
-//! what the coordinator says to the leaders of partitions.
+//! Transactions: requests from producers to the coordinator (also sent by our own client to a
+//! central Kafka cluster), and from the coordinator to partition leaders.
 
 use super::schema::message;
 use crate::error::ErrorCode;

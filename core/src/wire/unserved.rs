@@ -1,7 +1,7 @@
-//! What Apache Kafka 4.3.1 advertises and a gateway does not, with the reason.
+//! The APIs that Apache Kafka 4.3.1 advertises and a gateway does not, with the reason for each.
 //!
-//! Clients ask for the advertised APIs first and say at once what a broker lacks, so an API stands
-//! here when there is nothing to answer.
+//! Clients check the advertised APIs first and immediately report any that a broker lacks, so an
+//! API is listed here if there is no useful response to give.
 
 /// An API that is not advertised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,10 @@
-//! Which APIs and versions are spoken: the one table, and what follows from it.
+//! The table of supported APIs and versions, and the functions derived from it.
 //!
-//! The ranges are those of Apache Kafka 4.3.1. Like it we advertise Produce from version 0 although
-//! 0 to 2 are not served: librdkafka below 2.0 looks at that to find out which message formats we
-//! take. So is SaslHandshake 0, by which librdkafka finds out that there is a handshake; the raw
-//! tokens that follow it are not taken, as all clients since 2017 can wrap them (KIP-152).
+//! The ranges match Apache Kafka 4.3.1. Like Kafka, Weir advertises Produce from version 0 although
+//! versions 0 to 2 are not served, because librdkafka before 2.0 uses this to detect the supported
+//! message formats. SaslHandshake version 0 is also advertised, because librdkafka uses it to
+//! detect handshake support. The raw tokens that would follow it are not accepted, since all
+//! clients since 2017 can wrap them (KIP-152).
 
 use super::consumer_group::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,

@@ -1,4 +1,5 @@
-//! Where messages are written: small fields into a buffer, large ones as pieces that are shared.
+//! The output buffer for messages: small fields are copied, and large ones are kept as shared
+//! chunks.
 
 use super::Frame;
 use crate::bytes::put_uvarint;

@@ -1,4 +1,4 @@
-//! A simulated administrator: creates and deletes topics that come and go, and trims the others.
+//! A simulated administrator that creates and deletes temporary topics and trims the others.
 
 use crate::checks::{AckedIsDurable, Bounded, Verdict};
 use crate::client::{Call, Context, Target, read};

@@ -1,4 +1,4 @@
-//! Reading a simulated log from end to end, and single reads in between.
+//! Reads a simulated log from start to end, and performs single reads in between.
 
 use crate::checks::{AckedIsDurable, Bounded, CommittedStays, DamageIsNamed, OrderKept};
 use crate::checks::{Verdict, Violation};

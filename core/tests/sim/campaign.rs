@@ -1,8 +1,9 @@
-//! The long campaign: seeds of every kind on all cores, until a bound is reached.
+//! The long campaign: runs seeds of every kind on all cores until a limit is reached.
 //!
-//! `SIM_CUTS=` simulated power cuts, `SIM_RUNS=` seeds or `SIM_SECONDS=` end it, whichever comes
-//! first; without any it is short, as one test among others. Every ten seconds it says how far it
-//! is. A seed decides on its kind itself, so a number is enough to repeat one.
+//! It ends after `SIM_CUTS=` simulated power cuts, `SIM_RUNS=` seeds or `SIM_SECONDS=` seconds,
+//! whichever comes first. Without any of these it is as short as an ordinary test. It reports
+//! progress every ten seconds. The seed determines the kind of run, so the number is enough to
+//! reproduce one.
 
 use crate::checks::Violation;
 use crate::plan::{Bug, Plan};

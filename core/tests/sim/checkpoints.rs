@@ -1,4 +1,4 @@
-//! The newest checkpoint is damaged: recovery takes the one before, and nothing is missing.
+//! Damages the newest checkpoint: recovery must fall back to the previous one and lose nothing.
 
 use crate::checks::{CommittedStays, DamageIsNamed, OrderKept, Violation};
 use crate::runner::{Tally, must_find, seeds};

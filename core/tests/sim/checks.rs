@@ -1,4 +1,5 @@
-//! The promises as checkers: each has the name of its promise and says what it saw when it fails.
+//! The checkers: each is named after the guarantee that it verifies, and reports what it saw when
+//! it fails.
 //!
 //! Every checker has a mutation in `mutations.rs` that it must catch.
 

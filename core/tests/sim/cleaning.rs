@@ -1,5 +1,5 @@
-//! Level 1 with cleaning: small logs that are nearly full of records that die at different times,
-//! so that slots are cleaned all the time, and cut while they are.
+//! Level 1 with cleaning: small, nearly full logs whose records expire at different times, so that
+//! slots are cleaned constantly and power cuts interrupt the cleaning.
 
 use crate::checks::Violation;
 use crate::crash_points;

@@ -1,4 +1,4 @@
-//! A simulated client: a connection, requests in flight on it, and a role that decides what to ask.
+//! A simulated client: a connection, its requests in flight, and a role that chooses the requests.
 
 use crate::admin::Admin;
 use crate::checks::{Bounded, Verdict, Violation};

@@ -4,8 +4,8 @@
 //! phase      event                                next phase
 //! Find       the coordinator answers              Join
 //! Join       the group is complete                Sync
-//! Sync       the assignment came                  Positions
-//! Positions  the committed offsets came           Fetching
+//! Sync       the assignment arrives                  Positions
+//! Positions  the committed offsets arrive           Fetching
 //! any        fenced, unknown member, rebalance    Join
 //! any        another error                        Find
 //! ```

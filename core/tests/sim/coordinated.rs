@@ -1,9 +1,9 @@
-//! What a simulated transactional producer says to its coordinator, by the second protocol
-//! (KIP-890), while gateways are cut and killed.
+//! A simulated transactional producer's requests to its coordinator, using protocol version 2
+//! (KIP-890), while gateways lose power or are killed.
 //!
-//! It commits, aborts, hangs for longer than its transaction may take, and comes back without a
-//! word about the transaction that it had open. The checkers are those of `transactor`: what is
-//! committed is read whole and once, nothing else is read, and no last stable offset stands still.
+//! The producer commits, aborts, hangs past its transaction timeout, and restarts without ending
+//! its open transaction. The checkers are those of `transactor`: committed records are read
+//! completely and exactly once, no other records are read, and the last stable offset never stalls.
 
 use crate::checks::Violation;
 use crate::client::{Call, Context, read, unframed};

@@ -1,5 +1,5 @@
-//! A gateway whose power goes again and again before it has done anything: each restart finds what
-//! the one before has left, and none reads more than the first.
+//! A gateway repeatedly loses power before it has done any work. Each restart must find the state
+//! that the previous one left, and none may read more than the first.
 
 use crate::checks::Violation;
 use crate::faults::Faults;

@@ -1,18 +1,19 @@
-//! Exhaustive crash points: a small script, cut at every write and flush boundary with every torn
-//! sector.
+//! Exhaustive crash points: runs a small script and cuts power at every write and flush boundary,
+//! with every torn sector.
 //!
-//! After each cut the log must start, hold what was acknowledged, and go on.
+//! After each cut, the log must start, contain all acknowledged records, and keep working.
 //!
-//! | script | points of a plain run |
+//! | script | crash points in a default run |
 //! |---|---|
-//! | plain load; of a hundred starts four are cut again at each of their own boundaries | 35,600 |
-//! | cleaning: from the first copy out of a slot until that slot is in use again | 600 |
-//! | key compaction: from the first read until a checkpoint knows of it (`compacting`) | 700 |
-//! | gathering: while what lies scattered is written together (`gathering`) | 800 |
+//! | plain load; 4 in 100 restarts are cut again at each of their own boundaries | 35,600 |
+//! | cleaning: from the first copy out of a slot until the slot is reused | 600 |
+//! | key compaction: from the first read until a checkpoint covers it (`compacting`) | 700 |
+//! | gathering: while scattered records are being merged (`gathering`) | 800 |
 //!
-//! Torn sectors: every single one of a small write, alone and left out, and a sample of a large
-//! one. A plain run takes few seeds, and one of those samples while slots are cleaned or a topic is
-//! compacted. A full campaign has a hundred thousand points at least, and says how many of each.
+//! Torn sectors: for a small write, each sector is tried as the only one written and as the only
+//! one missing; large writes are sampled. A default run uses few seeds, and one such sample during
+//! cleaning or compaction. A full campaign covers at least 100,000 points and reports the count for
+//! each script.
 
 use crate::checks::{Bounded, Verdict, Violation};
 use crate::disk::{Disk, Moment};

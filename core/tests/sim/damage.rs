@@ -1,4 +1,4 @@
-//! Damage to what was durable: it is quarantined where it is, and everything else is served.
+//! Damage to durable data: the affected range is quarantined, and everything else is served.
 
 use crate::checks::{AckedIsDurable, Verdict, Violation};
 use crate::faults::Faults;

@@ -1,8 +1,8 @@
-//! The disk as a driver sees it: takes operations, is busy for a while, and sometimes says no.
+//! The disk as the driver sees it: operations take time and sometimes fail.
 //!
-//! Writes, flushes and zeroing happen one after the other in the order of asking; reads go beside
-//! them. The mutations that a disk can express live here too: a broker that answers before the
-//! flush, and one that tries a failed sync again, look like a disk that says `Done` too early.
+//! Writes, flushes and zeroing run sequentially in request order; reads run concurrently with them.
+//! Mutations that can be expressed as disk behaviour are also here: a broker that responds before
+//! the flush, or retries a failed sync, looks like a disk that reports `Done` too early.
 
 use crate::faults::Faults;
 use crate::flash::{BLOCK, Flash, PAGE, SECTOR, Tear};

@@ -1,25 +1,27 @@
-//! What a disk does wrong, and which promises hold all the same.
+//! Disk faults, and the guarantees that hold despite them.
 //!
-//! | fault | what still holds |
+//! | fault | guarantees that hold |
 //! |---|---|
-//! | power cut: any of the unflushed sectors, torn at sectors or 16 KiB pages | every promise |
-//! | write, flush, read or zeroing that fails; a file system that is full | every promise |
-//! | stall of 250 ms to 5 s | every promise |
-//! | a cut that harms flushed neighbours in the page it tears | `DamageIsNamed` |
-//! | bit rot of what was flushed | `DamageIsNamed` |
-//! | a sector that cannot be read any more: its 4 KiB are hit (see `damage`) | `DamageIsNamed` |
-//! | a write that lands a page beside its place | `DamageIsNamed` |
-//! | a flush that says it is done and is not | `DamageIsNamed` |
+//! | power cut: loses any unflushed sectors, torn at sectors or 16 KiB pages | all |
+//! | a failed write, flush, read or zeroing; a full file system | all |
+//! | a stall of 250 ms to 5 s | all |
+//! | a power cut that damages flushed sectors in the torn page | `DamageIsNamed` |
+//! | bit rot in flushed data | `DamageIsNamed` |
+//! | an unreadable sector, which affects its 4 KiB block (see `damage`) | `DamageIsNamed` |
+//! | a write that is misdirected by one page | `DamageIsNamed` |
+//! | a flush that falsely reports success | `DamageIsNamed` |
 //!
-//! Nobody keeps an acknowledged record whose only copy the medium has lost, so under the last five
-//! `DamageIsNamed` takes the place of `AckedIsDurable`: what was not hit is there, unchanged and in
-//! order; what was hit is read back as *damaged* and never served; the log starts and works on. It
-//! allows what a single copy cannot rule out: what the very last flush before the cut claimed and
-//! lost looks like a torn tail and goes without a name; a partition whose last group is lost ends
-//! where the group before it ended; and a producer's sequences may be forgotten with the groups
-//! that held them, so a batch that is sent again may stand twice. Where a second harm, or a failed
-//! write, has taken a slot's footer, damage costs its whole group; a slot whose very first write
-//! went elsewhere looks unused and is lost whole.
+//! An acknowledged record cannot survive the loss of its only copy, so for the last five faults
+//! `DamageIsNamed` replaces `AckedIsDurable`: unaffected records are present, unchanged and in
+//! order; affected records are reported as *damaged* and never served; and the log starts and keeps
+//! working.
+//!
+//! It allows the outcomes that a single copy cannot prevent. Data that the last flush before a
+//! power cut falsely confirmed looks like a torn tail, and is lost without a report. A partition
+//! whose last group is lost ends with the previous group. A producer's sequences may be lost with
+//! the groups that held them, so a retried batch may be stored twice. If a second fault or a failed
+//! write has destroyed a slot's footer, damage loses the whole group. A slot whose first write was
+//! misdirected looks unused and is lost entirely.
 
 use weir_core::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! Fetch requests and their answers, for consumers and for the audit.
+//! Fetch requests and responses, for consumers and for the audit.
 
 use crate::checks::{AckedIsDurable, Bounded, CommittedStays, Verdict, Violation};
 use crate::client::{Leaders, Shared, Target};

@@ -1,11 +1,11 @@
-//! A simulated flash medium: 512-byte sectors behind a write cache that a power cut empties.
+//! A simulated flash device: 512-byte sectors behind a write cache that is lost in a power cut.
 //!
-//! What was written and not flushed is *pending*. A power cut decides for every pending sector on
-//! its own whether the medium has the old bytes, the new ones, or, rarely, neither. A flush that
-//! fails drops pending sectors as Linux does: the cache goes on showing them, the medium never gets
-//! them, and the next flush says that all is well. Killing the process keeps what is pending, but
-//! not what only the cache still shows: the driver opens the medium without trusting cached pages.
-//! A sector that has gone bad cannot be read until it is written to.
+//! Data that is written but not flushed is *pending*. In a power cut, each pending sector
+//! independently ends up with the old bytes, the new bytes or, rarely, neither. A failed flush
+//! drops pending sectors as Linux does: the cache still shows them, the device never receives them,
+//! and the next flush succeeds. Killing the process keeps pending data, but not data that exists
+//! only in the cache, because the driver opens the device without trusting cached pages. A bad
+//! sector is unreadable until it is rewritten.
 
 use bytes::Bytes;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Level 1 with an index that is too small: many partitions that all write into every slot, so that
-//! they are gathered all the time, and cut, truncated, cleaned and taken out of meanwhile.
+//! Level 1 with an undersized index: many partitions write to every slot, so gathering runs
+//! constantly, alongside power cuts, truncation, cleaning and record removal.
 
 use crate::checks::Violation;
 use crate::crash_points;

@@ -1,8 +1,8 @@
-//! The positions of batches on the medium, so that a loss can be compared with the damage that was
-//! done.
+//! Tracks the positions of batches on the device, so that losses can be compared with the injected
+//! damage.
 //!
-//! It reads the groups out of the writes as they pass: see `weir_core`'s `log/layout/group.rs` and
-//! `frame.rs` for the fields.
+//! It parses the groups in each write: see `weir_core`'s `log/store/layout/group.rs` and `frame.rs`
+//! for the fields.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weir_core::types::PartitionNumber;

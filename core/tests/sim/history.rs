@@ -1,8 +1,7 @@
-//! What the clients of one partition know: what they sent, what was acknowledged, what they were
-//! served.
+//! The clients' history of one partition: the batches that they sent, had acknowledged, and read.
 //!
-//! Batches are known by an identity that stands in the first eight bytes of their first record's
-//! value, so a batch can be recognised wherever it turns up.
+//! Each batch has an id in the first eight bytes of its first record's value, so it can be
+//! recognized anywhere.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,9 +1,8 @@
-//! Level 1: a [`Log`] on the simulated flash, driven as the node drives it, cut down again and
-//! again.
+//! Level 1: a [`Log`] on simulated flash, driven as the node drives it, with repeated crashes.
 //!
-//! The run appends, replaces, trims, reads and expires at random; the power goes or the process
-//! dies at random, also while the log is starting. After recovery the whole log is read and held
-//! against the histories.
+//! A run randomly appends, replaces, trims, reads and expires records. Power cuts and process
+//! crashes happen at random, including during startup. After recovery, the whole log is read and
+//! compared with the histories.
 
 use crate::checks::{AlwaysStarts, Bounded, CommittedStays, DamageIsNamed, Limits};
 use crate::checks::{OrderKept, Verdict};

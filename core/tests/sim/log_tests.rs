@@ -1,4 +1,4 @@
-//! Level 1, run: a log alone under random and exhaustive crashes.
+//! The level 1 tests: a log on its own, under random and exhaustive crashes.
 
 use crate::checks::Violation;
 use crate::log_run::LogRun;

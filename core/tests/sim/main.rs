@@ -1,13 +1,15 @@
-//! The simulation that proves the promises: everything follows from a seed.
+//! The deterministic simulation that verifies Weir's guarantees. Every run is derived from a seed.
 //!
-//! Level 1 drives a [`weir_core::log::Log`] alone: `log_run` at random, `crash_points`
-//! exhaustively. Level 2, `node_run`, drives a whole [`weir_core::node::Node`] with a `population`
-//! of clients, or with the users of `life`, who ask for everything. Beside them, `quorum` drives
-//! several metadata quorums against each other, `replica` the leader and the followers of one
-//! partition, and `controller` what a site's controller decides. Level 3, `cluster`, is a site of
-//! whole nodes with clients that find their way. Below all are the `world` (clock and chance), the
-//! `flash` and its `disk`; above them `history` is what clients know, and `checks` holds it against
-//! what a start shows. `mutations` proves the checkers.
+//! Level 1 drives a [`weir_core::log::Log`] on its own: `log_run` randomly and `crash_points`
+//! exhaustively. Level 2, `node_run`, drives a complete [`weir_core::node::Node`] with a
+//! `population` of clients, or with the users of `life`, which exercise every API. Separately,
+//! `quorum` simulates the members of a metadata quorum, `replica` the leader and followers of one
+//! partition, and `controller` a site's controller. Level 3, `cluster`, is a site of complete nodes
+//! and clients.
+//!
+//! All levels are built on `world` (clock and randomness), `flash` and `disk`. `history` records
+//! what clients have seen, and `checks` compares it with the state after a restart. `mutations`
+//! tests the checkers.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,9 +1,8 @@
-//! Checks that cannot fail are worth nothing: each bug here must be found, and by the right
-//! checker.
+//! Deliberate bugs that prove the checkers can fail: the right checker must catch each one.
 //!
-//! Most bugs are played by the simulator, at the borders of the core: an answer that leaves before
-//! the flush is a disk that says `Done` too early. Guards inside the core that no border shows are
-//! taken away by a [`Fault`](weir_core::log::Fault).
+//! The simulator injects most of them at the core's boundary. For example, a response sent before
+//! the flush is modelled as a disk that reports `Done` too early. Internal guards that are not
+//! visible at the boundary are disabled with a [`Fault`](weir_core::log::Fault).
 
 use crate::faults::Faults;
 use crate::plan::{Bug, Plan};

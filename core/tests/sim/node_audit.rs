@@ -1,4 +1,4 @@
-//! Reading a simulated node from outside, from end to end, and asking which topics it has.
+//! Lists a simulated node's topics and reads them from start to end, as a client would.
 
 use crate::checks::{AckedIsDurable, CommittedStays, OrderKept, Verdict, Violation};
 use crate::client::{Leaders, Role, Shared, Target, read, unframed};

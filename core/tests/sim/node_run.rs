@@ -1,7 +1,7 @@
-//! Level 2: a whole [`Node`] on the simulated flash, with clients that speak Kafka's protocol.
+//! Level 2: a complete [`Node`] on simulated flash, with clients that use Kafka's protocol.
 //!
-//! Connections deliver in order, late, and break at random. The power goes, the process dies or is
-//! stopped in order; clients connect again and repeat what was not answered.
+//! Connections deliver in order, with delays, and break at random. The node loses power, crashes or
+//! shuts down cleanly; clients reconnect and resend unanswered requests.
 
 use crate::checks::{AlwaysStarts, Bounded, Limits, Verdict};
 use crate::client::{Client, Role, Shared, unframed};

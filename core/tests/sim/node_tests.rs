@@ -1,4 +1,4 @@
-//! Level 2, run: a node and its clients under random crashes.
+//! The level 2 tests: a node and its clients under random crashes.
 
 use crate::checks::Violation;
 use crate::node_run::NodeRun;

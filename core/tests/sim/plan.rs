@@ -1,4 +1,4 @@
-//! What a run is like: sizes, rates, faults. All of it follows from the seed.
+//! The parameters of a run (sizes, rates and faults), all derived from the seed.
 
 use crate::faults::Faults;
 use weir_core::log::{Fault, Faults as LogFaults, FlushCap};

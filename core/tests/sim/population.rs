@@ -1,5 +1,5 @@
-//! Who talks to a simulated node: topics, producers, groups, an administrator, and one who sends
-//! noise.
+//! The workload of a simulated node: topics, producers, groups, an administrator, and a client that
+//! sends garbage.
 
 use crate::admin::Admin;
 use crate::client::{Client, Role, Target};

@@ -1,4 +1,4 @@
-//! A simulated producer of one partition, plain or idempotent, which repeats what was not answered.
+//! A simulated producer of one partition, plain or idempotent, which resends unanswered requests.
 
 use crate::checks::{AckedIsDurable, OrderKept, Verdict};
 use crate::client::{Call, Context, Target, read};

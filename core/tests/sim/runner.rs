@@ -1,7 +1,7 @@
-//! Runs seeds, counts what happened in them, and says how to repeat the one that failed.
+//! Runs seeds, collects statistics, and prints how to reproduce a failure.
 //!
-//! `SIM_SEED=` repeats one seed, `SIM_RUNS=` runs more of them, `SIM_FROM=` begins elsewhere;
-//! `SIM_TIMES=` runs so many times as many of each kind as usual.
+//! `SIM_SEED=` repeats one seed, `SIM_RUNS=` sets the number of seeds, and `SIM_FROM=` the first
+//! seed. `SIM_TIMES=` multiplies the usual number of runs of each kind.
 
 use crate::checks::Violation;
 use crate::trace;

@@ -1,4 +1,4 @@
-//! Bit rot in records that are not read: the scrub finds it and quarantines what is lost.
+//! Bit rot in records that are not read: the scrub finds it and quarantines the lost records.
 
 use crate::checks::{Verdict, Violation};
 use crate::damage::at_work;

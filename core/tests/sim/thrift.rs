@@ -1,4 +1,4 @@
-//! KindToFlash: what the log asks of its flash, commit by commit.
+//! The KindToFlash checker: verifies the log's flash usage for each commit.
 
 use crate::checks::{Verdict, Violation};
 use crate::flash::BLOCK;

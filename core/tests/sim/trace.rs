@@ -1,4 +1,4 @@
-//! What a failing seed did: `SIM_LOG=1` prints the core's log lines and the steps of the run.
+//! Tracing for a failing seed: `SIM_LOG=1` prints the core's log lines and the steps of the run.
 
 use std::sync::Once;
 

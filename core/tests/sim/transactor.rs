@@ -1,10 +1,9 @@
-//! A simulated transactional producer and reader of committed records, and what all of them know
-//! together.
+//! A simulated transactional producer and `read_committed` consumer, and their shared history.
 //!
-//! Gateways are the coordinators of its transactions (see `coordinated`), or it is its own: then
-//! what a partition makes of batches and markers is proved alone. It begins a new epoch with each
-//! transaction there, as the second protocol does (KIP-890), so that requests of a connection that
-//! is gone end nothing that came later.
+//! Transactions are coordinated either by gateways (see `coordinated`) or by the producer itself,
+//! which tests a partition's handling of batches and markers in isolation. In that mode it starts a
+//! new epoch for each transaction, as protocol version 2 does (KIP-890), so that requests from a
+//! closed connection cannot end a later transaction.
 
 use crate::checks::Violation;
 use crate::client::{Call, Context, Target, read, unframed};

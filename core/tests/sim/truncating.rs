@@ -1,5 +1,5 @@
-//! Random truncations: truncated records are gone at once. Recovery does not bring them back once
-//! the truncation is durable; before that, it may bring back all of them.
+//! Random truncations: truncated records disappear immediately. Recovery does not bring them back
+//! once the truncation is durable; before that, it may bring back all of them.
 
 use crate::checks::{Verdict, Violation};
 use crate::history::{BatchId, Placed, Removed};

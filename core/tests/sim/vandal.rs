@@ -1,4 +1,4 @@
-//! A client that sends noise: the broker answers or closes, and goes on.
+//! A client that sends garbage: the broker must respond or close the connection, and keep running.
 
 use crate::client::Context;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! The wall clock of a simulated log lies, steps and is set; and devices say old times, new ones or
-//! none. Nothing may expire for it.
+//! The wall clock of a simulated log is wrong, jumps and is corrected, and devices send old, new or
+//! missing timestamps. None of this may cause records to expire.
 
 use crate::log_run::LogRun;
 use weir_core::types::WallTime;

@@ -1,4 +1,4 @@
-//! What the clients of a simulated log do, one action at a time.
+//! The client workload of a simulated log, one action at a time.
 
 use crate::checks::{Bounded, CommittedStays, OrderKept, Verdict};
 use crate::history::{BatchId, Placed, Producer, Sent};

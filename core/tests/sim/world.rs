@@ -1,7 +1,7 @@
-//! The simulated world: a clock that jumps from event to event, and the only source of chance.
+//! The simulated world: a clock that jumps from event to event, and the only source of randomness.
 //!
-//! Everything that happens in a run follows from its seed: two runs of one seed are the same to the
-//! last bit. So nothing here or above looks at the real clock or at the order of a hash map.
+//! A run is fully determined by its seed: two runs with the same seed are identical. No simulation
+//! code may therefore depend on the real clock or on hash map order.
 
 use crate::trace::Trace;
 use std::cmp::Ordering;

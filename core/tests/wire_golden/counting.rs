@@ -1,7 +1,7 @@
-//! An allocator that counts, so that a test can see what a decoder allocated.
+//! A counting allocator, so that tests can measure a decoder's allocations.
 //!
-//! The one `unsafe` of the core's tests: an allocator cannot be written without. It is sound
-//! because it only hands on to the system's allocator what it was given.
+//! This is the only `unsafe` code in the core's tests, and an allocator cannot be written without
+//! it. It is sound because it passes every call unchanged to the system allocator.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,4 +1,4 @@
-//! The fuzz targets on seeded mutations of golden bytes: their laws hold without nightly, too.
+//! Runs the fuzz targets on seeded mutations of golden bytes, without a nightly toolchain.
 
 #[path = "../../.fuzz/targets.rs"]
 mod targets;

@@ -1,7 +1,7 @@
-//! Bytes of real clients, and of Apache Kafka 4.3.1 that answers them.
+//! Bytes captured from real clients, and the responses of Apache Kafka 4.3.1.
 //!
-//! `golden/*.txt` has a frame a line: request or response, version, who was the client, and the
-//! frame in hexadecimal without its size. They were captured between client and broker by a proxy.
+//! `golden/*.txt` has one frame per line: request or response, version, client name, and the frame
+//! in hexadecimal without its size. A proxy between client and broker captured them.
 #![allow(clippy::unwrap_used)]
 
 mod counting;

@@ -1,6 +1,6 @@
 //! The cases of Kafka's `StandardAuthorizerTest`, as a table.
 //!
-//! What no ACL is about is open here, as in a Kafka with `allow.everyone.if.no.acl.found=true`.
+//! Resources without an ACL are open here, as in Kafka with `allow.everyone.if.no.acl.found=true`.
 
 use super::{ADMINISTRATOR, acl, check, rights};
 use crate::auth::{Access, Local, Rights};

@@ -1,4 +1,4 @@
-//! The default, hosts, Mosquitto's files and the gateway's own resources.
+//! Tests of the default decision, host matching, Mosquitto files and the gateway's own resources.
 
 use super::{ADMINISTRATOR, acl, check, credential, mqtt};
 use crate::auth::MqttAction::{Publish, Receive};

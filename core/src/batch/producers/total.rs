@@ -1,7 +1,7 @@
-//! Bounds the producers and aborted transactions of all partitions together.
+//! Limits the total number of producers and aborted transactions across all partitions.
 //!
-//! The limits of one partition do not bound a gateway: a script that starts a new producer every
-//! minute leaves its state in every partition that it writes to.
+//! Per-partition limits are not enough: a script that starts a new producer every minute leaves
+//! state in every partition that it writes to.
 
 use super::Producers;
 use crate::limit_reached;

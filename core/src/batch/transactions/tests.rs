@@ -1,4 +1,4 @@
-//! Transactions against a model that reads the whole log for each answer.
+//! Compares transaction state with a model that scans the whole log for every query.
 
 #![allow(clippy::unwrap_used)]
 

@@ -3,13 +3,13 @@
 //!
 //! | classic request | in a consumer group |
 //! |---|---|
-//! | JoinGroup | like a full heartbeat; the answer has no leader |
+//! | JoinGroup | like a full heartbeat; the response has no leader |
 //! | SyncGroup | returns the member's assignment |
-//! | Heartbeat | returns REBALANCE_IN_PROGRESS if the member has to join again |
+//! | Heartbeat | returns REBALANCE_IN_PROGRESS if the member must rejoin |
 //! | LeaveGroup | the member leaves |
 //!
 //! A classic group becomes a consumer group when the first member of the consumer protocol joins,
-//! and a classic one again when the last has left. Members keep their partitions meanwhile.
+//! and reverts when the last one leaves. Members keep their partitions throughout.
 
 use super::draft::{Around, Refusal};
 use super::{

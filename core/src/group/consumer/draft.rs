@@ -1,4 +1,4 @@
-//! A consumer group while a request is processed: the group before, and the changes since.
+//! A consumer group while a request is being processed: its previous state plus pending changes.
 
 use super::assign::{ASSIGNORS, Candidate, UNIFORM, assign};
 use super::reconcile::Step;

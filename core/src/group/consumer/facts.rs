@@ -1,4 +1,4 @@
-//! The records of a consumer group in `__consumer_offsets`: each is one kind of change.
+//! The records of a consumer group in `__consumer_offsets`, one for each kind of change.
 
 use super::{
     Classic, ConsumerGroup, Current, Matched, MemberState, Owned, Partitions, Subscription,

@@ -1,27 +1,27 @@
 //! Consumer groups (KIP-848): members only send heartbeats, and the coordinator assigns partitions.
 //!
-//! | epoch | of | grows when |
+//! | epoch | of | increases when |
 //! |---|---|---|
 //! | group epoch | the group | members, subscriptions or topics change |
 //! | assignment epoch | the target assignment | it was computed for the group epoch |
 //! | member epoch | a member | it has revoked partitions as required, and gets the others |
 //!
-//! A member keeps the partitions that are in both assignments, and revokes the others. Their new
-//! owners get them after that, so no member stops for a rebalance.
+//! A member keeps the partitions that are in both assignments and revokes the rest. Only then do
+//! the new owners receive them, so no member has to pause for a rebalance.
 //!
 //! A heartbeat is processed on a [`Draft`] of the group. Each change is a [`Fact`]: a record of
-//! `__consumer_offsets`, which changes the group in [`ConsumerGroup::apply`] only, also when the
-//! group is loaded. The changed group is used for the next request at once, and clients are
-//! answered when the records are durable. A heartbeat that changes nothing writes nothing.
+//! `__consumer_offsets`, which takes effect only through [`ConsumerGroup::apply`], both live and
+//! during loading. The next request sees the change immediately, and responses are sent once the
+//! records are durable. A heartbeat that changes nothing writes nothing.
 //!
 //! Source: the group coordinator of Apache Kafka 4.3.1, with its rules, error codes and record
-//! format. What differs:
+//! format. Differences:
 //!
-//! - Regular expressions are matched at once, in the syntax of `regex-lite`, which has no Unicode
-//!   classes.
-//! - A static member may join again if it did not get the answer; Kafka refuses it.
-//! - The assignment is computed at once (`consumer.assignment.interval.ms` is 0): the second
-//!   consumer of a gateway should not wait for its next heartbeat.
+//! - Regular expressions are matched immediately, using the syntax of `regex-lite`, which has no
+//!   Unicode classes.
+//! - A static member may rejoin if it missed the response; Kafka rejects that.
+//! - The assignment is computed immediately (`consumer.assignment.interval.ms` is 0): a second
+//!   consumer should not have to wait for its next heartbeat.
 
 mod assign;
 mod classic;

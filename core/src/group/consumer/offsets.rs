@@ -1,4 +1,4 @@
-//! Which members of a consumer group may commit and fetch offsets.
+//! Decides which members of a consumer group may commit and fetch offsets.
 
 use super::{ConsumerGroup, Partition};
 use crate::error::ErrorCode;

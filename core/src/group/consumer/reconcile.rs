@@ -1,4 +1,4 @@
-//! The steps of a member from its current to its target assignment.
+//! Reconciles a member's current assignment with its target assignment.
 
 use super::{ConsumerGroup, Current, Member, MemberState, Owned, Partition, Partitions};
 use crate::types::TopicId;

@@ -1,4 +1,4 @@
-//! Requests about consumer groups, their sessions, and the records of changes.
+//! Handles consumer group requests and session timeouts, and writes the resulting records.
 
 use super::draft::{Around, Refusal};
 use super::{ConsumerGroup, Draft, Fact, heartbeat};

@@ -2,7 +2,7 @@
 //!
 //! | state | where | after a restart |
 //! |---|---|---|
-//! | members and their assignments | here, in memory | members join again |
+//! | members and their assignments | here, in memory | members rejoin |
 //! | the group, once it has read a record | here, as a record | kept |
 //! | the group's state in each partition | here, as records of `__consumer_offsets` | kept |
 //! | acquired records | on the partition's leader ([`crate::share`]) | available again |
@@ -10,9 +10,9 @@
 //! The leader of a partition reads the group's state with ReadShareGroupState, and writes it with
 //! WriteShareGroupState when members have acknowledged records. Heartbeats write nothing.
 //!
-//! Source: the group coordinator and the share coordinator of Apache Kafka 4.3. Unlike Kafka,
-//! members are not stored: as members of a share group hand over no partitions, they join again
-//! after a restart with one heartbeat.
+//! Source: the group coordinator and the share coordinator of Apache Kafka 4.3. Unlike in Kafka,
+//! members are not stored: they have no partitions to hand over, so a single heartbeat is enough to
+//! rejoin after a restart.
 
 mod heartbeat;
 mod offsets;

@@ -1,12 +1,12 @@
 //! The state of share groups in partitions: ReadShareGroupState and WriteShareGroupState.
 //!
-//! | epoch | of | refuses |
+//! | epoch | of | fences |
 //! |---|---|---|
 //! | leader epoch | the partition | a former leader |
-//! | state epoch | the group in the partition | a leader that does not know of a reset |
+//! | state epoch | the group in the partition | a leader that has missed a reset |
 //!
-//! While a record of the same state is not durable yet, requests are refused, and the leader
-//! retries.
+//! While an earlier write of the same state is not yet durable, requests are rejected and the
+//! leader retries.
 
 use super::{Partition, ShareGroup, ShareGroups};
 use crate::coordinator::{Record, Ticket};

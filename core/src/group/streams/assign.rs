@@ -1,13 +1,13 @@
 //! Kafka's assignor `sticky`, which computes the target assignment.
 //!
-//! | step | who gets a task |
+//! | step | the task is assigned to |
 //! |---|---|
-//! | 1 | its previous owner, unless that has its share of active tasks |
+//! | 1 | its previous owner, unless it already has its quota of active tasks |
 //! | 2 | a member that had it as standby task, with the same limit |
 //! | 3 | the process with the least load, and in it the member with the fewest tasks |
 //! | 4 | standby tasks: the previous owner, a member that had one, or as in step 3 |
 //!
-//! A process has each task once, because its threads share a state directory.
+//! A process gets at most one copy of each task, because its threads share a state directory.
 
 use super::topology::ConfiguredSubtopology;
 use super::{Role, with_role};

@@ -6,15 +6,15 @@
 //! | subtopology | a part of the topology that shares no state with the others |
 //! | task | a subtopology for one partition of its source topics |
 //! | role | an active task processes records; a standby task only replicates the state |
-//! | process | an instance of the application; its threads are members and share a state folder |
+//! | process | an instance of the application; its threads (members) share a state directory |
 //!
-//! A streams group is a [`ConsumerGroup`] whose members have tasks in the place of partitions:
-//! [`subtopology_key`] encodes role and subtopology as a [`TopicId`]. So the code of consumer
-//! groups reconciles the members, removes them after their session timeout, and keeps offsets.
+//! A streams group is a [`ConsumerGroup`] whose members have tasks instead of partitions:
+//! [`subtopology_key`] encodes role and subtopology as a [`TopicId`]. The consumer group code
+//! therefore reconciles members, expires their sessions and stores offsets.
 //!
 //! Source: the group coordinator of Apache Kafka 4.3.1, with its rules, error codes and record
-//! formats. As there, regular expressions for source topics, static members and warm-up tasks are
-//! refused; clients of that version send none. Differences:
+//! formats. As in Kafka, regular expressions for source topics, static members and warm-up tasks
+//! are rejected; clients of that version do not use them. Differences:
 //!
 //! - The initial rebalance delay is 200 ms, not 3 s, and the heartbeat interval is shorter while
 //!   members wait for that delay or for internal topics.

@@ -1,5 +1,4 @@
-//! The records of streams groups in `__consumer_offsets`, to and from the [`Fact`]s of consumer
-//! groups.
+//! Converts between streams group records in `__consumer_offsets` and consumer group [`Fact`]s.
 
 use super::{Process, Role, id_of_key, subtopology_key};
 use crate::bytes::{Malformed, Result};

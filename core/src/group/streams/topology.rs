@@ -9,9 +9,9 @@
 //! | copartitioned repartition topic | that of the others in its copartition group |
 //! | changelog topic | the number of tasks: the maximum of the subtopology's source topics |
 //!
-//! Source: Kafka's `InternalTopicManager`. Difference: where all topics of a copartition group are
-//! repartition topics, only those of that group need the same count; Kafka 4.3.1 wants it of all
-//! repartition topics with a count.
+//! Source: Kafka's `InternalTopicManager`. Difference: if all topics of a copartition group are
+//! repartition topics, only the topics in that group need the same count; Kafka 4.3.1 requires it
+//! of all repartition topics with a count.
 
 use super::{Topics, sources, subtopology_key, topics_of};
 use crate::group::streams::Role;

@@ -1,10 +1,9 @@
-//! Members of consumer groups (KIP-848) and of streams groups (KIP-1071) as small models in seeded
-//! disorder: they come, leave, hang and come back, while coordinators lose their power or their
-//! leadership.
+//! Randomized simulation of consumer group (KIP-848) and streams group (KIP-1071) members. They
+//! join, leave, hang and rejoin while coordinators lose power or leadership.
 //!
-//! Four checkers watch: PartitionHasOneOwner, PartitionHasAnOwner, OffsetsNeverGoBack, and of
-//! streams groups ProcessHasTaskOnce. For each there is a [`Mutation`] that it finds. `GROUP_SEEDS`
-//! runs more seeds than the short default.
+//! There are four checkers: PartitionHasOneOwner, PartitionHasAnOwner, OffsetsNeverGoBack and, for
+//! streams groups, ProcessHasTaskOnce. Each has a [`Mutation`] that it must catch. Set
+//! `GROUP_SEEDS` to run more seeds than the short default.
 
 use super::consumers::{Consumer, SENSORS};
 use super::*;

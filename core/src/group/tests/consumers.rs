@@ -1,4 +1,4 @@
-//! Consumer groups of KIP-848: who is told which partitions when, and who is refused.
+//! Tests of consumer groups (KIP-848): when members receive partitions, and when they are rejected.
 
 use super::*;
 use crate::wire::consumer_group::{

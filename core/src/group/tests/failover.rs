@@ -1,4 +1,4 @@
-//! The groups of a partition as its leader changes.
+//! Tests of groups across leader changes of their partition.
 
 use super::*;
 use crate::coordinator::{batch_of, partition_of};

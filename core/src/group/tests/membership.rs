@@ -1,4 +1,4 @@
-//! Facts about dynamic members: generations, time-outs, errors.
+//! Tests of dynamic members: generations, timeouts and errors.
 
 use super::*;
 

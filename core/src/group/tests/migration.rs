@@ -1,4 +1,4 @@
-//! The members of a group are upgraded one after the other, and go back.
+//! Tests of rolling upgrades and downgrades of a group's members.
 
 use super::consumers::Consumer;
 use super::*;

@@ -1,4 +1,4 @@
-//! A world for groups: a log that loses what was not flushed, clients that ask, and a clock.
+//! The test harness for groups: a log that loses unflushed writes, clients, and a clock.
 
 #![allow(clippy::unwrap_used)]
 

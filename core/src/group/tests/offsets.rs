@@ -1,4 +1,4 @@
-//! Facts about committed offsets, and the bytes that Kafka writes of them and of groups.
+//! Tests of committed offsets, and of Kafka's record format for offsets and groups.
 
 use super::*;
 use crate::wire::consumer_offsets::{GroupMetadataValue, decode_value};

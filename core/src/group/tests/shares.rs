@@ -1,5 +1,5 @@
-//! Share groups in their coordinator: who reads what, and how far the group is, across restarts and
-//! leaders of partitions.
+//! Tests of the share group coordinator: assignments and progress, across restarts and partition
+//! leader changes.
 
 use super::*;
 use crate::wire::share_group::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};

@@ -1,8 +1,8 @@
-//! Members as small models in seeded disorder: silence, restarts of theirs, power cuts of the
-//! node's, and other nodes that take over.
+//! Randomized simulation of group members, with missed heartbeats, member restarts, power cuts and
+//! coordinator failovers.
 //!
-//! Three checkers watch: GroupOwnsEachPartitionOnce, OffsetsNeverGoBack, GenerationOnlyGrows. For
-//! each there is a [`Mutation`] that it finds.
+//! There are three checkers: GroupOwnsEachPartitionOnce, OffsetsNeverGoBack and
+//! GenerationOnlyGrows. Each has a [`Mutation`] that it must catch.
 
 use super::*;
 use alloc::format;

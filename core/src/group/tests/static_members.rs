@@ -1,4 +1,4 @@
-//! Facts about members with a group instance id (KIP-345).
+//! Tests of static members, which have a group instance id (KIP-345).
 
 use super::*;
 

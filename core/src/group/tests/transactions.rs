@@ -1,4 +1,4 @@
-//! Offsets in transactions: who is told them, and when.
+//! Tests of when offsets committed in a transaction become visible.
 
 use super::*;
 use crate::group::Coordinator;

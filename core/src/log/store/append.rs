@@ -1,4 +1,4 @@
-//! Appends records, and takes the settings of partitions.
+//! Appends records and applies partition settings.
 
 use crate::log::api::{Append, AppendError};
 use crate::log::faults::Fault;

@@ -1,10 +1,10 @@
-//! What follows the end of a commit, durable or failed.
+//! Handles the completion of a commit, whether it succeeded or failed.
 //!
-//! A failed write or flush is never repeated: the kernel may have dropped the pages already, and a
-//! later successful flush would prove nothing about them. The slots of the commit are abandoned,
-//! and a new `boot_epoch` begins, whose `epoch_base` invalidates the failed groups. The frames are
-//! written again from memory to other slots, with the same offsets. A second failure in a row
-//! fences the log.
+//! A failed write or flush is never retried: the kernel may already have dropped the pages, so a
+//! later successful flush would prove nothing about them. Instead, the commit's slots are abandoned
+//! and a new `boot_epoch` starts, whose `epoch_base` invalidates the failed groups. The frames are
+//! rewritten from memory to other slots, with the same offsets. A second consecutive failure fences
+//! the log.
 
 use crate::log::api::{Event, IoResult};
 use crate::log::policy::RetentionClass;

@@ -1,9 +1,9 @@
-//! What a copy of a log in use has to hold.
+//! Determines what a copy of a running log must contain.
 //!
-//! Within a segment, a slot is only appended to; the next segment overwrites it as a whole and has
-//! another `seg_seq`. So a copy needs no lock: what was read of a slot is valid if the slot has the
-//! same `seg_seq` afterwards. If not, the copy starts over with what the log holds then, and most
-//! of that is copied already.
+//! Within a segment, a slot is append-only; the next segment overwrites the whole slot and has a
+//! different `seg_seq`. Copying therefore needs no lock: data read from a slot is valid if the slot
+//! still has the same `seg_seq` afterwards. If it does not, the copy restarts from the log's
+//! current contents, most of which have already been copied.
 
 use crate::log::store::Store;
 use crate::log::store::index::space::SlotState;

@@ -1,4 +1,4 @@
-//! Reports damage that upkeep found to readers, and repairs slot headers and footers.
+//! Reports damage found by background jobs to readers, and repairs slot headers and footers.
 
 use crate::log::store::Store;
 use crate::log::store::index::space::SlotState;

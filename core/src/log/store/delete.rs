@@ -1,11 +1,11 @@
-//! Deletes partitions by number, when their topics are deleted.
+//! Deletes partitions by number when their topics are deleted.
 //!
-//! The log deletes only partitions that a deletion names. There is no way to say which to keep, so
-//! incomplete metadata never costs records.
+//! The log deletes only partitions that are named explicitly. There is no operation that lists the
+//! partitions to keep, so incomplete metadata never causes data loss.
 //!
-//! On flash a deletion is a truncate frame in the meta lane. The metadata log records the deletion,
-//! too, until a snapshot replaces it. The snapshot is written behind the frame in the same lane, so
-//! recovery finds at least one of them. Partitions that neither names are kept.
+//! On flash, a deletion is a truncate frame in the meta lane. The metadata log also records the
+//! deletion until a snapshot replaces it. The snapshot is written after the frame in the same lane,
+//! so recovery finds at least one of them. Partitions that neither mentions are kept.
 
 use crate::log::policy::{Policy, Retention, RetentionClass};
 use crate::log::store::writer::pending::Pending;

@@ -1,8 +1,8 @@
-//! The operations that the driver is asked for, and what each was for.
+//! Tracks the disk operations requested from the driver, and the purpose of each.
 //!
 //! A failed read is retried. If it keeps failing, its range is read block by block, so that a bad
-//! sector costs only its block. The cleaner does not need that: it leaves a slot alone that it
-//! cannot read in whole.
+//! sector loses only one block. The cleaner does not need this: it skips any slot that it cannot
+//! read completely.
 
 use crate::batch::Codec;
 use crate::limits::CODECS_IN_FLIGHT_MAX;

@@ -1,17 +1,17 @@
-//! Questions to the log: fetches, and what searches by timestamp (`search`) have in common with
-//! them.
+//! Pending reads of the log: fetches, and the code that they share with timestamp searches
+//! (`search`).
 //!
-//! A question is evaluated again each time that data arrives for it: first the footer of the slot
-//! that holds its offset, then the bytes. One answer comes from one read of one slot, at most
-//! [`READ_BYTES_MAX`] long; readers ask again for more. The checksum of every frame is verified
-//! before its batch is returned, except for what comes from the tail cache.
+//! A pending read is re-evaluated whenever data arrives for it: first the footer of the slot that
+//! holds its offset, then the data itself. Each result comes from a single read of one slot, of at
+//! most [`READ_BYTES_MAX`]; readers fetch again for more. Every frame's checksum is verified before
+//! its batch is returned, unless it comes from the tail cache.
 //!
-//! Why readers of many partitions do not share a scan of a slot (2026-11): reads go through the
-//! page cache, and a reader of all partitions passes the same place for each of them before it goes
-//! on. 204 MB, 2,000 commits of 100 x 1 KB, read again after a restart with an empty page cache:
-//! 1.045 bytes from the device for each byte of all 100 partitions, 11.7 for each byte of a single
-//! one. A shared scan would have to keep what it read for the others; the page cache does, and
-//! gives the memory back when it is short.
+//! Why readers of many partitions do not share one scan of a slot: reads go through the page cache,
+//! and a reader of all partitions reads the same region for each of them before moving on. Reading
+//! 204 MB (2,000 commits of 100 x 1 KB) after a restart with an empty page cache took 1.045 device
+//! bytes per byte for all 100 partitions, and 11.7 per byte for a single partition. A shared scan
+//! would have to buffer data for the other readers; the page cache already does that, and releases
+//! the memory under pressure.
 
 use crate::batch::Header as BatchHeader;
 use crate::limits::UNPACKED_BYTES_MAX;

@@ -1,5 +1,5 @@
-//! The index of a slot: from memory, from its footer, or rebuilt from its groups if the footer is
-//! bad.
+//! Loads a slot's index from memory or from its footer, or rebuilds it from the slot's groups if
+//! the footer is corrupt.
 
 use crate::batch::Codec;
 use crate::limits::UNPACKED_BYTES_MAX;

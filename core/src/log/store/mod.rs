@@ -1,25 +1,25 @@
 //! The store: the data on flash, and how it is written, found and read.
 //!
-//! [`Store`] is a state machine without I/O: it requests disk operations, takes their results, and
-//! reports what happened in [`Notice`]s. Its fields are private: `upkeep` reads the index, and
+//! [`Store`] is a state machine without I/O: it requests disk operations, accepts their results,
+//! and reports what happened in [`Notice`]s. Its fields are private: `upkeep` reads the index but
 //! changes it only through the operations below.
 //!
-//! | part | what it is |
+//! | part | contents |
 //! |---|---|
 //! | `layout` | the bytes on flash, each structure with its table |
 //! | `index` | which slots hold the records of each partition, and which are free; its checkpoint |
-//! | `writer` | frames on their way to flash: lanes, the flush window, the commit in flight |
-//! | `reader` | scans of slots, questions that wait for the disk, caches |
-//! | `recovery` | the state of the log, rebuilt from the medium at startup |
+//! | `writer` | frames being written: lanes, the flush window, the commit in flight |
+//! | `reader` | slot scans, pending reads, caches |
+//! | `recovery` | the state of the log, rebuilt from the device at startup |
 //!
 //! | operations | |
 //! |---|---|
 //! | `append`, `trim`, `truncate`, `delete`, `replace` | changes of partitions |
-//! | `room` | who may use the last free slots, and how slots are freed |
-//! | `write`, `commit` | closing a commit, and its end |
+//! | `room` | reserving the last free slots, and freeing slots |
+//! | `write`, `commit` | closing and completing a commit |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
 //! | `start` | from recovery to a running store |
-//! | `transactions` | partitions whose transactions have to be read again |
+//! | `transactions` | partitions whose transactions must be read again |
 //! | `damage` | quarantine of lost offsets, repair of headers and footers |
 //! | `copy` | the slots for a backup |
 

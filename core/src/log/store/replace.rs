@@ -1,30 +1,30 @@
-//! Replaces records on flash: for the cleaner, for key compaction, for recovery that copies a
-//! nearly empty slot, and for lost records that another gateway still has.
+//! Replaces records on flash. Used by the cleaner, by key compaction, by recovery when it copies a
+//! nearly empty slot, and to restore lost records from another gateway.
 //!
-//! A replace frame covers a range of offsets and supersedes everything that was there. With an
-//! empty body it is a *hole*: those offsets have no records any more. Readers are served the old
-//! records until the frame is durable, also when the commit fails and the frame is written again.
+//! A replace frame covers a range of offsets and supersedes everything in that range. A frame with
+//! an empty body is a *hole*: its offsets no longer have records. Readers get the old records until
+//! the frame is durable, even if the commit fails and the frame is rewritten.
 //!
-//! Frames wait until a commit has room for them: a commit takes at most [`MOVE_BYTES_MAX`], and
-//! none if a checkpoint is taken with it, as that has to find the whole commit in memory. They may
-//! use reserved slots: see `room`.
+//! Frames wait until a commit has space for them. A commit includes at most [`MOVE_BYTES_MAX`] of
+//! them, and none if it takes a checkpoint, which needs the whole commit to be reflected in memory.
+//! They may use reserved slots: see `room`.
 //!
 //! # Rewriting a partition (key compaction)
 //!
-//! Read with [`Log::fetch`], from `log_start` to at most `durable_end`; such reads bypass the tail
-//! cache, and holes are skipped. Then pass the replacements to [`Log::replace`] in parts of about
-//! [`MOVE_BYTES_MAX`]: a part stays in memory until it is durable. One part of a partition at a
-//! time. Lost records of a replica are restored in the same way. The rules:
+//! Read with [`Log::fetch`], from `log_start` up to at most `durable_end`. These reads bypass the
+//! tail cache and skip holes. Then pass the replacements to [`Log::replace`] in parts of about
+//! [`MOVE_BYTES_MAX`], one part per partition at a time; a part stays in memory until it is
+//! durable. A replica's lost records are restored in the same way. The rules:
 //!
-//! - Each [`Replacement`] covers whole batches of those that were read. A batch keeps the base
-//!   offset and last offset delta that it says; offsets between that have none are holes.
-//! - Offsets ascend and do not overlap, and lie below `durable_end`. The last batch of a partition
-//!   is never made a hole (Kafka keeps an empty batch there), so that a reader at the end finds
-//!   one.
-//! - Offsets that no replacement covers stay as they are.
+//! - Each [`Replacement`] covers whole batches that were read. A batch keeps the base offset and
+//!   last offset delta in its header; offsets between batches become holes.
+//! - Offsets must ascend, must not overlap, and must be below `durable_end`. The last batch of a
+//!   partition never becomes a hole (Kafka keeps an empty batch there), so that a reader at the end
+//!   finds a batch.
+//! - Offsets that no replacement covers are unchanged.
 //!
-//! The cleaner may copy the same batches meanwhile. Copies that are not written yet are dropped;
-//! those that are written come before the replacement, which supersedes them.
+//! The cleaner may be copying the same batches. Copies that have not been written yet are dropped;
+//! written copies precede the replacement, which supersedes them.
 
 use crate::batch::Header as BatchHeader;
 use crate::log::api::{ReplaceError, Replacement, Ticket};

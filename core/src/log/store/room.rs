@@ -1,8 +1,8 @@
-//! Decides who may use the last free slots, and frees slots without live records.
+//! Decides which writers may use the last free slots, and frees slots without live records.
 //!
-//! Making room takes room: compaction and cleaning write before they free anything, and only a
-//! checkpoint frees the slots that they empty. So each writer leaves slots for those that make room
-//! for it.
+//! Freeing space requires space: compaction and cleaning write before they free anything, and only
+//! a checkpoint frees the slots that they empty. So each writer leaves some slots free for the jobs
+//! that reclaim space for it.
 //!
 //! | writer | leaves | of 14 slots | of 2,046 |
 //! |---|---|---|---|

@@ -1,8 +1,8 @@
-//! Searches by timestamp: the first record that is as new as that.
+//! Timestamp search: finds the first record at or after a given timestamp.
 //!
-//! Footers and batch headers locate the batch, its records the offset. The driver decompresses the
-//! batch for that. If it cannot, the answer is the first offset of the batch: a consumer that
-//! begins there misses nothing.
+//! Footers and batch headers locate the batch, and its records give the offset. The driver
+//! decompresses the batch for this. If it cannot, the result is the batch's first offset, so a
+//! consumer that starts there misses nothing.
 
 use crate::log::api::{Answer, FetchError, IoResult, Ticket, TimestampHit};
 use crate::log::store::Store;

@@ -1,4 +1,4 @@
-//! From a finished recovery to a running log.
+//! Starts the log once recovery has finished.
 
 use crate::log::api::{Event, IoResult};
 use crate::log::faults::Fault;

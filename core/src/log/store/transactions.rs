@@ -1,4 +1,4 @@
-//! Which partitions have to be read again because their transactions are not fully known.
+//! Tracks the partitions that must be read again because their transaction state is incomplete.
 
 use crate::batch::{Header, Producers};
 use crate::limits::Memory;

@@ -1,4 +1,4 @@
-//! Log start offsets and arrival times, which are logged with other commits.
+//! Log start offsets and arrival times, which are written along with other commits.
 
 use crate::log::api::Event;
 use crate::log::policy::RetentionClass;

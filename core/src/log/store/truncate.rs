@@ -1,19 +1,19 @@
-//! Truncation: a partition ends earlier than it did, or restarts elsewhere.
+//! Truncation: moves a partition's end back, or restarts the partition at another offset.
 //!
-//! In memory it takes effect at once: truncated records are not served any more, not even to a
-//! reader whose answer is being read. On flash it is a truncate frame in the lane of the partition:
-//! behind everything that was written before, and ahead of everything that is appended later. Until
-//! that frame is durable, recovery may bring the records back, so their slots are kept.
+//! In memory it takes effect immediately: truncated records are no longer served, even to a read
+//! that is already in progress. On flash it is a truncate frame in the partition's lane, after
+//! everything written before and ahead of everything appended later. Until that frame is durable,
+//! recovery may restore the records, so their slots are kept.
 //!
 //! Truncated records may be in any state:
 //!
-//! - *Pending*: they are dropped. A batch is not divided: if it holds the offset, it is dropped as
-//!   a whole.
-//! - *In a commit in flight*: the commit notes the truncation
+//! - *Pending*: they are dropped. Batches are not split: a batch that contains the offset is
+//!   dropped entirely.
+//! - *In a commit in flight*: the commit records the truncation
 //!   ([`Truncations`](crate::log::store::writer::commit::Truncations)). Its truncated records are
-//!   ignored when it is durable, and not written again when it fails.
-//! - *Being copied*: waiting copies are dropped. Those in flight come before the truncate frame.
-//! - *On flash*: the runs are truncated. If a batch is divided, its remaining offsets are a hole.
+//!   ignored if it succeeds, and are not rewritten if it fails.
+//! - *Being copied*: queued copies are dropped. Copies in flight precede the truncate frame.
+//! - *On flash*: the runs are truncated. If a batch is split, its remaining offsets become a hole.
 
 use crate::log::faults::Fault;
 use crate::log::policy::RetentionClass;

@@ -1,13 +1,13 @@
-//! From pending frames to groups in slots.
+//! Assembles pending frames into groups and writes them to slots.
 //!
 //! A commit consists of one group for each lane that has frames, each a single write, and one flush
-//! for all. A group takes frames in the order of their arrival, up to [`GROUP_BYTES_MAX`] or the
-//! end of the slot, and then sorts them by partition, so that the frames of a partition are
-//! adjacent. Batches are copied once, from the request's buffer into the group's; base offset and
-//! leader epoch are stamped into that copy.
+//! for all. A group collects frames in arrival order, up to [`GROUP_BYTES_MAX`] or the end of the
+//! slot, and then sorts them by partition, so that the frames of a partition are adjacent. Batches
+//! are copied once, from the request's buffer into the group's; base offset and leader epoch are
+//! stamped into that copy.
 //!
-//! If more is pending, and the disk is fast enough, a commit has further groups: with one, a disk
-//! whose flush takes 10 ms would never write more than 100 MB/s.
+//! If more data is pending and the disk is fast enough, a commit gets additional groups. With only
+//! one, a disk whose flush takes 10 ms would never write more than 100 MB/s.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;

@@ -1,5 +1,5 @@
-//! Which groups count: what was acknowledged does, what was given up does not come back, and what
-//! is torn is told from what is damaged.
+//! Tests of which groups recovery accepts: acknowledged groups survive, abandoned groups do not
+//! return, and torn writes are distinguished from damage.
 #![allow(clippy::unwrap_used)]
 
 use crate::log::Faults;

@@ -1,5 +1,5 @@
-//! Retention by time: each record stays for `retention.ms` from its arrival on, whatever the wall
-//! clock and the timestamps say, and not for ever.
+//! Tests of time-based retention: each record is kept for `retention.ms` after its arrival and then
+//! expires, regardless of the wall clock and record timestamps.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

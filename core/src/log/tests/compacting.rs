@@ -1,4 +1,4 @@
-//! Key compaction on flash: the newest record of each key stays, also when the power goes.
+//! Tests that key compaction keeps the newest record for each key, even across power cuts.
 
 use super::*;
 use crate::types::WallTime;

@@ -1,4 +1,5 @@
-//! Damage to flash is found, said, and costs only what it hit; the log always starts.
+//! Tests that flash damage is detected and reported, affects only the damaged data, and never
+//! prevents the log from starting.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,4 @@
-//! What a damaged header says is not believed further than it has to be.
+//! Tests that a damaged header is trusted no more than necessary.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::{filled, read_all};

@@ -1,4 +1,5 @@
-//! A deleted partition stays deleted over a restart, though its records are still on flash.
+//! Tests that a deleted partition stays deleted after a restart while its records are still on
+//! flash.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,4 @@
-//! What is acknowledged is there after a power cut, a restart, a failed write.
+//! Tests that acknowledged records survive power cuts, restarts and failed writes.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

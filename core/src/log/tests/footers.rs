@@ -1,5 +1,5 @@
-//! Recovery without a checkpoint that can be used puts the log together from its footers, whatever
-//! lies over what in them.
+//! Tests that recovery without a usable checkpoint rebuilds the log from its footers, however their
+//! extents overlap.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::read_all;

@@ -1,5 +1,5 @@
-//! What tests change on flash: what stands there is found, damaged, or sealed again with a right
-//! checksum.
+//! Test support for changing data on flash: locates structures, corrupts them, and recomputes their
+//! checksums.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,5 +1,5 @@
-//! An index that is too small for what is written: what is in many pieces is gathered, and what
-//! does not fit is refused.
+//! Tests with an undersized index: fragmented partitions are merged, and appends that do not fit
+//! are rejected.
 
 use super::*;
 use crate::log::store::index::partition::Partition;

@@ -1,4 +1,4 @@
-//! Commits of fast producers, which have several groups of a lane.
+//! Tests of large commits from fast producers, which have several groups per lane.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,5 +1,5 @@
-//! Bytes that no writer writes, some under a right checksum: they cost what they hit, and nothing
-//! panics.
+//! Tests that malformed data, even with a correct checksum, affects only itself and never causes a
+//! panic.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::{filled, read_all};

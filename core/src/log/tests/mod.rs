@@ -1,5 +1,4 @@
-//! The log on a small disk in memory: what is acknowledged is there after a power cut, and how it
-//! is read.
+//! Tests of durability and reads, on a small in-memory disk.
 #![allow(clippy::unwrap_used)]
 
 mod accept;

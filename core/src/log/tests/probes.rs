@@ -1,5 +1,5 @@
-//! What was lost takes its place again, and stays there; what exactly is lost is found out where
-//! somebody could not read.
+//! Tests that restored records are put back durably, and that a failed read leads to the exact
+//! range of lost offsets.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::{filled, find, read_all};

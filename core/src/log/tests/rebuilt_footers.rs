@@ -1,5 +1,5 @@
-//! Footers that are rebuilt where a group is damaged, and with it the frame that truncated what
-//! stands before.
+//! Tests of rebuilding a footer when a damaged group contained the truncate frame for earlier
+//! records.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::read_all;

@@ -1,5 +1,5 @@
-//! Recovery finds the newest checkpoint that is whole, or does without; it copes with reads that
-//! fail, and says so when it cannot write.
+//! Tests that recovery finds the newest intact checkpoint or works without one, tolerates failed
+//! reads, and reports failed writes.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::{filled, read_all};

@@ -1,4 +1,4 @@
-//! The scrub finds what rots, says what is lost with it, and makes it definite.
+//! Tests that the scrub finds bit rot, reports the lost records, and quarantines them.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::{filled, find, read_all};

@@ -1,5 +1,5 @@
-//! Which transactions are open, and which were aborted, is known after each restart, with and
-//! without a checkpoint.
+//! Tests that open and aborted transactions are recovered after every restart, with or without a
+//! checkpoint.
 #![allow(clippy::unwrap_used)]
 
 use super::recovery::roots;

@@ -1,4 +1,4 @@
-//! What a truncation does to what is on its way, on flash, and being read.
+//! Tests of how truncation affects records that are in flight, on flash, or being read.
 #![allow(clippy::unwrap_used)]
 
 use super::damage::read_all;

@@ -1,30 +1,32 @@
-//! The cleaner frees slots that are mostly dead: it copies their live records.
+//! The cleaner frees slots that hold mostly dead data by copying their live records elsewhere.
 //!
-//! State: event, next state
-//! - Idle: free slots are short and a slot is worth it: Chosen
-//! - Chosen: its index is in memory: Reading, at most [`READ_BYTES_MAX`] of the slot
-//! - Reading: read and whole: Copying, its frames queued, sorted by partition; else Idle
-//! - Copying: all durable: Reading, if the slot is larger than one read, else Idle
+//! | state | event | next state |
+//! |---|---|---|
+//! | Idle | free slots are low and a slot is worth cleaning | Chosen |
+//! | Chosen | the slot's index is in memory | Reading, at most [`READ_BYTES_MAX`] |
+//! | Reading | the data is intact | Copying; its frames are queued, sorted by partition |
+//! | Reading | the data is damaged or unreadable | Idle |
+//! | Copying | all copies are durable | Reading if the slot has more data, otherwise Idle |
 //!
-//! Copies are written with other commits, or alone, at most `MOVE_BYTES_MAX` in each: that bounds
-//! the delay of other records. The slot is free when it has no live records any more and a
-//! checkpoint reflects that.
+//! Copies are written with other commits or on their own, at most `MOVE_BYTES_MAX` per commit,
+//! which limits the delay for other records. The slot becomes free once it has no live records and
+//! a checkpoint reflects that.
 //!
-//! # Which slot
+//! # Choosing a slot
 //!
-//! Live bytes are known from the runs in memory: a choice looks at each run once and reads nothing.
-//! They include frame headers but not the padding of groups, like the copy. The best slot has the
-//! largest `(1 - u) * age / (1 + u)`, `u` being its live share: the gain for the bytes read and
-//! written, weighted by age, as old records have shown that they stay. While slots are not yet
-//! short, one whose records all expire before the free slots are used up is not cleaned, unless it
-//! is nearly empty.
+//! Live bytes are computed from the in-memory runs, so a choice visits each run once and reads
+//! nothing from disk. Like the copy, they include frame headers but not group padding. The best
+//! slot has the largest `(1 - u) * age / (1 + u)`, where `u` is its live fraction. This is the
+//! space gained per byte read and written, weighted by age because old records tend to stay. Until
+//! free slots are low, a slot whose records will all expire before the free slots run out is
+//! cleaned only if it is nearly empty.
 //!
-//! # How hard
+//! # Thresholds
 //!
-//! Cleaning begins when 13 % is free, before the first warning, with slots at most a quarter live;
-//! at 10 %, half; at 8 %, three quarters. If there are none, the oldest records expire where
-//! policies allow it; and if there are none of these, slots up to 7/8 live are cleaned. Slots with
-//! damage are left alone: see `salvage`.
+//! Cleaning starts at 13 % free, before the first warning, with slots that are at most a quarter
+//! live. At 10 % free the limit is half, and at 8 % three quarters. If no slot qualifies, the
+//! oldest records expire early where policies allow it; failing that, slots up to 7/8 live are
+//! cleaned. Damaged slots are skipped: see `salvage`.
 
 use crate::batch::Header as BatchHeader;
 use crate::log::policy::RetentionClass;

@@ -1,44 +1,44 @@
-//! Gathering merges runs: records of a partition that are in small pieces in many slots are copied
-//! to few slots, so that the index in memory keeps its limit.
+//! Gathering defragments partitions: records that are scattered over many slots are copied into a
+//! few, which merges their runs and keeps the in-memory index within its limit.
 //!
-//! The index has a run for each slot that holds records of a partition: up to slots times
-//! partitions, which would be 330 MB with 2,048 slots and the 10,000 partitions that a node may
-//! have. `index_runs_max` is the limit. At three quarters of it gathering begins; at the limit,
-//! user data is rejected as on a full disk, with a retriable error. Stored records stay readable
-//! all the time. Three things may exceed the limit: the meta lane, which is never rejected and has
-//! a handful of partitions; runs that one write of key compaction divides; and a run for each slot
-//! that cleaning fills.
+//! The index has a run for each slot that holds records of a partition, so it can grow to slots
+//! times partitions: 330 MB for 2,048 slots and the maximum of 10,000 partitions. `index_runs_max`
+//! is the limit. Gathering starts at three quarters of it. At the limit, user data is rejected with
+//! a retriable error, as on a full disk. Stored records remain readable throughout. Three things
+//! may exceed the limit: the meta lane, which is never rejected and has only a few partitions; runs
+//! split by one key compaction write; and one run for each slot that cleaning fills.
 //!
-//! State: event, next state
-//! - Idle: the index is short and some slots are worth it: Reading
-//! - Reading, one run of a partition at a time: read: Reading the next one, or Copying when
-//!   `MOVE_BYTES_MAX` of copies wait
-//! - Copying: all durable: Reading, or Idle when the slots are done
+//! | state | event | next state |
+//! |---|---|---|
+//! | Idle | the index is nearly full and some slots are worth gathering | Reading |
+//! | Reading | one run of a partition has been read | Reading, the next run |
+//! | Reading | `MOVE_BYTES_MAX` of copies are queued | Copying |
+//! | Copying | all copies are durable | Reading, or Idle when the slots are done |
 //!
-//! The cleaner and gathering never copy at the same time, and where slots are short the cleaner has
-//! priority.
+//! The cleaner and gathering never copy at the same time, and the cleaner has priority when free
+//! slots are low.
 //!
-//! Copies are like the cleaner's: replace frames in the lane of survivors, which are current when
-//! they are durable. Truncated copies are dropped from the queue, and records that are being
-//! rewritten ([`Log::replace`]) are not copied: the copy would supersede them.
+//! As with the cleaner, copies are replace frames in the survivor lane, and take effect once they
+//! are durable. Truncated copies are dropped from the queue. Records that are being rewritten
+//! ([`Log::replace`]) are not copied, because the copy would supersede the rewrite.
 //!
-//! # What is gathered
+//! # Selecting runs
 //!
-//! Only pieces smaller than eight times the bytes that each run has when the log is full and the
-//! index, too; so never again what was made large enough. If no two neighbours of a partition are
-//! that small, there is a quarter of the cap, and a run or two for each partition and lane. Slots
-//! are taken in the order in which they were filled, 16 at a time, and partition after partition:
-//! so what is read of a slot is found with a footer that is in the cache. Where this finds
-//! little, four times as many slots are taken, up to all.
+//! Only runs smaller than eight times the average run of a full log with a full index are gathered,
+//! so a run that is large enough is never copied again. Once no two adjacent runs of a partition
+//! are that small, the index holds a quarter of the limit, plus one or two runs per partition and
+//! lane. Slots are processed in the order in which they were filled, 16 at a time and partition by
+//! partition, so the footers that are needed stay in the cache. If that finds little, the number of
+//! slots is quadrupled, up to all of them.
 //!
-//! # Why not page
+//! # Why old runs are not paged out
 //!
-//! Paging old runs (2026-11) was considered: footers say what a slot holds, not what of it is live,
-//! and checkpoint, recovery, cleaner, retention and compaction all use every run. So memory and
-//! time would be bounded only if all of these paged, too, and a gateway with that many runs would
-//! read a footer of a thousand partitions for a few kilobytes of one. Gathering costs a second
-//! write of the gathered records, bounds all of those, and makes reads of one partition sequential.
-//! Few logs reach its limit: 500 partitions that all write to every slot of a full log.
+//! Footers record what a slot holds, not which of it is live, and checkpoints, recovery, the
+//! cleaner, retention and compaction all use every run. Memory and time would be bounded only if
+//! all of them supported paging, and a gateway with that many runs would read a footer of a
+//! thousand partitions to get a few kilobytes of one. Gathering writes the affected records a
+//! second time, but it bounds all of these and makes reads of one partition sequential. Few logs
+//! reach the limit: it takes 500 partitions that all write to every slot of a full log.
 
 use crate::log::api::{Batches, FetchSpec};
 use crate::log::faults::Fault;

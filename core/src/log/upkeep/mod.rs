@@ -1,22 +1,22 @@
-//! Upkeep: jobs that keep the store within its limits and whole.
+//! Background maintenance: jobs that keep the store intact and within its limits.
 //!
-//! The store knows none of the jobs, and no job knows another. This module decides when each may
-//! continue, and which has to wait for which.
+//! The store does not depend on the jobs, and the jobs do not depend on each other. This module
+//! schedules them and decides which must wait for which.
 //!
-//! | job | what it does |
+//! | job | purpose |
 //! |---|---|
 //! | `retention` | expires records by age, by size, and when the disk budget runs out |
 //! | `cleaner` | frees slots that are mostly dead, by copying their live records |
-//! | `gather` | merges small pieces of partitions, so that the index keeps its limit |
+//! | `gather` | defragments partitions to keep the index within its limit |
 //! | `compaction` | key compaction |
 //! | `probe` | determines which offsets are lost around a failed read |
-//! | `transactions` | reads partitions again whose transactions are not fully known |
+//! | `transactions` | reads partitions again whose transaction state is incomplete |
 //! | `scrub`, `verify` | reads all slots in use periodically, to find bit rot |
-//! | `wear` | limits flushes, so that a card lasts |
-//! | `pressure` | tracks and reports how short the disk budget is |
+//! | `wear` | limits flushes, to extend the card's lifetime |
+//! | `pressure` | tracks and reports how much of the disk budget is left |
 //!
-//! The first three that write do it in one way: see `rewrite`. When slots are short, `relief`
-//! decides which job makes room.
+//! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
+//! `relief` decides which job reclaims space.
 
 mod cleaner;
 mod compaction;

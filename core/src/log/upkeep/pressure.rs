@@ -1,14 +1,15 @@
-//! Tracks how short the disk budget is, and warns the operator in time.
+//! Tracks how much of the disk budget is left, and warns the operator in time.
 //!
-//! State: what happens in it; entered when no more than that is free
-//! - Roomy: nothing
-//! - Low: a warning, half as much again as the next
-//! - Expiring: records go before their time, where the topic's policy lets them: 8 %
-//! - Refusing: user data is refused: 4 %, the reserve
+//! | state | effect | entered when free space falls to |
+//! |---|---|---|
+//! | Roomy | none | |
+//! | Low | a warning | 1.5 times the next threshold |
+//! | Expiring | records expire early if the topic's policy allows it | 8 % |
+//! | Refusing | user data is rejected | 4 %, the reserve |
 //!
-//! Each change is logged. A state is left only when [`Space::slack`] more is free than at its
-//! limit, so that a log near a limit does not log at each slot. Slots that wait only for a
-//! checkpoint count as free.
+//! Every change is logged. A state is left only when free space exceeds its threshold by
+//! [`Space::slack`], so a log near a threshold does not report a change for every slot. Slots that
+//! are waiting only for a checkpoint count as free.
 
 use crate::log::stats::Pressure;
 use crate::log::store::index::space::Space;

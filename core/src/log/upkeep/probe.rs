@@ -2,17 +2,17 @@
 //!
 //! A failed read reports only the offset where it began. The probe reads the range once more,
 //! extent by extent, from the extent with that offset up to where the failed read may have reached.
-//! Offsets that are damaged or unreadable go into the partition's list of damage; if everything is
+//! Damaged or unreadable offsets are added to the partition's damaged ranges; if everything is
 //! intact, the failure was temporary.
 //!
 //! | state | event | next state |
 //! |---|---|---|
-//! | none | `Log::probe` | reading, from the extent of the suspect place |
-//! | reading | whole batches | reading, behind them; at the end none |
-//! | reading | damaged bytes | these offsets are quarantined; reading, behind them |
-//! | reading | the device fails | the extent is quarantined, without a footer the slot's run |
+//! | none | `Log::probe` | reading, from the extent of the suspect offset |
+//! | reading | intact batches | reading, after them; none at the end |
+//! | reading | damaged bytes | these offsets are quarantined; reading, after them |
+//! | reading | the device fails | the extent is quarantined (without a footer: the slot's run) |
 //!
-//! The owner of the log should probe only partitions that another gateway has, too: a card may be
+//! The owner of the log should probe only partitions that another gateway also has: a card may be
 //! able to read the bytes later, and a quarantine is permanent.
 
 use crate::batch::Header as BatchHeader;

@@ -1,13 +1,13 @@
-//! Makes room when slots are short, by the least harmful means that is left.
+//! Reclaims space when free slots are low, using the least harmful method available.
 //!
-//! | step | when | what |
+//! | step | when | action |
 //! |---|---|---|
 //! | 1 | before the first warning | log starts and checkpoints free slots without live records |
 //! | 2 | the same | compaction of partitions that are due, or of all if much is dirty |
 //! | 3 | the same | cleaning, of fuller slots as fewer are free |
 //! | 4 | at `Space::pressure` | the oldest records expire early, where policies allow it |
 //! | 5 | the same | cleaning of slots that are up to 7/8 live |
-//! | 6 | an append was rejected | compaction of all that is dirty, and sealing of open slots |
+//! | 6 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
 //!
 //! A full log has no commits, so no step may depend on the next one: each either requests a commit
 //! or lets the following step run. The steps are tried after each commit, at the end of a job, when

@@ -1,11 +1,12 @@
 //! Expires records: by `retention.ms`, by `retention.bytes`, and when the disk budget runs out.
 //!
 //! By time: from the arrival of a record (`arrivals`), by a clock that never runs ahead (`clock`).
-//! Neither a wrong wall clock nor the timestamps of records expire anything early.
+//! Neither a wrong wall clock nor record timestamps can make records expire early.
 //!
 //! By bytes: records in sealed slots expire a slot at a time. Records in an open slot expire by
-//! extents, but only when the limit is exceeded by an eighth, so that there is not a log start for
-//! each record. If a partition has moved to another lane, its old slot counts as sealed.
+//! extents, but only when the limit is exceeded by an eighth, to avoid writing a new log start
+//! offset for every record. If a partition has moved to another lane, its old slot counts as
+//! sealed.
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 

@@ -1,8 +1,8 @@
-//! How jobs rewrite records on flash: cleaning, gathering and key compaction.
+//! The mechanism that cleaning, gathering and key compaction use to rewrite records on flash.
 //!
-//! A [`Task`] reads the store and changes nothing. It returns its next request, a [`Want`]; a
-//! [`Worker`] performs that and passes on the answer. All writes of upkeep take this path, and no
-//! job knows another.
+//! A [`Task`] reads the store without changing it and returns its next request, a [`Want`]. A
+//! [`Worker`] performs the request and passes back the result. All background writes take this
+//! path, so no job depends on another.
 
 use crate::batch::Codec;
 use crate::limits::UNPACKED_BYTES_MAX;

@@ -1,22 +1,21 @@
-//! The scrub reads all slots in use, one after the other, to find bit rot before the records are
-//! needed.
+//! The scrub reads all slots in use, in turn, to find bit rot before the records are needed.
 //!
 //! | state | event | next state |
 //! |---|---|---|
 //! | Resting | a step is due | Reading, the header of the next slot in use |
-//! | Reading | header, footer, or a piece of the groups was read | Between |
-//! | Reading | the last piece was read | Resting; damage is reported and quarantined |
-//! | Between | a step is due | Reading, the next piece |
+//! | Reading | header, footer, or a chunk of the groups was read | Between |
+//! | Reading | the last chunk was read | Resting; damage is reported and quarantined |
+//! | Between | a step is due | Reading, the next chunk |
 //! | Reading, Between | the slot was reused | Resting |
 //!
-//! One read at a time, at most 1 MiB but for a larger group, from the medium itself and not from a
-//! cache. The pace is even: what counts, spread over the time that a pass may take, and never more
-//! than [`BYTES_PER_SECOND_MAX`]. So there is no burst, and a gateway that is switched off each
-//! night gets on, if its owner keeps `ScrubStats::slot`.
+//! It issues one read at a time, of at most 1 MiB unless a group is larger, and reads from the
+//! device rather than a cache. Reads are spread evenly over the time allowed for a pass and never
+//! exceed [`BYTES_PER_SECOND_MAX`], so there are no bursts. A gateway that is switched off every
+//! night still makes progress if the log's owner persists `ScrubStats::slot`.
 //!
 //! Lost offsets are those that the slot's footer lists in the damaged groups, except for batches
-//! that are intact. They are added to the partition's list of damage, which checkpoints store, so
-//! that readers get a definite answer. Bad headers and footers are rebuilt from the groups.
+//! that are intact. They are added to the partition's damaged ranges, which checkpoints store, so
+//! that readers get a definite result. Corrupt headers and footers are rebuilt from the groups.
 //! Unreadable blocks are reported, but quarantined only if that is requested: a card may be able to
 //! read them later.
 

@@ -1,4 +1,4 @@
-//! Remembers when `relief` has to look for room again, and what it found the last time.
+//! Tracks when `relief` must next try to reclaim space, and the result of its last attempt.
 
 use crate::log::store::Store;
 use crate::types::{Nanos, Time};

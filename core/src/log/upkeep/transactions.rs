@@ -1,9 +1,9 @@
-//! Reads partitions again whose transactions are not fully known: see
-//! [`Transactions`](crate::batch::Transactions) for when that happens, and what readers see
-//! meanwhile.
+//! Reads a partition again when its transaction state is incomplete. See
+//! [`Transactions`](crate::batch::Transactions) for when that happens and what readers see in the
+//! meantime.
 //!
-//! One partition at a time, and one read of it; consumers of committed records wait for this, so
-//! there is no pause between reads.
+//! It handles one partition and one read at a time. `read_committed` consumers are waiting for the
+//! result, so there is no pause between reads.
 
 use crate::batch::Header;
 use crate::log::api::{Answer, Batches, FetchError, FetchSpec, Ticket};

@@ -1,16 +1,17 @@
-//! The wear governor: how often a card may be flushed, so that it lasts as long as is wanted.
+//! The wear governor: limits the flush rate so that a card reaches its target lifetime.
 //!
-//! A card programs whole flash pages: a commit of 4 KiB costs 16 KiB. The bytes of the records have
-//! to be written; the partly filled pages of small commits can be avoided by fewer commits. So the
-//! flush cap is the rest of the card's endurance, spread over the rest of its wanted life, less the
-//! rate of the records' own bytes, in pages a second. It follows the bytes programmed over the
-//! card's life and the payload of the last hour. A quiet month leaves more for a busy one.
+//! A card programs whole flash pages, so a 4 KiB commit costs 16 KiB. The records themselves must
+//! be written, but fewer commits mean fewer partly filled pages. The flush cap, in pages per
+//! second, is therefore the card's remaining endurance divided by its remaining target lifetime,
+//! minus the rate of record data. It is computed from the total bytes programmed and the payload of
+//! the last hour, so a quiet month leaves more for a busy one.
 //!
-//! The cap is at least one commit a second: a longer wait would save little under such a load. The
-//! forecast then shows that the card will not last.
+//! The cap is at least one commit per second, because waiting longer would save little under such a
+//! load. The forecast then shows that the card will wear out early.
 //!
-//! Does not see what a card does inside (its write amplification belongs into the stated endurance,
-//! which makers state for writes like ours), nor what else writes to it.
+//! The governor cannot see the card's internal write amplification or other writers to the card.
+//! Write amplification is assumed to be part of the rated endurance, which manufacturers specify
+//! for workloads like this one.
 
 use crate::log::api::FlushCap;
 use crate::log::stats::{Card, Life, Stats};

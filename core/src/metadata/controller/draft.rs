@@ -1,7 +1,8 @@
-//! A decision in progress: the image with the records that have been decided on top of it.
+//! A decision in progress: the image plus the records decided so far.
 //!
-//! Several causes may change one partition in one decision (two gateways are fenced at once); each
-//! looks at what the one before has left, and one record says the outcome.
+//! One decision may change a partition for several reasons, such as two gateways being fenced
+//! together. Each change sees the result of the previous one, and a single record holds the
+//! outcome.
 
 use super::super::{Image, PartitionState, Record};
 use super::election::{self, Cause};

@@ -1,14 +1,15 @@
-//! What follows from a change of one partition: the end of a reassignment, the eligible leader
-//! replicas (KIP-966), who leads, and the epochs.
+//! Derives the consequences of a partition change: completion of a reassignment, the eligible
+//! leader replicas (KIP-966), the leader, and the epochs.
 //!
-//! | in-sync set after the change | eligible leader replicas | who may lead |
+//! | in-sync set after the change | eligible leader replicas | leader candidates |
 //! |---|---|---|
-//! | as many as are required, or more | none | the in-sync set |
-//! | fewer | whoever was in sync or eligible before, and has not lost its log | the in-sync set |
-//! | none | the same | the eligible leader replicas |
+//! | at least the required size | none | the in-sync set |
+//! | smaller | previously in-sync or eligible replicas that kept their log | the in-sync set |
+//! | empty | the same | the eligible leader replicas |
 //!
-//! This is safe because a leader does not move the high watermark while fewer are in sync than
-//! [`PartitionState::in_sync_required`]: who leaves then has everything that was ever committed.
+//! This is safe because a leader does not advance the high watermark while fewer than
+//! [`PartitionState::in_sync_required`] replicas are in sync. A replica that leaves the set at that
+//! point has every committed record.
 
 use super::super::PartitionState;
 use super::super::configs::Policy;

@@ -1,21 +1,21 @@
-//! What the leader of the metadata quorum decides about gateways and partitions.
+//! The controller: the leader of the metadata quorum, which manages gateways and partitions.
 //!
-//! A decision looks at the image, which holds everything that was decided before, and at the time,
-//! and says which records make it true; it changes nothing. The one thing that the [`Controller`]
-//! itself remembers is when it heard of whom. That is neither replicated nor kept: a new controller
-//! gives everybody a full session. Only its own monotonic clock counts.
+//! A decision takes the image, which reflects all earlier decisions, and the time. It returns the
+//! records that implement it and changes nothing. The only state of the [`Controller`] itself is
+//! when it last heard from each gateway. That is neither replicated nor stored: a new controller
+//! gives every gateway a full session timeout, measured by its own monotonic clock.
 //!
-//! | gateway | event | then |
+//! | gateway | event | result |
 //! |---|---|---|
-//! | unknown, or fenced, or silent for a session | registers | fenced, with a new broker epoch |
-//! | fenced | heartbeat: it has read its registration | alive: it leads what nobody else could |
-//! | alive | silent for a session | fenced: out of the in-sync sets, others lead |
-//! | alive | drain, or heartbeat: it stops | draining: others lead what they can |
-//! | draining | heartbeat: it stops, and leads nothing more | fenced, and it may stop |
-//! | fenced | removed | unknown, if nobody needs what it has |
+//! | unknown, fenced or timed out | registers | fenced, with a new broker epoch |
+//! | fenced | heartbeat: it has read its registration | alive: it leads leaderless partitions |
+//! | alive | session timeout | fenced: it leaves the in-sync sets and others lead |
+//! | alive | drain, or heartbeat: it is stopping | draining: others lead where they can |
+//! | draining | heartbeat: it is stopping and leads nothing | fenced, and it may stop |
+//! | fenced | removed | unknown, if none of its data is needed |
 //!
-//! The wall clock only picks leader epochs (see `restore`). Replicas are not moved automatically: a
-//! gateway that never comes back is replaced by a reassignment that an operator asks for.
+//! The wall clock is used only to pick leader epochs (see `restore`). Replicas are not moved
+//! automatically: if a gateway never returns, an operator must reassign its partitions.
 
 mod brokers;
 mod draft;

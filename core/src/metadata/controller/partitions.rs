@@ -1,4 +1,4 @@
-//! In-sync sets that leaders request, and elections that operators ask for.
+//! Handles in-sync set changes requested by leaders, and elections requested by operators.
 
 use super::super::{Image, PartitionState, Refusal};
 use super::brokers::check_epoch;

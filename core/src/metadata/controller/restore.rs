@@ -3,13 +3,13 @@
 //! | event | decision |
 //! |---|---|
 //! | a restored gateway becomes the controller | a new restore point; all gateways are fenced |
-//! | a gateway is unfenced | it claims the partitions from before that point that it has in full |
+//! | a gateway is unfenced | it claims the partitions from before that point that it fully holds |
 //! | a gateway registers again | a new leader epoch for the partitions that only it holds |
 //!
-//! The backups of a site's gateways are from different moments. One gateway's backup is consistent
-//! across partitions, and a mixture is not: it could hold a transaction's commit without its
-//! records. So the first gateway that is back becomes the only in-sync replica wherever it can, and
-//! the others follow it.
+//! The backups of a site's gateways are taken at different times. One gateway's backup is
+//! consistent across partitions, but a mixture is not: it could hold a transaction's commit without
+//! its records. So the first gateway to return becomes the only in-sync replica wherever it can,
+//! and the others follow it.
 
 use super::super::{Image, PartitionState, Record, RestorePoint, epoch_by_clock};
 use super::Controller;

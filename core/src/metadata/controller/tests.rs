@@ -1,4 +1,4 @@
-//! What the controller answers, fact by fact. Its promises under faults are simulated.
+//! Unit tests of the controller's decisions. The simulation covers its behaviour under faults.
 
 mod restore;
 

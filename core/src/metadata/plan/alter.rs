@@ -1,4 +1,4 @@
-//! Changes of topic configs and of their defaults, and what follows from them for partitions.
+//! Plans changes to topic configs and their defaults, and the resulting partition changes.
 
 use super::super::configs::{self, Configs, Kind, Policy};
 use super::super::{PartitionState, Record, Topic};

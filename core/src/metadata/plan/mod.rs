@@ -1,5 +1,4 @@
-//! What a client requests of the metadata, judged against the image: the records that would do
-//! it.
+//! Validates a client's metadata request against the image and produces the records that fulfil it.
 
 mod alter;
 mod placeholder;

@@ -1,9 +1,9 @@
 //! Topics that the MQTT listener created for its rules, and that an operator may still create.
 //!
-//! A rule's topic exists from the gateway's start, so that consumers find it before the first
-//! reading. A provisioning script that creates the same topic must not fail for that. The topic id
-//! says who created it: such a topic has a UUID of version 8 (RFC 9562, "custom"), all others have
-//! version 4. That survives restarts and needs no new metadata record.
+//! A rule's topic is created at startup, so that consumers find it before the first reading. A
+//! provisioning script that creates the same topic must not fail because of that. The topic id
+//! identifies the creator: such a topic has a UUID of version 8 (RFC 9562, "custom"), all others
+//! have version 4. That survives restarts and needs no new metadata record.
 
 use super::{CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;

@@ -1,11 +1,12 @@
-//! DescribeAcls, CreateAcls and DeleteAcls, judged as Kafka's `AclControlManager` does.
+//! DescribeAcls, CreateAcls and DeleteAcls, validated as in Kafka's `AclControlManager`.
 //!
-//! ACLs of MQTT topics are found only by who asks for that type of resource: Kafka's tools do not
-//! know it. They are shown the rules of this gateway's `auth.acl_file`, too.
+//! ACLs for MQTT topics are returned only if the filter names that resource type, because Kafka's
+//! tools do not recognize it. Such requests also return the rules in this gateway's
+//! `auth.acl_file`.
 //!
-//! A placeholder ([`Acl::placeholder`]) matches only a filter that names its principal. So Kafka's
-//! tools see what they see in Kafka, where a resource is closed after its last ACL is deleted, and
-//! a deletion that is repeated opens nothing.
+//! A placeholder ([`Acl::placeholder`]) matches only a filter that names its principal. Kafka's
+//! tools therefore see the same behaviour as in Kafka: a resource stays closed after its last ACL
+//! is deleted, and repeating a deletion does not open it.
 
 use super::super::Node;
 use super::super::changes::Then;

@@ -1,8 +1,7 @@
-//! Gateways that are drained before maintenance, and those that are gone for good
-//! (UnregisterBroker, KIP-500).
+//! Draining gateways before maintenance, and removing them permanently (UnregisterBroker, KIP-500).
 //!
-//! Kafka's protocol has no request for draining, since its brokers drain themselves when they stop.
-//! Here it is a config of the broker, `weir.draining`, which every Kafka tool can set and show.
+//! Kafka's protocol has no drain request, because its brokers drain themselves on shutdown. Weir
+//! uses a broker config, `weir.draining`, which any Kafka tool can set and show.
 
 use super::super::changes::Then;
 use super::super::changes::said;

@@ -1,8 +1,8 @@
-//! Requests of operators that the controller decides: leaders, replicas, gateways, voters, users,
+//! Administrative requests that the controller decides: leaders, replicas, gateways, voters, users,
 //! ACLs and quotas.
 //!
-//! Only the controller is asked; other gateways hand their requests on to it. The deciders build
-//! the answer at once; it leaves when what was decided is committed.
+//! Other gateways forward these requests to the controller. The response is built immediately, and
+//! sent once the decision is committed.
 
 mod acls;
 mod gateways;

@@ -1,4 +1,4 @@
-//! Who leads and holds partitions: ElectLeaders (KIP-460), AlterPartitionReassignments and
+//! Partition leadership and placement: ElectLeaders (KIP-460), AlterPartitionReassignments and
 //! ListPartitionReassignments (KIP-455).
 
 use super::super::changes::Then;

@@ -1,9 +1,9 @@
 //! The metadata quorum: DescribeQuorum (KIP-595, KIP-836), AddRaftVoter and RemoveRaftVoter
 //! (KIP-853).
 //!
-//! A gateway that runs follows the quorum (`site::members`); a voter it becomes when it is asked
-//! for. A request never waits until one has caught up, because requests that another gateway has
-//! handed on are answered in their order: it is to be sent again, and Kafka's tools do so.
+//! A running gateway joins the quorum as an observer (`site::members`), and becomes a voter on
+//! request. The request never waits for the gateway to catch up, because forwarded requests are
+//! answered in order. Instead the client must retry, which Kafka's tools do.
 
 use super::super::Node;
 use super::super::changes::said;

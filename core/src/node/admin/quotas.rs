@@ -1,5 +1,5 @@
-//! DescribeClientQuotas and AlterClientQuotas (KIP-546), judged as Kafka's
-//! `ClientQuotaControlManager` and `ClientQuotasImage` do.
+//! DescribeClientQuotas and AlterClientQuotas (KIP-546), validated as in Kafka's
+//! `ClientQuotaControlManager` and `ClientQuotasImage`.
 
 use super::super::Node;
 use super::super::changes::Then;

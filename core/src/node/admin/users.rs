@@ -1,6 +1,6 @@
-//! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554), judged as Kafka's
-//! `ScramImage` and `ScramControlManager` do. One thing differs: a user may get the credentials of
-//! both mechanisms in one request.
+//! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554), validated as in Kafka's
+//! `ScramImage` and `ScramControlManager`. One difference: a single request may set a user's
+//! credentials for both mechanisms.
 
 use super::super::Node;
 use super::super::changes::Then;

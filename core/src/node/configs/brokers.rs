@@ -1,6 +1,6 @@
-//! DescribeConfigs and ListConfigResources for brokers and other resources than topics.
+//! DescribeConfigs and ListConfigResources for brokers and other non-topic resources.
 //!
-//! A gateway says of itself what Kafka's brokers say, as far as it has what a config is about.
+//! A gateway reports the same configs as a Kafka broker, where they apply to it.
 
 use super::super::admin::{DRAINING, draining};
 use super::super::connections::Caller;

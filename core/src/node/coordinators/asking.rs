@@ -1,6 +1,6 @@
-//! Requests between coordinators and partition leaders, in Kafka's protocol. This gateway is asked
-//! over an internal connection, another one over the peer connection. Each request has its own
-//! connection id, as answers of one connection would wait for each other.
+//! Requests between coordinators and partition leaders, in Kafka's protocol. Local requests use an
+//! internal connection, and remote ones the peer connection. Each request has its own connection
+//! id, because responses on one connection would wait for each other.
 
 use super::super::connections::{Caller, is_of_peer};
 use super::super::{Node, Output};

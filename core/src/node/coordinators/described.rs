@@ -1,4 +1,4 @@
-//! ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe: what they have in common.
+//! Code shared by ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe.
 
 use super::super::Node;
 use super::super::connections::Caller;

@@ -1,9 +1,9 @@
 //! Verification of transactions (KIP-890): the leader of a partition sends AddPartitionsToTxn to
 //! the coordinator before it appends the first batch or the first offsets of a transaction. Without
-//! it, a batch that comes after the transaction's end would wait for a marker that is never sent.
+//! it, a batch that arrives after the transaction's end would wait for a marker that is never sent.
 //!
-//! For producers of the second protocol the request adds the partition to the transaction. Others
-//! have added it themselves before, and it is only verified.
+//! For producers that use transaction protocol version 2, the request adds the partition to the
+//! transaction. Older producers have already added it themselves, so it is only verified.
 
 use super::super::Node;
 use super::super::connections::Caller;

@@ -1,4 +1,4 @@
-//! Requests about groups. Each goes to the coordinator of its group, or to several ones.
+//! Routes each group request to the coordinators of the groups that it names.
 
 use super::super::Node;
 use super::super::connections::Caller;

@@ -1,4 +1,4 @@
-//! The cluster's metadata as coordinators of groups see it: topics, configs, authorization.
+//! The group coordinators' view of the cluster metadata: topics, configs and authorization.
 
 use super::super::identity::Asking;
 use crate::auth::Operation;

@@ -4,12 +4,12 @@
 //! | event | action |
 //! |---|---|
 //! | this gateway becomes the leader | the coordinator is created and loaded; clients retry |
-//! | records are damaged here and intact on another replica | clients retry until that one leads |
+//! | records are damaged here and intact on another replica | clients retry until the other leads |
 //! | a coordinator appends records | they are appended, if enough replicas are in sync |
 //! | the high watermark passes them | the coordinator answers its clients |
-//! | this gateway is not the leader any more | clients are answered NOT_COORDINATOR |
+//! | this gateway is no longer the leader | clients get NOT_COORDINATOR |
 //!
-//! One partition is loaded at a time, one read with each step.
+//! One partition is loaded at a time, with one read per step.
 
 mod asking;
 mod consumers;

@@ -1,5 +1,5 @@
-//! Requests about share groups (KIP-932): heartbeats of members, requests of tools, and the state
-//! that partition leaders read and write. Share groups have the same coordinators as other groups.
+//! Requests about share groups (KIP-932): member heartbeats, admin requests, and the state that
+//! partition leaders read and write. Share groups have the same coordinators as other groups.
 //!
 //! They can be used once all gateways of the site support them, as any may become the coordinator.
 

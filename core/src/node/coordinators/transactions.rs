@@ -1,4 +1,4 @@
-//! Requests about transactions. Each goes to the coordinator of its transactional id, except
+//! Requests about transactions. Each is routed to the coordinator of its transactional id, except
 //! ListTransactions, which all coordinators answer.
 
 use super::super::Node;

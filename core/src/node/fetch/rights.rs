@@ -1,4 +1,4 @@
-//! Ends waiting fetches whose rights are withdrawn.
+//! Ends waiting fetches whose permissions have been revoked.
 
 use super::{Fetch, Key, Target};
 use crate::auth::Operation;

@@ -1,8 +1,8 @@
-//! Bounds the bytes of all fetch responses together.
+//! Limits the total size of all fetch responses.
 //!
-//! A client that does not read its answer keeps it in memory. So the driver says how much room is
-//! left for replies, each fetch gets a share of it, and a fetch for which there is none waits until
-//! others have read theirs or are gone.
+//! A response stays in memory until the client reads it. The driver therefore reports how much
+//! memory is left for responses, and each fetch gets a share. If none is left, the fetch waits
+//! until other clients have read their responses or disconnected.
 
 use crate::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 

@@ -1,14 +1,13 @@
-//! Produced batches that need more checks first: their records, or the coordinator of their
-//! transaction.
+//! Holds produce requests that first need a check of their records or with their transaction
+//! coordinator.
 //!
-//! A compacted topic takes no record without a key, and whether a compressed batch has one only the
-//! records tell. The driver unpacks them; meanwhile the request is held, and so is every later one
-//! of its connection, because what a producer sent first is appended first. So it is while a
-//! transaction's coordinator is asked whether it knows of a partition.
+//! A compacted topic rejects records without a key, and a compressed batch must be decompressed to
+//! check that. While the driver decompresses it, the request and all later requests on its
+//! connection are held, so that batches are appended in the order in which they were sent. The same
+//! applies while a transaction coordinator verifies a partition.
 //!
-//! A request is also held if the log has no room for it behind what is still to be written. A log
-//! that is used to its end frees slots as it fills them, and a producer that is refused instead
-//! pauses for long: franz-go for 5 s.
+//! A request is also held if the log has no space for it after the pending writes. A full log frees
+//! slots as it fills them, and a rejected producer would back off for a long time: 5 s in franz-go.
 
 use super::super::Node;
 use super::super::connections::{Caller, Connections};

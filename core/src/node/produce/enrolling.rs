@@ -1,14 +1,14 @@
-//! Batches in transactions: a partition takes the first one only when the transaction's coordinator
-//! knows of the partition (KIP-890), or no marker would ever end it.
+//! Transactional batches: a partition accepts the first batch only once the coordinator has added
+//! the partition to the transaction (KIP-890). Otherwise no marker would ever end the transaction.
 //!
-//! | batch | then |
+//! | batch | action |
 //! |---|---|
-//! | of a transaction that is open in the partition | it is appended |
-//! | the first one, by Produce 12 or later | the partition becomes part of the transaction first |
-//! | the first one, by an earlier version | the coordinator is asked whether it is a part |
-//! | the same, and a marker has come since that was asked | the client sends it again |
+//! | its transaction is open in the partition | it is appended |
+//! | the first, with Produce 12 or later | the partition is first added to the transaction |
+//! | the first, with an earlier version | the coordinator verifies that the partition was added |
+//! | the same, but a marker arrived during verification | the client must resend it |
 //!
-//! The request is held meanwhile, as for batches that are unpacked.
+//! The request is held in the meantime, as it is during decompression.
 
 use super::{Refused, refuse};
 use crate::auth::Operation;

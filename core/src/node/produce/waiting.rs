@@ -1,4 +1,4 @@
-//! Answers to producers that wait for the flash of this gateway and of others.
+//! Produce responses that are waiting for a flush on this gateway or on other replicas.
 
 use super::checks::Checks;
 use crate::error::ErrorCode;

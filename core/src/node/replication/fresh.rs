@@ -1,8 +1,9 @@
-//! Batches between their append and their flush, for followers: so that the leader's flush and
-//! theirs go on at the same time.
+//! Buffers batches between append and flush, so that followers can fetch and flush them while the
+//! leader is still flushing.
 //!
-//! The log hands out what is durable. What is not is kept here, as it is sent, and dropped when it
-//! is durable or when there is too much of it: followers then get it from the log, a flush later.
+//! The log serves only durable records. Other batches are kept here in wire format, and dropped
+//! once they are durable or the buffer is full. Followers then read them from the log, one flush
+//! later.
 
 use crate::batch;
 use crate::log::Batches;

@@ -1,8 +1,9 @@
-//! Sends other gateways ranges of offsets that damage has cost them.
+//! Serves repair requests from replicas with damaged offset ranges.
 //!
-//! It gives what it has in the leader epoch that they are in, if its own log is known to be a
-//! beginning of that leader's: as the leader, or as one of its followers. Of offsets that are in no
-//! batch only the leader says that there is nothing; a follower may have expired what others have.
+//! This gateway responds only in the requester's leader epoch, and only if its own log is known to
+//! be a prefix of that leader's log: it is the leader or one of its followers. Only the leader may
+//! report that offsets have no records, because a follower may have expired records that other
+//! replicas still have.
 
 use super::super::Node;
 use super::{Replicas, Role};

@@ -1,16 +1,16 @@
 //! The replicas on this gateway: leaders, followers, and their high watermarks.
 //!
-//! Follows the image: whenever a partition's state changes there, this gateway's role in it is
-//! taken up again. A partition that it does not lead is NOT_LEADER_OR_FOLLOWER to clients, who look
-//! for the leader then.
+//! Whenever a partition's state changes in the metadata image, this gateway's role in it is
+//! re-evaluated. For a partition that it does not lead, clients get NOT_LEADER_OR_FOLLOWER and look
+//! up the leader.
 //!
 //! | event | leader | follower |
 //! |---|---|---|
 //! | the log has grown, or was flushed | the high watermark moves, fetches are served | fetches |
-//! | a fetch | served at once, or parked until there is news | |
-//! | an answer | | truncates, appends, fetches again |
+//! | a fetch | served immediately, or parked until something changes | |
+//! | a response | | truncates, appends, fetches again |
 //! | a deadline | requests another in-sync set | fetches again |
-//! | the other side is gone | forgets its fetch | waits until it is back |
+//! | the peer disconnects | drops its fetch | waits for it to reconnect |
 
 mod following;
 mod fresh;

@@ -1,30 +1,31 @@
 //! Restores damaged ranges of the log from other replicas.
 //!
-//! | the gateway is | then |
+//! | this replica is | action |
 //! |---|---|
-//! | in sync, and somebody else is too | it asks to be taken out of the in-sync set |
-//! | not in sync, and follows | it asks for what it has lost, and puts it in place |
-//! | the only one in sync, and others may have it | the same; nobody reads past it meanwhile |
-//! | the only one in sync, and nobody has it | it is left out |
+//! | in sync, and so is another | it requests removal from the in-sync set |
+//! | an out-of-sync follower | it fetches the lost ranges and restores them |
+//! | the only one in sync; others may have the range | the same; reads stop at the gap meanwhile |
+//! | the only one in sync; no replica has the range | the range is skipped |
 //!
-//! It leaves the in-sync set first, because whoever is in it counts as having everything; until
-//! then nobody reads past what is missing here. From when it asks for that on, and while something
-//! is missing, it reports less than the high watermark as durable, so that no leader takes it in,
-//! and nobody has it lead.
+//! A replica leaves the in-sync set first, because in-sync replicas are assumed to have every
+//! record. Until then, reads stop at the gap. From that request until the repair is complete, it
+//! reports a durable end below the high watermark, so that it can neither rejoin the set nor be
+//! elected.
 //!
-//! What is lost is a list of ranges. Where somebody merely could not read, the log finds out what
-//! exactly that is first ([`crate::log::Log::probe`]). Each range is asked of the leader, then of
-//! the other replicas, a part at a time ([`Mender`]), and counts as whole when it is durable. Both
-//! sides are of the same leader epoch, in which their logs are known to be beginnings of the
-//! leader's: so what one of them has at an offset is what the other had. Where the leader has
-//! nothing, and where every replica has lost it, it is a hole. Replicas that are away may have it:
-//! they are waited for, but not for ever.
+//! The loss is a list of ranges. After a failed read, the log first determines the exact range
+//! ([`crate::log::Log::probe`]). Each range is requested from the leader and then from the other
+//! replicas, one part at a time ([`Mender`]), and counts as repaired once it is durable. Both sides
+//! are in the same leader epoch, in which their logs are known to be prefixes of the leader's, so
+//! they agree at every offset. A range becomes a hole if the leader has no records there or every
+//! replica has lost it. Offline replicas may still have it, so the repair waits for them for a
+//! limited time.
 //!
-//! The local copy is discarded, and the whole partition copied from its leader, if
+//! The local copy is discarded, and the whole partition is copied from the leader, if:
 //!
-//! - it is compacted: the leader may have a tombstone no more that a record here still needs;
-//! - a gateway that is connected is of a release that knows no requests for ranges;
-//! - what was sent does not fit what is lost here.
+//! - the partition is compacted: the leader may have removed a tombstone that a local record still
+//!   needs;
+//! - a connected gateway runs a release that does not support range requests;
+//! - the received data does not match the lost range.
 //!
 //! A replica that is eligible to lead never discards its copy.
 

@@ -1,4 +1,4 @@
-//! The times at which partitions are looked at again.
+//! Schedules the next check of each partition.
 
 use crate::types::{PartitionNumber, Time};
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,4 @@
-//! What this gateway knows of the partitions that it holds: for people, and for the simulation's
-//! checkers.
+//! The status of this gateway's partitions, for operators and for the simulation's checkers.
 
 use super::super::Node;
 use super::{Replicas, Role, log_state};

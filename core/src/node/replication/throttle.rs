@@ -1,8 +1,8 @@
 //! Throttles the copying of replicas that are moved here: `kafka-reassign-partitions --throttle`
-//! sets the rate, so that a move leaves the link to its clients.
+//! sets the rate, so that a move leaves bandwidth for clients.
 //!
 //! The gateway's rate is divided among the replicas that its topics name and that are not in sync.
-//! Those that are in sync are never held up: the high watermark waits for them.
+//! In-sync replicas are never throttled, because the high watermark waits for them.
 
 use super::super::Node;
 use crate::metadata::configs::{FOLLOWER_RATE, FOLLOWER_THROTTLED, elements};

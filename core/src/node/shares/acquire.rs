@@ -1,4 +1,4 @@
-//! Records for members: read from the log, and given to whoever asks first.
+//! Reads records from the log and assigns them to share group members in request order.
 
 use super::{Call, Read, Target, Wants};
 use crate::auth::Operation;

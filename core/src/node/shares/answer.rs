@@ -1,4 +1,4 @@
-//! What members are told.
+//! Builds the responses to share group members.
 
 use super::{Call, Target};
 use crate::error::ErrorCode;

@@ -1,6 +1,7 @@
-//! How far a group is: read from the group's coordinator, and kept there.
+//! Reads a share group's progress from its coordinator, and writes it back.
 //!
-//! Of one partition one request is on its way at a time; what changes meanwhile goes with the next.
+//! Each partition has at most one request in flight; changes made in the meantime go with the next
+//! request.
 
 use super::{Keeping, Led};
 use crate::error::ErrorCode;

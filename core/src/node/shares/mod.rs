@@ -1,18 +1,18 @@
-//! Share groups on the leaders of partitions (KIP-932): ShareFetch and ShareAcknowledge.
+//! Share groups on partition leaders (KIP-932): ShareFetch and ShareAcknowledge.
 //!
-//! | event | then |
+//! | event | result |
 //! |---|---|
-//! | a member fetches, the first of its group | the group's coordinator says how far the group is |
-//! | there are records that nobody holds | the member gets them, for as long as the lock lasts |
-//! | there are none | the request waits for some, for its time |
-//! | a member acknowledges | it is told when the coordinator has the new state on flash |
-//! | a lock times out; a session or its connection ends | the records are for others |
-//! | the last session of a group ends | nothing of the group is remembered here |
-//! | another gateway leads the partition | that one asks the coordinator |
+//! | the first member of a group fetches | the group's state is read from its coordinator |
+//! | records are available | the member acquires them until the lock expires |
+//! | no records are available | the request waits, up to its maximum wait time |
+//! | a member acknowledges | the response is sent once the coordinator has the state on flash |
+//! | a lock expires, or a session or its connection ends | the records are released |
+//! | the last session of a group ends | the group's state is dropped from this gateway's memory |
+//! | another gateway leads the partition | that gateway reads the state from the coordinator |
 //!
-//! Who holds what is decided by [`crate::share`], and a session is all that is known of a member
-//! here. Fetches and acknowledgements are one [`Call`] each, as a fetch may bring acknowledgements,
-//! and is answered when both are done.
+//! [`crate::share`] tracks which member holds which records; this module knows members only by
+//! their sessions. Every fetch or acknowledgement is a [`Call`], because a fetch may include
+//! acknowledgements and is answered when both parts are done.
 
 mod acquire;
 mod answer;

@@ -1,4 +1,4 @@
-//! ShareFetch and ShareAcknowledge: what members ask for, and what they say of records.
+//! Handles ShareFetch and ShareAcknowledge requests.
 
 use super::acquire::BYTES_MAX;
 use super::sessions::{Asked, Key, LAST};

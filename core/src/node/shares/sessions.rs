@@ -1,12 +1,12 @@
-//! Sessions of members of share groups with this gateway.
+//! Share sessions between share group members and this gateway.
 //!
 //! | session epoch of the request | ShareFetch | ShareAcknowledge |
 //! |---|---|---|
-//! | 0 | opens a session, in place of the one before | refused |
-//! | the next one | goes on | goes on |
-//! | -1 | the last one | the last one |
+//! | 0 | opens a session, replacing any previous one | rejected |
+//! | the next epoch | continues the session | continues the session |
+//! | -1 | closes the session | closes the session |
 //!
-//! Source: Apache Kafka 4.3's `SharePartitionManager`, of which this keeps the error codes.
+//! Source: Apache Kafka 4.3's `SharePartitionManager`, including its error codes.
 
 use crate::error::ErrorCode;
 use crate::limits::{SHARE_PARTITIONS_MAX, SHARE_SESSIONS_MAX};

@@ -1,17 +1,17 @@
-//! What a gateway asks of the controller, which is one of its peers or itself.
+//! Requests from a gateway to the controller, which may be a peer or the gateway itself.
 //!
-//! | asked | when | if it is not answered |
+//! | request | when | without a response |
 //! |---|---|---|
-//! | register | this incarnation is not in the image | again, with each heartbeat |
-//! | heartbeat | often while it joins or leaves, now and then else | again |
-//! | to be out of sync | some of its records are lost to damage | again, with the next look |
-//! | in-sync sets | a leader requests another one | its leader requests again |
-//! | producer ids | none are left | whoever waits is told to try again |
-//! | topics | a client looked for one that is not there | the client looks again |
-//! | to note its port for TLS | the image has another one | again, after a while |
+//! | register | this incarnation is not in the image | retried with each heartbeat |
+//! | heartbeat | often while joining or leaving, otherwise occasionally | retried |
+//! | leave in-sync sets | local records were lost to damage | retried at the next check |
+//! | change in-sync sets | a leader requests a change | the leader retries |
+//! | producer ids | none are left | waiting clients are told to retry |
+//! | create topics | a client looked up a missing topic | the client retries |
+//! | update the TLS port | the image has a different port | retried after a delay |
 //!
-//! What is asked is lost with the connection, and with the controller. Whatever a gateway says lets
-//! the controller hear that it is there: heartbeats say what nothing else does, that it has applied
+//! Pending requests are lost when the connection or the controller is. Any message shows the
+//! controller that a gateway is alive. Heartbeats additionally report that the gateway has applied
 //! its registration, and that it wants to stop.
 
 use super::super::Node;

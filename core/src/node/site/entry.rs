@@ -1,9 +1,9 @@
-//! Decides when a starting gateway begins to serve clients: once the other gateways are registered,
-//! too.
+//! Decides when a starting gateway begins to serve clients: once the other gateways have also
+//! registered.
 //!
-//! Without that the first gateways of a new site would create topics as if there were no others,
-//! with too few replicas. Only the first start of a site waits: who registered once stays in the
-//! image. One that dies at that moment is not waited for.
+//! Otherwise the first gateways of a new site would create topics as if there were no others, with
+//! too few replicas. Only the first start of a site waits: a registered gateway stays in the image.
+//! A gateway that fails during that time is not waited for.
 
 use super::super::Node;
 use crate::types::Time;

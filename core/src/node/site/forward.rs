@@ -1,12 +1,12 @@
-//! Requests of clients that only the controller can decide about: a gateway that is not the
-//! controller hands them on as they are, and hands its answers back.
+//! Forwards client requests that only the controller can decide, unchanged, and relays its
+//! responses.
 //!
-//! Requests to a peer are answered in their order, as those of a client's connection. Each
-//! connection of a peer is another one: what was asked over the last is not answered over the next.
-//! While no controller can be reached they wait for one, but no longer than their clients do.
+//! As on a client connection, requests to a peer are answered in order. A request sent on one peer
+//! connection is never answered on a later one. While no controller is reachable, requests wait for
+//! one, but no longer than their clients do.
 //!
-//! The controller is told who asks, and judges the request by the ACLs. One of a release without
-//! ACLs is asked only what comes from those who may do everything.
+//! The controller receives the client's identity and authorizes the request against the ACLs. If
+//! its release does not support ACLs, only requests from administrators are forwarded.
 
 use super::super::connections::{Answered, Caller, OF_PEERS, is_of_peer};
 use super::super::identity::{Identity, Standing};

@@ -1,23 +1,23 @@
-//! The users and ACLs that a gateway goes by, from the first moment of its start.
+//! The users and ACLs that a gateway enforces, from the moment it starts.
 //!
-//! The metadata image cannot serve for that at first: it is empty until the quorum is back, and
-//! then passes through older states, including the one before the first administrator. So the
-//! image counts only once it holds this run's own registration, which is newer than everything that
-//! was committed before the start.
+//! The metadata image cannot be used at first: it is empty until the quorum is available, and then
+//! passes through older states, including the state before the first administrator existed. So the
+//! image is used only once it contains this run's own registration, which is newer than everything
+//! committed before the start.
 //!
 //! | state | event | next state |
 //! |---|---|---|
-//! | unread | the log is read; the gateway is alone, or was registered with this log | stored |
+//! | unread | the log is read; the gateway is standalone or was registered with this log | stored |
 //! | unread | the log is read and is damaged, and there is an [`AccessCopy`] | stored |
 //! | unread | the log is read, otherwise | missing |
 //! | stored, without an administrator | another gateway is the controller | missing |
 //! | stored, missing | this run's registration is applied | current |
 //!
-//! The fourth row is for a site that got its first administrator while this gateway was off: what
-//! arrives from now on must not be served by the rules of an open site.
+//! The fourth row covers a site that got its first administrator while this gateway was off: new
+//! requests must not be served as if the site were still open.
 //!
 //! "Stored" includes entries that are not known to be committed, because the commit index is not
-//! stored. An administrator requested each of them.
+//! stored. Each of them was requested by an administrator.
 
 use super::super::changes::Change;
 use super::super::{Node, Output};

@@ -1,18 +1,19 @@
-//! Gives up leadership while the controller is unreachable: another gateway may lead by then.
+//! Gives up leadership while the controller is unreachable, because another gateway may have taken
+//! over.
 //!
-//! | state | event | next |
+//! | state | event | next state |
 //! |---|---|---|
-//! | in touch | hears nothing of a controller for [`LEASE_MS`] | cut off |
-//! | in touch | is not the controller any more, for want of a majority | cut off soon |
-//! | cut off | hears the controller, or is it | in touch |
+//! | in touch | no message from a controller for [`LEASE_MS`] | cut off |
+//! | in touch | it loses its majority and is no longer the controller | cut off soon |
+//! | cut off | it hears from the controller, or becomes the controller | in touch |
 //!
-//! Cut off, it answers clients as if others led, and whoever waits is told. Who asks it for the way
-//! to a leader or a coordinator is hung up on, and asks another gateway: clients such as librdkafka
-//! ask the same one again for as long as their connection holds, and it will know no leader for as
-//! long. Its groups are forgotten, and replayed when it is in touch again. What it keeps is its
-//! role towards the other replicas, which epochs guard: an old leader commits nothing.
+//! While cut off, the gateway responds to new and waiting requests as if it were not the leader. It
+//! disconnects clients that look up a leader or coordinator, so that they try another gateway:
+//! clients such as librdkafka keep using the same broker while the connection is up. It unloads its
+//! groups, and reloads them when it is back in touch. It keeps its role towards the other replicas,
+//! which is safe because epochs prevent a former leader from committing anything.
 //!
-//! A gateway by itself is always in touch: it is the controller.
+//! A standalone gateway is always in touch, because it is the controller.
 
 use super::super::Node;
 use crate::error::ErrorCode;

@@ -1,12 +1,12 @@
 //! Hands leadership to other gateways before this one stops.
 //!
-//! | state | event | next |
+//! | state | event | next state |
 //! |---|---|---|
-//! | serving | stop | leaving, or stopping when nobody else is there |
-//! | leaving | the controller says that nobody needs it, or it is tired of waiting | stopping |
+//! | serving | stop | leaving, or stopping if there is no other gateway |
+//! | leaving | the controller allows it to stop, or the wait times out | stopping |
 //! | stopping | everything is on flash | stopped |
 //!
-//! While it leaves it serves: its clients find the new leaders by its answers.
+//! The gateway keeps serving while it leaves, so clients learn the new leaders from its responses.
 
 use super::super::{Node, Phase};
 use crate::types::Time;

@@ -1,15 +1,15 @@
-//! Where the quorum's election states, entries and snapshots stand: three internal partitions of
+//! The quorum store: keeps election state, entries and snapshots in three internal partitions of
 //! the flash log.
 //!
-//! | partition | a record | which count |
+//! | partition | each record is | valid records |
 //! |---|---|---|
 //! | `ELECTION_STATE` | the election state: term and vote | the newest |
-//! | `SNAPSHOT` | a piece of a snapshot; its key says of which, and where | the newest whole one |
-//! | `METADATA` | an entry: its offset is the index less one, its leader epoch the term | all |
+//! | `SNAPSHOT` | a chunk; its key gives the snapshot and position | the newest complete snapshot |
+//! | `METADATA` | an entry: offset is index minus one, leader epoch is the term | all |
 //!
-//! All are in the lane of the metadata, which is written in the order in which it was asked for, so
-//! nothing is durable without what came before. Stores of gateways that had no quorum yet have
-//! entries of term 0, each a record of the metadata by itself.
+//! All three are in the meta lane, which is written in request order, so nothing is durable before
+//! earlier writes are. Stores from before the quorum existed have entries of term 0, each holding a
+//! single metadata record.
 
 use crate::batch::{self, Header};
 use crate::bytes::Malformed;

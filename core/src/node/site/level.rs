@@ -1,36 +1,37 @@
-//! Gateways of several releases beside each other.
+//! Cluster levels, which let gateways of different releases run in one cluster.
 //!
-//! A release has a level: the newest version of what gateways say to each other, and of what they
-//! write into the metadata's log.
+//! Each release has a level: the newest version that it supports of the peer protocol and of the
+//! records in the metadata log.
 //!
-//! | level | what is new |
+//! | level | adds |
 //! |---|---|
-//! | 1 | everything that the first release says and writes |
-//! | 2 | the level of the cluster, which is a record in the metadata; requests for ranges |
-//! | 3 | client quotas, and topic defaults of the whole site, which are records of the metadata |
-//! | 4 | users and ACLs, as records; who asks, in forwarded requests; TLS between gateways |
-//! | 5 | transactions: their topic, and their batches and markers in partitions; ports for TLS |
-//! | 6 | transactions of KIP-890: leaders ask coordinators whether a partition belongs to one |
-//! | 7 | consumer groups of KIP-848: their records in `__consumer_offsets`, and configs of groups |
-//! | 8 | share groups of KIP-932: their records in `__consumer_offsets` |
-//! | 9 | streams groups of KIP-1071: their records in `__consumer_offsets` |
+//! | 1 | the protocol and records of the first release |
+//! | 2 | the cluster level, as a metadata record; range requests |
+//! | 3 | client quotas and site-wide topic defaults, as metadata records |
+//! | 4 | users and ACLs as records; client identity in forwarded requests; TLS between gateways |
+//! | 5 | transactions: their topic, and their batches and markers in partitions; TLS ports |
+//! | 6 | KIP-890 transactions: leaders verify partitions with the coordinator |
+//! | 7 | consumer groups (KIP-848): their records in `__consumer_offsets`, and group configs |
+//! | 8 | share groups (KIP-932): their records in `__consumer_offsets` |
+//! | 9 | streams groups (KIP-1071): their records in `__consumer_offsets` |
 //!
-//! | what | is of which level |
+//! | data | level used |
 //! |---|---|
-//! | what two gateways say to each other | the lower of their two, as both know by the handshake |
-//! | what is written, and read by all | that of the cluster, whoever is away at the moment |
+//! | messages between two gateways | the lower of their levels, exchanged in the handshake |
+//! | records that all gateways read | the cluster level, even if some gateways are offline |
 //!
-//! The controller raises the level of the cluster once every registered gateway and every member of
-//! the quorum is connected and knows the higher one, and has for a while. Handshakes ask for that
-//! version from then on: the controller's when it proposes it, those of the others when they read
-//! it. An older release is refused by a sentence on both sides, and joins when it is upgraded. A
-//! gateway that was given an older release and finds a higher level in its own log stops.
+//! The controller raises the cluster level once every registered gateway and every quorum member
+//! has been connected for a while and supports the higher level. From then on, handshakes require
+//! that version: on the controller when it proposes the level, and on other gateways when they read
+//! it. An older release is rejected with a message on both sides, and can join once it is upgraded.
+//! A downgraded gateway that finds a higher level in its own log stops.
 //!
-//! An operator who sets something of a new level raises it at once, if all gateways know it, and to
-//! the newest that all know: there is no way back to the older release behind that request anyway.
+//! If an operator uses a feature of a newer level and all gateways support it, the level is raised
+//! immediately. It is raised to the newest level that all support, because that request rules out a
+//! downgrade anyway.
 //!
-//! Why (2026-11-22): Kafka leaves that moment to an operator (KIP-584), because there is no way
-//! back to the older release behind it. Nobody stands beside a gateway: there, time has to pass.
+//! Why it is automatic: Kafka leaves this step to an operator (KIP-584), because it cannot be
+//! undone. Gateways run unattended, so a waiting period replaces the operator's decision.
 
 use super::super::changes::Change;
 use super::super::{Node, Output, Phase};

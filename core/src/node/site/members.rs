@@ -1,16 +1,16 @@
-//! Changes of the metadata quorum that the controller makes by itself.
+//! Changes to the metadata quorum that the controller makes automatically.
 //!
-//! | found | then |
+//! | condition | action |
 //! |---|---|
-//! | a store that is connected, and not recorded | it follows, as an observer |
-//! | another store of an observer's gateway | the old store is forgotten, the new one follows |
-//! | another store of a voter's gateway | the same; the new store votes when it has caught up |
-//! | an observer that is not registered, nor connected | it is forgotten |
+//! | a connected store is not a member | it is added as an observer |
+//! | an observer's gateway has a new store | the new store replaces the old one as an observer |
+//! | a voter's gateway has a new store | the same; it becomes a voter when it has caught up |
+//! | an observer is neither registered nor connected | it is removed |
 //!
-//! Each step is a change of the members, one at a time; what a voter's new store is to become is a
-//! record in the metadata, so that the next controller goes on with it. A voter is only replaced
-//! when the gateway with its id was seen with the new store, and the old one was silent, for a
-//! while: a second gateway that was given the id of one that lives does not take its vote.
+//! Each step is one membership change. The intent to promote a voter's new store is recorded in the
+//! metadata, so that the next controller can continue. A voter is replaced only after the new store
+//! has been seen, and the old one has been silent, for a while. A second gateway that is given the
+//! id of a running gateway therefore cannot take its vote.
 
 use super::super::Node;
 use super::super::changes::Change;

@@ -1,15 +1,16 @@
-//! This gateway's part in its site: the metadata quorum, and the controller while it leads that.
+//! This gateway's role in its site: a member of the metadata quorum, and the controller while it
+//! leads the quorum.
 //!
-//! A gateway by itself is a site of one voter: the same code, with nobody to wait for.
+//! A standalone gateway is a site with one voter, and runs the same code.
 //!
-//! | event | then |
+//! | event | result |
 //! |---|---|
-//! | the internal partitions are read | the quorum starts with them |
-//! | the quorum persists something | it is appended; when it is durable the quorum hears so |
-//! | an entry is committed | its records go into the image; whoever requested for it is answered |
-//! | this gateway leads | it decides: `changes` are taken in their order, gateways register |
-//! | it does not lead any more | whoever waits is told by the end of its connection |
-//! | this gateway's own registration is applied, and those of all voters | it serves |
+//! | the internal partitions have been read | the quorum starts from them |
+//! | the quorum persists something | it is appended; the quorum is notified when it is durable |
+//! | an entry is committed | its records are applied to the image; the requester is answered |
+//! | this gateway becomes leader | it processes `changes` in order, and gateways register |
+//! | it loses leadership | the connections of waiting clients are closed |
+//! | its own registration and those of all voters are applied | it starts serving |
 
 mod asks;
 mod entry;

@@ -1,9 +1,7 @@
-//! Gives the log of a gateway that is a site by itself another node id: for a copy that becomes
-//! another gateway.
+//! Changes the node id in a standalone gateway's log, so that a copy can become another gateway.
 //!
-//! All that the metadata says stands afterwards in one snapshot, under the new id. What a cut
-//! leaves of this is a log that was not renumbered, or was: whoever calls writes the superblocks
-//! last.
+//! Afterwards, all metadata is in one snapshot under the new id. The caller writes the superblocks
+//! last, so a power cut leaves the log either unchanged or fully renumbered.
 
 use super::ledger::{Found, Ledger, PARTITIONS};
 use super::{Record, make_known, payload, records};

@@ -1,6 +1,6 @@
 //! Handles a log that is older than what this gateway has already served.
 //!
-//! | the log | this gateway is alone | it is part of a site |
+//! | the log | this gateway is standalone | it is part of a site |
 //! |---|---|---|
 //! | was restored from a backup | new restore point | the same, set by the first controller |
 //! | has fewer commits than it once had | new restore point | it leaves the in-sync sets |

@@ -1,4 +1,4 @@
-//! What this gateway knows of its site: for people, and for the simulation's checkers.
+//! This gateway's view of its site, for operators and for the simulation's checkers.
 
 use super::super::Node;
 use crate::quorum;

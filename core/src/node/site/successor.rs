@@ -1,12 +1,13 @@
-//! Metadata that is asked for just after a leader's gateway has hung up: it is answered when
-//! another one leads, which takes less than 2 s, or when nobody does.
+//! Delays Metadata requests that arrive just after a leader's gateway has disconnected. They are
+//! answered once there is a new leader, which takes less than 2 s, or the partition has no leader.
 //!
-//! Clients ask as soon as their connection to the leader breaks, and the next time only after a
-//! pause; franz-go 1.22 waits 5 s (`MetadataMinAge`). Told the dead leader once more, they would do
-//! nothing for as long.
+//! Clients request metadata as soon as their connection to the leader breaks, and then back off
+//! before the next request; franz-go 1.22 waits 5 s (`MetadataMinAge`). If the response still named
+//! the dead leader, they would stall for that long.
 //!
-//! Only who sends and gets no records on the connection waits, as answers come in order. librdkafka
-//! and Kafka's Java clients use one for everything, but ask again every 100 ms.
+//! Responses are sent in order, so only connections that neither produce nor fetch are delayed.
+//! librdkafka and Kafka's Java clients use one connection for everything, but they retry every
+//! 100 ms.
 
 use super::super::Node;
 use super::super::cluster::asked_topics;

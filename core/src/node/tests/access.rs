@@ -1,4 +1,4 @@
-//! Users and ACLs through the requests of Kafka's tools.
+//! Tests of users and ACLs, using the requests that Kafka's tools send.
 
 use super::*;
 use crate::auth::scram::Mechanism;

@@ -1,4 +1,4 @@
-//! What operators ask, of a gateway by itself. Sites of several are simulated.
+//! Tests of administrative requests on a standalone gateway. The simulation covers larger sites.
 
 use super::*;
 use crate::metadata::Record;

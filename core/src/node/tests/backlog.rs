@@ -1,4 +1,4 @@
-//! Producers that are faster than the disk, on a log that is used to its end.
+//! Tests of producers that are faster than the disk, on a full log.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What clients send before their login to a gateway where everybody has to log in.
+//! Tests of requests sent before login, on a gateway that requires authentication.
 
 use super::logins::closed;
 use super::*;

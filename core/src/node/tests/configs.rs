@@ -1,4 +1,4 @@
-//! Configs: described, altered, and obeyed.
+//! Tests of describing, altering and applying configs.
 
 use super::*;
 use crate::wire::configs::{

@@ -1,5 +1,4 @@
-//! Transactions through the node: the coordinator is found, partitions get markers, readers see
-//! what is committed.
+//! Tests of transactions through the node: coordinator lookup, markers and committed reads.
 
 use super::groups::committed;
 use super::*;

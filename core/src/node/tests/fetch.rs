@@ -1,4 +1,4 @@
-//! Fetch and ListOffsets: long polls, limits, sessions, places in a partition.
+//! Tests of Fetch and ListOffsets: long polls, limits, sessions and offset lookups.
 
 use super::*;
 use crate::wire::fetch::{FetchResponse, ForgottenTopic};

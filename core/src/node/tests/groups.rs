@@ -1,4 +1,4 @@
-//! Groups through the node: the coordinator is found, members meet, offsets survive.
+//! Tests of groups through the node: coordinator lookup, joining, and durable offsets.
 
 use super::*;
 use crate::wire::configs::{

@@ -1,4 +1,4 @@
-//! Members of groups that only say that they are alive cost no flush, which would wear the card.
+//! Tests that heartbeats of idle group members cause no flushes, which would wear the card.
 
 use super::shares::heartbeat;
 use super::*;

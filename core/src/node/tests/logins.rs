@@ -1,4 +1,4 @@
-//! Logins of clients, where nobody may be anonymous.
+//! Tests of client logins when anonymous access is disabled.
 
 use super::*;
 use crate::auth::Local;

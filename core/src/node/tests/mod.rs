@@ -1,7 +1,7 @@
-//! Facts about the node, each proved through its one way in and one way out.
+//! Tests of the node, using only its inputs and outputs.
 //!
-//! [`World`] is a driver in memory: it performs every disk operation at once, unless a test holds
-//! flushes back, and moves the clock only to the node's own deadlines.
+//! [`World`] is an in-memory driver. It performs every disk operation immediately unless a test
+//! holds back flushes, and advances the clock only to the node's own deadlines.
 
 mod access;
 mod admin;

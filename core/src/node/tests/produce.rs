@@ -1,4 +1,4 @@
-//! Produce: what is taken, what is refused, and when it is answered.
+//! Tests of Produce: which batches are accepted or rejected, and when the response is sent.
 
 use super::*;
 use crate::batch::Codec;

@@ -1,4 +1,4 @@
-//! Frames, versions, and the order of answers.
+//! Tests of frames, versions and response order.
 
 use super::*;
 use crate::wire::api_versions::ApiVersionsRequest;

@@ -1,4 +1,4 @@
-//! Client quotas: kept, described, and kept to.
+//! Tests of storing, describing and enforcing client quotas.
 
 use super::*;
 use crate::wire::quotas::{

@@ -1,4 +1,4 @@
-//! What a restart must bring back, and what it must not read again.
+//! Tests of the state that a restart must restore, and the data that it must not read again.
 
 use super::*;
 use crate::log::{self, Append, Log, Policy, RetentionClass};

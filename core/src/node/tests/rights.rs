@@ -1,4 +1,4 @@
-//! What clients with few rights are answered, in every family of requests.
+//! Tests of responses to clients with limited permissions, for every API family.
 
 use super::access::ADMINISTRATOR;
 use super::*;

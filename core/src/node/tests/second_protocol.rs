@@ -1,4 +1,4 @@
-//! Transactions of the second protocol (KIP-890), and what comes late in either of them.
+//! Tests of transaction protocol version 2 (KIP-890), and of late requests in both versions.
 
 use super::coordinated::{begin, stable, world};
 use super::groups::committed;

@@ -1,5 +1,5 @@
-//! Share groups through the node: members get records, acknowledge them, die; what they said
-//! survives.
+//! Tests of share groups through the node: members fetch, acknowledge and fail, and their
+//! acknowledgements are durable.
 
 use super::coordinated::begin;
 use super::*;

@@ -1,4 +1,4 @@
-//! What Kafka's own tools ask, and what a gateway answers that it does not have.
+//! Tests of requests from Kafka's own tools, including those for unsupported features.
 
 use super::*;
 use crate::wire::configs::{

@@ -1,4 +1,4 @@
-//! Topics: created, grown, described, deleted.
+//! Tests of creating, expanding, describing and deleting topics.
 
 use super::*;
 use crate::metadata::CONSUMER_OFFSETS;

@@ -1,4 +1,4 @@
-//! Transactions as a partition sees them: records, markers, and who may read what when.
+//! Tests of transactions within a partition: records, markers and visibility.
 
 use super::*;
 use crate::batch::{HEADER_BYTES, next_batch, records};

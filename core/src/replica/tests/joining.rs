@@ -1,4 +1,4 @@
-//! When a follower joins the in-sync set, and when it stays there.
+//! Tests of when a follower joins the in-sync set and when it stays in it.
 
 use super::*;
 

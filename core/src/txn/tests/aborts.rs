@@ -1,4 +1,4 @@
-//! Who may continue after the coordinator has aborted a transaction by itself.
+//! Tests of which producers may continue after the coordinator has aborted their transaction.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! A world for transactions: a log that loses what was not flushed, leaders that write markers, and
-//! a clock.
+//! The test harness for transactions: a log that loses unflushed writes, leaders that write
+//! markers, and a clock.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What a producer is answered, step by step.
+//! Tests of the responses to a producer at each step of a transaction.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The second protocol: an epoch for each transaction, and questions of partitions.
+//! Tests of transaction protocol version 2: per-transaction epochs and partition verification.
 
 use super::*;
 

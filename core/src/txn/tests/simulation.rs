@@ -1,12 +1,11 @@
-//! Producers that commit, abort, hang, are fenced and come back, over a coordinator that is cut and
-//! replaced, and partitions whose leaders are away now and then.
+//! Randomized simulation of producers that commit, abort, hang, are fenced and return, while the
+//! coordinator crashes or moves and partition leaders go offline.
 //!
-//! Four checkers watch, and for each there is a [`Mutation`] that it finds:
+//! There are four checkers, each with a [`Mutation`] that it must catch:
 //!
-//! - AllOrNothing: of a transaction's records all are committed, or none.
-//! - AnsweredHolds: what EndTxn has answered is what became of them.
-//! - FencedStaysOut: nothing of an older epoch is committed that was written after a newer one was
-//!   given out.
+//! - AllOrNothing: either all of a transaction's records are committed, or none.
+//! - AnsweredHolds: the EndTxn response matches the actual outcome.
+//! - FencedStaysOut: nothing written with an old epoch is committed after a newer epoch was issued.
 //! - NothingHangs: no transaction stays open.
 
 use super::*;

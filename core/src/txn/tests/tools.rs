@@ -1,4 +1,4 @@
-//! What tools are told, and what is forgotten.
+//! Tests of listing, describing and expiring transactions.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! Users and ACLs: what is changed through one gateway holds on all others, also on one that is cut
-//! off, and after a restart.
+//! Users and ACLs: a change made through one gateway applies on all others, including a gateway
+//! that is cut off, and survives a restart.
 //!
-//! Clients log in by SCRAM, as everywhere else. What a password is salted to is made up: nobody
-//! here guesses any.
+//! Clients log in with SCRAM, as they do elsewhere. The salted passwords are made up, because the
+//! simulation does not guess passwords.
 
 use super::crowd::{self, AUDIT};
 use super::gateway::End;

@@ -1,4 +1,4 @@
-//! What goes wrong at a site, and how it all ends well.
+//! Injects faults into a site, and heals them at the end.
 
 use super::gateway::{End, Gateway};
 use super::plan::Bug;

@@ -1,8 +1,8 @@
-//! The clients of a site: each finds the gateways that it needs, as Kafka's clients do.
+//! The clients of a site, which discover gateways as Kafka clients do.
 //!
-//! A client asks any gateway for the metadata, goes to the leaders and to its group's coordinator,
-//! and asks again when an answer says that it is at the wrong place, when a connection ends, or
-//! when nothing comes back.
+//! A client requests metadata from any gateway, and connects to the leaders and its group's
+//! coordinator. It refreshes the metadata when a response says that it has the wrong gateway, a
+//! connection closes, or a request times out.
 
 use super::deletions::deleted_records;
 use super::plan::Plan;

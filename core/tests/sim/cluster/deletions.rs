@@ -1,8 +1,8 @@
-//! Topics and records that are deleted: what was made later stays, and what is deleted does not
-//! come back, whoever starts over or leads next.
+//! Deletion of topics and records: later data is kept and deleted data never returns, across
+//! restarts and leader changes.
 //!
-//! The topics of a run are made when another one was deleted, so that each start replays that
-//! deletion before it hears of them.
+//! A run creates its topics after deleting another one, so every restart replays that deletion
+//! before it learns of them.
 
 use super::operator::{Asked, Operator};
 use super::plan::{Bug, Plan};

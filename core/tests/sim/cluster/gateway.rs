@@ -1,4 +1,5 @@
-//! One gateway of a simulated site: a whole node, its disk, and what it says of itself to others.
+//! One gateway of a simulated site: a complete node, its disk, and the identity it presents to
+//! peers.
 
 use crate::cluster::plan::{Bug, Plan};
 use crate::disk::{Disk, Started};

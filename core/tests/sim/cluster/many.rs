@@ -1,5 +1,5 @@
-//! A site with many partitions: what happens to all of them at once costs the metadata a few
-//! entries and not one for each, since every entry has a flush of its own.
+//! A site with many partitions: a change that affects all of them must take a few metadata entries
+//! rather than one per partition, because every entry needs its own flush.
 
 use super::gateway::End;
 use super::operator::Asked;

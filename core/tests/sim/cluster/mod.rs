@@ -1,10 +1,10 @@
-//! A whole site: three to seven nodes, each on its own flash, a network between them that breaks,
-//! and Kafka clients that find their way among them.
+//! A complete site: three to seven nodes, each with its own flash, an unreliable network, and Kafka
+//! clients that discover the nodes.
 //!
-//! `run` plays a seed: faults first (`chaos`), then everything heals and the site must be alive.
-//! `gateway` is one node with its disk, `net` what lies between gateways, `crowd` the clients and
-//! how they find leaders and coordinators, `truth` what the checkers remember. `mutations` proves
-//! these.
+//! `run` executes a seed: first faults (`chaos`), then everything heals and the site must make
+//! progress. `gateway` is one node with its disk, `net` the network between gateways, `crowd` the
+//! clients and their leader and coordinator discovery, and `truth` the checkers' state. `mutations`
+//! tests the checkers.
 
 mod access;
 mod chaos;

@@ -1,7 +1,7 @@
-//! Bugs of the node's joints, each of which must be found, and by the right checker.
+//! Deliberate bugs in the node's integration, each of which the right checker must catch.
 //!
-//! They are played by the driver, at the node's borders: it changes what goes in and out. Those of
-//! one partition's replication and of the quorum are proved where these are simulated alone.
+//! The driver injects them by altering the node's inputs and outputs. Bugs in partition replication
+//! and in the quorum are covered by their own simulations.
 
 use super::access::pretend_created;
 use super::plan::{Bug, Plan};

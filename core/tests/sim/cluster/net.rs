@@ -1,9 +1,9 @@
-//! The connections between gateways: ordered while they last, and they break.
+//! The connections between gateways, which deliver in order until they break.
 //!
-//! A connection is made again whenever both sides can. When it breaks, each side hears of it in its
-//! own time, and what was under way is lost. Across a partition bytes wait, as TCP's do: they come
-//! through when it is over, unless a side has given up first. Messages of the quorum may be lost,
-//! doubled and overtaken, since the driver drops them when a link is full.
+//! A connection is re-established whenever both sides are able to. When it breaks, each side
+//! notices at a different time, and data in flight is lost. As with TCP, data waits during a
+//! network partition and is delivered afterwards, unless one side has given up. Quorum messages may
+//! be lost, duplicated or reordered, because the driver drops them when a link is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use weir_core::peer::Message;

@@ -1,8 +1,8 @@
-//! People who look after a site while everything goes wrong: they give and take votes, move
-//! replicas, drain gateways and give leaderships back.
+//! Simulated operators who manage a site during faults: they add and remove voters, move replicas,
+//! drain gateways and restore preferred leaders.
 //!
-//! One thing at a time: what got no answer is asked again, of any gateway, until the answer says
-//! that it is done. Moves and drains may be refused; votes may not.
+//! They perform one operation at a time, and retry it on any gateway until a response confirms it.
+//! Moves and drains may be rejected; voter changes must not be.
 
 use super::chaos::Chaos;
 use super::crowd::{self, AUDIT};

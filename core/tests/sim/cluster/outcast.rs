@@ -1,8 +1,8 @@
-//! One gateway is cut off in one direction or in both, and the others are not: they go on, and so
-//! do the clients, who reach everybody. During the fault, not when it is over.
+//! Isolates one gateway in one or both directions. The other gateways, and the clients, which can
+//! reach every gateway, must make progress during the fault and not only afterwards.
 //!
-//! Not where a leader can reach the controller and no follower: as in Kafka it leads on, and takes
-//! nothing while `min.insync.replicas` asks for more than itself.
+//! The exception is a leader that can reach the controller but no follower. As in Kafka, it remains
+//! leader, and accepts no writes while `min.insync.replicas` is above 1.
 
 use super::crowd;
 use super::plan::{Bug, Plan};

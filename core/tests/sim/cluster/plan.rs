@@ -1,4 +1,4 @@
-//! What a run of a whole site is like. All of it follows from the seed.
+//! The parameters of a site run, all derived from the seed.
 
 use crate::faults::Faults;
 use crate::plan;

@@ -1,8 +1,8 @@
-//! All gateways are stopped and started, one after another, as for an upgrade: each lets the others
-//! take over first, and clients that try again notice little.
+//! A rolling restart, as for an upgrade: each gateway hands over leadership before it stops, and
+//! clients that retry barely notice.
 //!
-//! They begin with the oldest release and come back with the newest. What is new in that is used
-//! when the last of them is back, and not before.
+//! The gateways start with the oldest release and return with the newest. Its new features are used
+//! only after the last gateway has returned.
 
 use super::outcast::Watch;
 use super::plan::{Bug, Plan};

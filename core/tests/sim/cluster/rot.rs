@@ -1,7 +1,7 @@
-//! The flash of gateways loses records that others have, too: nobody reads past them, and they come
-//! back, and nothing else is fetched for it.
+//! Gateways lose records to flash damage while other replicas still have them. No reader may skip
+//! the records, they must be restored, and the repair must fetch nothing else.
 //!
-//! Some of it is found by the gateway's next start, some only by whoever reads.
+//! Some damage is detected at the gateway's next start, and some only by a read.
 
 use super::gateway::End;
 use super::plan::Plan;

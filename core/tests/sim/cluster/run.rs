@@ -1,4 +1,4 @@
-//! A run: what happens when, on all gateways, their connections and their clients.
+//! The event loop of a site run: gateways, their connections and their clients.
 
 use super::chaos::Chaos;
 use super::crowd::{self, Crowd};

@@ -1,4 +1,4 @@
-//! A leader's process dies, and a client asks another gateway who leads now.
+//! A leader's process dies, and a client looks up the new leader on another gateway.
 
 use super::crowd;
 use super::gateway::End;

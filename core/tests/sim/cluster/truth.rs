@@ -1,4 +1,4 @@
-//! What all gateways together have shown, and the checkers of what a site promises.
+//! The observed history of all gateways, and the checkers for a site's guarantees.
 
 use super::deletions::Deleted;
 use super::gateway::Gateway;

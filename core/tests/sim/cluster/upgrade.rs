@@ -1,8 +1,8 @@
-//! Gateways of the oldest release become those of the newest, one after the other, while everything
-//! else goes wrong; and one that goes back has to stay outside.
+//! A rolling upgrade from the oldest release to the newest, during other faults. A gateway that is
+//! downgraded must not be able to rejoin.
 //!
-//! An old gateway is today's that knows no higher level than the first. What it cannot read ends
-//! it, as it would end an old release by leaving a hole in what it knows.
+//! An old gateway is simulated by the current code limited to the first level. It stops on a record
+//! that it cannot read, which would leave a real old release with a gap in its metadata.
 
 use super::gateway::End;
 use super::plan::{Bug, Plan};

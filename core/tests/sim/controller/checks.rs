@@ -1,4 +1,4 @@
-//! What the controller must keep to, as checkers with names.
+//! The named checkers for the controller's invariants.
 
 use super::site::Site;
 use crate::checks::{Verdict, Violation};

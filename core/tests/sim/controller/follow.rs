@@ -1,4 +1,4 @@
-//! What gateways do with what they know: lead, follow, commit, and request in-sync sets.
+//! Simulated gateways act on their metadata: they lead, follow, commit and request in-sync sets.
 
 use super::Bug;
 use super::checks::NoUncleanElection;

@@ -1,6 +1,7 @@
-//! The controller at random: gateways come, crash, are cut off, wiped, drained and removed, topics
-//! come and go, operators reassign and elect, controllers follow one another, and decisions are
-//! lost. Then everybody is there again, and all must be well.
+//! Randomized simulation of the controller. Gateways join, crash, and are isolated, wiped, drained
+//! and removed; topics are created and deleted; operators reassign partitions and elect leaders;
+//! the controller changes; and decisions are lost. Then all gateways return, and the cluster must
+//! recover.
 
 mod checks;
 mod follow;

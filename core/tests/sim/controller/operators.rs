@@ -1,4 +1,4 @@
-//! What happens to gateways, and what operators request.
+//! Gateway faults and operator requests.
 
 use super::checks::PlacementIsSpread;
 use super::site::{Gateway, Site};

@@ -1,5 +1,6 @@
-//! Gateways that register, beat, follow, lead, crash and are wiped; their logs are lists of record
-//! ids. What a gateway knows of the cluster is as old as its last look at the metadata.
+//! Simulated gateways that register, send heartbeats, follow, lead, crash and are wiped. Their logs
+//! are lists of record ids, and their view of the cluster is only as recent as their last metadata
+//! update.
 
 use super::Bug;
 use super::checks::*;

@@ -1,4 +1,4 @@
-//! Holds everything that was acknowledged against everything that is there.
+//! Compares everything that was acknowledged with the gateway's actual contents.
 
 use super::ledger::{Committed, Ledger, Partition, Topic};
 use super::reading::{Seen, SeenPartition, SeenTopic};

@@ -1,5 +1,5 @@
-//! What was acknowledged to one user: topics with their ids and configs, records, deletions, and
-//! the offsets of groups.
+//! The record of everything acknowledged to one user: topics with their ids and configs, records,
+//! deletions, and group offsets.
 
 use crate::client::Target;
 use std::collections::{BTreeMap, BTreeSet};

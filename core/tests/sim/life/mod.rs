@@ -1,22 +1,23 @@
-//! Lives of a gateway between power cuts in which users ask for everything that it serves: topics
-//! are made, grown, deleted and made again, configs changed, records, offsets and groups deleted,
-//! while its wall clock is wrong, is set and jumps, and timestamps are old, new and missing.
+//! Runs a gateway between power cuts while users exercise every API. Topics are created, expanded,
+//! deleted and recreated; configs are changed; records, offsets and groups are deleted. Meanwhile
+//! the wall clock is wrong, is corrected and jumps, and timestamps are old, new or missing.
 //!
-//! Each `user` keeps a `ledger` of what was acknowledged. After each start, and now and then in
-//! between, `reading` reads everything that there is, and `compare` holds it against the ledgers.
+//! Each `user` keeps a `ledger` of acknowledged operations. After each start, and occasionally in
+//! between, `reading` reads the gateway's full contents and `compare` checks them against the
+//! ledgers.
 //!
-//! # What no user does yet
+//! # Not covered
 //!
-//! Every API that the broker serves is asked for: a test fails for a new one that is not, unless it
-//! stands in `LEFT_OUT` with a reason. Of inputs, these are missing:
+//! Every API that the broker serves is exercised: a test fails for a new API unless it is used here
+//! or listed in `LEFT_OUT` with a reason. These inputs are not covered here:
 //!
-//! - client quotas that are set and configs of brokers: what they change is not in the ledger yet;
-//! - requests that are malformed or in wrong order: `vandal` and the unit tests of the node;
-//! - requests under way when the next one is sent, and members of groups: the clients of
-//!   `population`, which live beside the users in every third run;
-//! - compressed batches: `compacting`;
-//! - a disk that is full or harmed, where records may go early or be lost: `log_run`, `damage`;
-//! - more than one gateway: `cluster`.
+//! - setting client quotas and broker configs: the ledger does not track their effects yet;
+//! - malformed or out-of-order requests: see `vandal` and the node's unit tests;
+//! - pipelined requests and group members: see the clients of `population`, which run alongside the
+//!   users in every third run;
+//! - compressed batches: see `compacting`;
+//! - a full or damaged disk, where records may expire early or be lost: see `log_run` and `damage`;
+//! - more than one gateway: see `cluster`.
 
 mod compare;
 mod ledger;

@@ -1,4 +1,4 @@
-//! Requests that change nothing on a gateway by itself. Their answers must be readable.
+//! Requests that change nothing on a standalone gateway. Their responses must be decodable.
 
 use crate::checks::{StateAsAcknowledged, Verdict};
 use crate::client::{Call, Context, read};

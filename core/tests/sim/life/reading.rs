@@ -1,4 +1,4 @@
-//! Everything that a client can read of a gateway.
+//! Reads everything that a client can see on a gateway.
 
 use super::ledger::Configs;
 use crate::checks::Violation;

@@ -1,4 +1,4 @@
-//! A user's changes as Kafka requests, and what their answers say.
+//! Translates a user's changes into Kafka requests, and interprets the responses.
 
 use super::ledger::{Change, Configs, Ledger, Record};
 use crate::checks::Violation;

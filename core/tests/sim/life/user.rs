@@ -1,8 +1,8 @@
-//! A simulated user: one client that asks for everything, one request after the other, about topics
-//! and groups of its own, and keeps a ledger of what was acknowledged.
+//! A simulated user: a client that sends every kind of request, one at a time, for its own topics
+//! and groups, and keeps a ledger of acknowledged operations.
 //!
-//! A request whose answer was lost is in doubt: what the next start shows decides. An idempotent
-//! producer sends it again all the same, and it is there once.
+//! If a response is lost, the outcome is unknown until the next start reveals it. An idempotent
+//! producer resends its batch regardless, and the batch must be stored exactly once.
 
 use super::compare::Moment;
 use super::ledger::{Change, Committed, Configs, Ledger, Record, Topic};

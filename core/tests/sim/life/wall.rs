@@ -1,5 +1,5 @@
-//! The wall clock of a gateway without a battery clock: wrong at a start, set some time later, and
-//! set again.
+//! The wall clock of a gateway without a battery-backed clock: wrong at startup, corrected later,
+//! and then adjusted again.
 
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, Time, WallTime};

@@ -1,4 +1,5 @@
-//! Liveness of the log, in many geometries: it makes room by itself, however often it is restarted.
+//! Liveness of the log in many geometries: it must reclaim space on its own, however often it is
+//! restarted.
 
 mod gateway;
 

@@ -1,4 +1,4 @@
-//! One node of the quorum with its store, which loses what is not flushed.
+//! One quorum node and its store, which loses unflushed writes.
 
 use super::plan::{Bug, Plan};
 use std::collections::VecDeque;

@@ -1,9 +1,9 @@
-//! The metadata quorum under faults: 1 to 7 nodes, a network and stores that fail, named checkers.
+//! The metadata quorum under faults: 1 to 7 nodes, an unreliable network and stores, and named
+//! checkers.
 //!
-//! `run` plays a seed: chaos first, then everything heals and the quorum must be alive. `machine`
-//! is one node with its store, `net` what lies between them, `operator` what people do to the
-//! members, `truth` what all nodes together have said, and holds the checkers. `mutations` proves
-//! them.
+//! `run` executes a seed: first faults, then everything heals and the quorum must make progress.
+//! `machine` is one node with its store, `net` the network, `operator` the membership changes, and
+//! `truth` the observed history and the checkers. `mutations` tests the checkers.
 
 mod machine;
 mod mutations;

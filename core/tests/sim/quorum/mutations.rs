@@ -1,5 +1,4 @@
-//! Checks that cannot fail are worth nothing: each bug here must be found, and by the right
-//! checker.
+//! Deliberate quorum bugs that prove the checkers can fail: the right checker must catch each one.
 
 use super::plan::{Bug, Plan};
 use super::{random, rejoin};

@@ -1,4 +1,5 @@
-//! The network between the machines: what is lost, repeated, late, out of order or cut.
+//! The network between quorum nodes, which loses, duplicates, delays and reorders messages, and can
+//! be partitioned.
 
 use super::plan::Plan;
 use std::collections::BTreeSet;

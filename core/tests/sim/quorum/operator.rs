@@ -1,4 +1,5 @@
-//! What people do to a quorum: add, promote, demote and remove nodes, and replace a wiped one.
+//! Operator actions on a quorum: adding, promoting, demoting and removing nodes, and replacing a
+//! wiped node.
 
 use super::plan::Bug;
 use super::run::{Event, Run};

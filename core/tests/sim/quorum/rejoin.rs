@@ -1,4 +1,4 @@
-//! A quiet site, from which a minority is cut off for a while. The others must not notice.
+//! Temporarily isolates a minority of an idle site. The majority must be unaffected.
 
 use super::plan::{Bug, Plan};
 use super::run::Run;

@@ -1,4 +1,4 @@
-//! One run: chaos, then healing, then life.
+//! One run: faults, then healing, then a liveness check.
 
 use super::machine::{Machine, State};
 use super::net::Net;

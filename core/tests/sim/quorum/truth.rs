@@ -1,4 +1,4 @@
-//! What all nodes together have said, and the checkers of the quorum's promises.
+//! The observed history of all nodes, and the checkers for the quorum's guarantees.
 
 use super::machine::{State, Store};
 use crate::checks::{Verdict, Violation};

@@ -1,4 +1,4 @@
-//! The promises of replication as checkers, and what has happened as far as they need to know.
+//! The checkers for replication's guarantees, and the history that they need.
 
 use super::store::{Content, Entry};
 use crate::checks::{Verdict, Violation};

@@ -1,5 +1,5 @@
-//! A small honest controller: it lives outside the gateways, never fails, and decides as
-//! `metadata` does: epochs, the in-sync set, eligible leader replicas, elections.
+//! A minimal, correct controller. It runs outside the gateways, never fails, and makes the same
+//! decisions as `metadata`: epochs, the in-sync set, eligible leader replicas and elections.
 
 use super::plan::{Bug, Plan};
 use super::site::Report;

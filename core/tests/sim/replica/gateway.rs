@@ -1,5 +1,5 @@
-//! One gateway: owns a log and, as the controller says, its leader or follower, and does what they
-//! want, as the node does. The bugs are played here.
+//! One gateway: it owns a log and, as directed by the controller, a leader or follower, which it
+//! drives as the node does. Deliberate bugs are injected here.
 
 use super::checks::{
     ConsumersSeeOnlyCommitted, DeletedStaysDeleted, History, LogMatching, MonotonicHighWatermark,

@@ -1,9 +1,10 @@
-//! One partition on three to five gateways: [`weir_core::replica`] under cuts, lying flushes, a
-//! network that loses, repeats, delays and separates, and leaders that change.
+//! One partition on three to five gateways: [`weir_core::replica`] under power cuts, flushes that
+//! falsely report success, leader changes, and a network that loses, duplicates and delays messages
+//! and can be partitioned.
 //!
-//! `gateway` is what the node does around leader and follower; `controller` stands for the metadata
-//! quorum, whose own faults are simulated elsewhere; `store` is a log that is as good as the flash
-//! log is proved to be.
+//! `gateway` models the node's code around the leader and follower. `controller` stands in for the
+//! metadata quorum, whose faults are simulated elsewhere. `store` is a log with the guarantees that
+//! the flash log is tested for.
 
 mod checks;
 mod controller;

@@ -1,4 +1,4 @@
-//! Replication's bugs, each of which must be found, and by the right checker.
+//! Deliberate replication bugs, each of which the right checker must catch.
 
 use super::plan::{Bug, Plan};
 use super::random;

@@ -1,4 +1,4 @@
-//! What a run of replicas is like. All of it follows from the seed.
+//! The parameters of a replication run, all derived from the seed.
 
 use weir_core::rng::Rng;
 

@@ -1,5 +1,4 @@
-//! Gateways that hold one partition, the network between them, what happens to them, and their
-//! clients.
+//! The gateways that hold one partition, with their network, faults and clients.
 
 use super::checks::{Converges, History, NoCommittedRecordLostGlobally, StrongIsr};
 use super::controller::{Controller, Metadata};

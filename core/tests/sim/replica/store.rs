@@ -1,4 +1,4 @@
-//! One gateway's log of the partition: what is written, what was flushed, and what a cut leaves.
+//! One gateway's log of the partition: written data, flushed data, and the effect of a power cut.
 
 use std::collections::VecDeque;
 use weir_core::replica::LogState;

@@ -1,18 +1,20 @@
-//! Arrival times of records: retention, tombstones and compaction lags count from them.
+//! Record arrival times, from which retention, tombstone lifetimes and compaction lags are
+//! measured.
 //!
-//! Offsets are assigned in the order of arrival and never change, so a few marks per partition
-//! suffice: *by then, everything below this offset had arrived*. A mark may be later than the
-//! arrival, never earlier: records are kept too long by at most the distance of two marks, about an
-//! eighth of `retention.ms`, and never too short. Record timestamps are not used: a device may
-//! upload records that are nine days old, or have no clock.
+//! Offsets are assigned in arrival order and never change, so a few marks per partition are enough.
+//! A mark means: *by this time, everything below this offset had arrived*. It may be later than the
+//! actual arrival but never earlier. Records are therefore never deleted early, and are kept too
+//! long by at most the interval between two marks, about an eighth of `retention.ms`. Record
+//! timestamps are not used, because a device may upload records that are nine days old, or have no
+//! clock.
 //!
-//! On a replica, records arrive when they are copied. It follows the leader's log start, and if it
-//! becomes the leader, nothing expires too early.
+//! On a follower, a record arrives when it is replicated. The follower tracks the leader's log
+//! start offset, and nothing expires early if it becomes the leader.
 //!
-//! On flash, marks are frames of a separate kind (`layout/arrivals`), which older releases skip.
-//! All marks are written with each checkpoint; the newest mark of partitions with new records is
-//! written with the next commit after [`ARRIVALS_EVERY_MS`]. If recovery finds none, as in a store
-//! of an earlier release, arrival times count from then.
+//! On flash, marks are a separate kind of frame (`layout/arrivals`), which older releases skip. All
+//! marks are written with each checkpoint. The newest mark of each partition with new records is
+//! written with the first commit after [`ARRIVALS_EVERY_MS`]. If recovery finds no marks, as in a
+//! store from an earlier release, all records count as having arrived at that time.
 
 use crate::log::store::layout::arrivals::Mark;
 use crate::types::Offset;

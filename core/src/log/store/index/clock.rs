@@ -1,16 +1,15 @@
-//! The clock of retention: how long the log has been open, over all restarts.
+//! The retention clock: the total time for which the log has been open, across restarts.
 //!
-//! Why not the wall clock: a Raspberry Pi has no battery clock, and a wall clock that is a year
-//! ahead, or is set while the gateway runs, would expire everything at once. The monotonic clock
-//! alone measures how long the log has been open, so this clock is never ahead of the time that has
-//! really passed. The price: time while the gateway was off does not count, and records are kept
-//! that much longer, unless the disk budget runs out.
+//! Why not the wall clock: a Raspberry Pi has no battery-backed clock, and a wall clock that is a
+//! year ahead, or is adjusted while the gateway runs, would expire everything immediately. This
+//! clock uses only the monotonic clock, so it never runs ahead of real time. The drawback is that
+//! downtime does not count: records are kept that much longer, unless the disk budget runs out.
 //!
-//! It is stored with the arrival times (see `arrivals`). Time since the last such frame is lost in
-//! a power cut, and does not count.
+//! The clock is stored with the arrival times (see `arrivals`). After a power cut, the time since
+//! the last such frame is lost and does not count.
 //!
-//! The wall clock is used only to log its jumps, and for Kafka's delete horizon of tombstones,
-//! which is stored as a date.
+//! The wall clock is used only to log its jumps, and for Kafka's tombstone delete horizon, which is
+//! stored as a date.
 
 use crate::log::store::layout::arrivals::StoredClock;
 use crate::types::{Time, WallTime};

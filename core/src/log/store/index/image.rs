@@ -1,43 +1,45 @@
-//! The checkpoint: the index in memory, written to flash, so that recovery does not have to read
-//! all slots.
+//! The checkpoint: a copy of the in-memory index on flash, so that recovery need not read every
+//! slot.
 //!
-//! It is a stream of bytes in frames of kind checkpoint: first its parts, then the root, which
-//! lists them and holds the rest of the stream. A checkpoint is valid once its root is durable.
+//! It is a byte stream stored in checkpoint frames: first the parts, then the root, which lists the
+//! parts and holds the rest of the stream. A checkpoint is valid once its root is durable.
 //!
 //! ```text
 //! root:    u8 version, 2
-//!          u64 as_of, the group_seq up to which it stands for everything
+//!          u64 as_of, the last group_seq that it covers
 //!          uvarint parts; for each:
 //!            uvarint slot, u64 seg_seq, uvarint where its frame begins, uvarint bytes of the frame
-//!          the last piece of the stream
+//!          the last chunk of the stream
 //! stream:  u32 boot_epoch, u64 next seg_seq
 //!          4 lanes: u64 last group_seq, u32 its checksum, u64 last seg_seq
 //!          uvarint slots in use; for each:
-//!            uvarint slot, u8 lane, u8 1 if sealed, varlong seg_seq less the one before,
-//!            varlong lowest group_seq less the one before, varlong highest group_seq less the
+//!            uvarint slot, u8 lane, u8 1 if sealed, varlong seg_seq minus the previous,
+//!            varlong lowest group_seq minus the previous, varlong highest group_seq minus the
 //!            lowest, uvarint bytes of batches, uvarint bytes of their frames,
-//!            varlong largest timestamp less the one before
+//!            varlong largest timestamp minus the previous
 //!          uvarint partitions; for each:
 //!            uvarint number, u8 lane, varlong log start, varlong log end,
 //!            varlong largest timestamp,
-//!            varlong end of what was compacted, varlong since when something is not, or -1
+//!            varlong end of the compacted range, varlong time since when it is dirty, or -1
 //!            uvarint epochs; for each: varlong epoch, varlong first offset
 //!            uvarint damaged ranges; for each: varlong from, varlong until
 //!            uvarint bytes of producers, the producers
 //!            uvarint runs; for each:
-//!              varlong 8 times slot less the one before, and what follows: 1 bytes, 2 offsets,
+//!              varlong 8 times slot minus the previous, and what follows: 1 bytes, 2 offsets,
 //!                4 timestamp,
-//!              varlong bytes less those before,
-//!              varlong base offset less the one before, less what that was before,
-//!              varlong its slot's largest timestamp less its own; each if it is not 0
+//!              varlong bytes minus the previous,
+//!              varlong base offset minus the previous, minus the previous such difference,
+//!              varlong its slot's largest timestamp minus its own; each if it is not 0
 //! ```
 //!
-//! A bad part makes the whole checkpoint bad: the one before, or footers, take its place.
+//! One corrupt part invalidates the whole checkpoint. Recovery then falls back to the previous
+//! checkpoint or to the footers.
 //!
-//! Why a separate version (2026-11): a checkpoint only makes recovery fast, so a release that does
-//! not know its version does without it, and the version of the superblock stays the same, for
-//! which releases refuse the medium. Any change of root or stream raises it. Before there was a
-//! version, a root began with `as_of`, whose first byte is zero: that is version 0.
+//! Why it has its own version: a checkpoint only speeds up recovery, so a release that does not
+//! recognize the version can ignore it. The superblock version, which makes releases reject the
+//! device, can then stay the same. Any change to the root or the stream increases the version.
+//! Before the version field existed, a root started with `as_of`, whose first byte is zero; that is
+//! version 0.
 
 use crate::batch::Producers;
 use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong};

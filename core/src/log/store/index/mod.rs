@@ -1,4 +1,4 @@
-//! Which slots hold the records of each partition, and which slots are free.
+//! The in-memory index: the slots that hold each partition's records, and the free slots.
 
 pub mod arrivals;
 pub mod clock;

@@ -1,18 +1,18 @@
-//! The state of one partition: its bounds, epochs, producers, and the slots with its records.
+//! The state of one partition: its bounds, epochs, producers, and the slots that hold its records.
 //!
-//! The index in memory has one [`Run`] of 16 bytes for each range of offsets in one slot; the
-//! extents inside a slot come from the slot's footer when they are needed. Runs are ordered by
-//! offset, and each ends where the next begins. Removed records (a hole) are part of a run, too, as
-//! there is a frame for them; only offsets that are lost to damage are in none. Each run has its
-//! largest timestamp, so retention and searches by timestamp find their slot without loading older
-//! footers.
+//! The in-memory index has one 16-byte [`Run`] for each range of offsets in a slot; the extents
+//! within a slot are loaded from its footer on demand. Runs are ordered by offset, and each ends
+//! where the next starts. Removed records (a hole) also belong to a run, because they have a frame;
+//! only offsets lost to damage belong to none. Each run stores its largest timestamp, so retention
+//! and timestamp searches find their slot without loading older footers.
 //!
-//! Sizes: how the bytes of a run are distributed is not in memory, so when a run is divided, the
-//! sizes of its parts are estimates. `retention.bytes` must never expire records too early: from
-//! any run to the end, never more bytes are counted than there are. When records are moved from the
-//! middle of a run, all remaining bytes count before them; when records are truncated, bytes that
-//! may be gone do not count. The sizes are exact again when the rest was moved, too. Only after key
-//! compaction, bytes are divided in proportion to offsets, which may be too much.
+//! Sizes: the index does not record how bytes are distributed within a run, so when a run is split,
+//! the sizes of its parts are estimates. `retention.bytes` must never expire records early, so the
+//! size from any run to the log end is never overestimated. When records are moved from the middle
+//! of a run, all remaining bytes are counted before them; after a truncation, bytes that may have
+//! been removed are not counted. Sizes become exact again once the rest has also been moved. The
+//! one exception is key compaction, which splits bytes in proportion to offsets and may
+//! overestimate.
 
 use crate::batch::{Header, Producers};
 use crate::log::policy::{Policy, RetentionClass};

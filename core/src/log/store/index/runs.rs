@@ -1,19 +1,19 @@
-//! The slots that hold the offsets of a partition, in memory: 16 bytes a run.
+//! The in-memory list of slots that hold a partition's offsets, at 16 bytes per run.
 //!
 //! ```text
 //! bits  field
 //!   20  slot
 //!   26  bytes
 //!   40  base offset
-//!   42  largest timestamp in milliseconds since 1970, and 1
+//!   42  largest timestamp in milliseconds since 1970, plus 1
 //! ```
 //!
-//! If one of them does not fit (a timestamp after 2109, an offset beyond 10^12), all runs of the
-//! partition take 24 bytes each.
+//! If a value does not fit (a timestamp after 2109, an offset above 10^12), all runs of the
+//! partition use 24 bytes each.
 //!
-//! All runs are in memory; `gather` limits their number. The reserved memory is at most half as
-//! much again, so that a log of few partitions that had many runs each at different times takes no
-//! more than one whose runs are spread evenly.
+//! All runs are held in memory; `gather` limits their number. Spare capacity is at most 50 %, so a
+//! log whose few partitions each had many runs at different times uses no more memory than one
+//! whose runs are spread evenly.
 
 use crate::log::store::layout::packed::{List, Pack};
 use crate::types::Offset;

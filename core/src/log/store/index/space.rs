@@ -1,4 +1,4 @@
-//! The slots: which are free, what the others hold, and how many are reserved.
+//! Tracks which slots are free, what the others hold, and how many are reserved.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::layout::BLOCK;

@@ -1,14 +1,14 @@
-//! The body of a frame that says when records arrived: see `log/arrivals`.
+//! The body of a frame that records arrival times: see `index/arrivals`.
 //!
 //! ```text
 //! varlong milliseconds for which the log had been open
-//! varlong what the wall clock showed in the beginning, and varlong last; -1: not known
-//! up to the end, for each partition: uvarint partition, uvarint marks less one,
+//! varlong wall clock time at the start, varlong latest wall clock time; -1: unknown
+//! up to the end, for each partition: uvarint partition, uvarint marks minus one,
 //!   varlong milliseconds from the newest mark to now, varlong its offset;
 //!   for each older one: varlong milliseconds and varlong offsets from it to the next
 //! ```
 //!
-//! Each frame can be read alone, and adds to earlier ones.
+//! Each frame can be decoded on its own, and adds to the earlier frames.
 
 use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong};
 use crate::types::{Offset, PartitionNumber, WallTime};

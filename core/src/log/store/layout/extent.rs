@@ -1,9 +1,9 @@
-//! An extent, and how a footer writes it: see there for the bytes.
+//! An extent and its encoding in a footer. See `footer` for the byte layout.
 //!
-//! Why by differences to two others (2026-11): sensors send batches of similar size again and
-//! again, and footers took one per cent of their slots. Values that equal those of the previous
-//! extent of the partition, or follow from the previous extent in the group, are not stored; if all
-//! do, an extent takes one byte instead of ten.
+//! Why it is delta-encoded against two other extents: sensors keep sending batches of similar size,
+//! and footers would otherwise take one per cent of their slots. Values that equal those of the
+//! partition's previous extent, or follow from the previous extent in the group, are omitted. In
+//! the best case an extent takes one byte instead of ten.
 
 use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong, uvarint_len, varlong_len};
 use crate::types::Offset;

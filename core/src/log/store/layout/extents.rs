@@ -1,16 +1,16 @@
-//! The extents of one partition in one slot, in memory: 16 bytes each.
+//! The in-memory extents of one partition in one slot, at 16 bytes each.
 //!
 //! ```text
 //! bits  field
-//!   32  base offset, less that of the first extent
-//!   32  largest timestamp, less that of the first extent
-//!   26  where in the slot it begins
+//!   32  base offset, relative to the first extent
+//!   32  largest timestamp, relative to the first extent
+//!   26  position in the slot
 //!   22  bytes
 //!   16  offsets
 //! ```
 //!
-//! If one of them does not fit (a batch of more than 65,535 records, timestamps that are a month
-//! apart, offsets that are far apart), all of that partition and slot take 32 bytes each.
+//! If a value does not fit (a batch of more than 65,535 records, timestamps a month apart, offsets
+//! that are far apart), all extents of that partition and slot use 32 bytes each.
 
 use super::extent::Extent;
 use super::packed::{List, Pack};

@@ -1,4 +1,4 @@
-//! The footer: the index of a sealed slot, by partition. It ends with the slot.
+//! The footer: the per-partition index of a sealed slot, stored at the end of the slot.
 //!
 //! ```text
 //! payload, then zeros up to the trailer:
@@ -7,15 +7,15 @@
 //!     uvarint partition, varlong log start when last seen, varlong end, uvarint batch bytes,
 //!     varlong largest timestamp,
 //!     uvarint leader epochs; for each: varlong epoch, varlong its first offset here,
-//!     uvarint extents; for each: uvarint 32 times the groups since that of the one before, and
+//!     uvarint extents; for each: uvarint 32 times the groups since the previous extent's, and
 //!       which of these follow because they are not 0:
-//!        1 varlong begin less the end of the extent before in its group, of whatever partition
-//!          that has come so far; of the first, less the begin of the group and 96
-//!        2 varlong base offset less the end offset of the one before
-//!        4 varlong offsets less those of the one before
-//!        8 varlong bytes less those of the one before
-//!       16 varlong largest timestamp less that of the extent before in its group; of the first,
-//!          less that of the one before
+//!        1 varlong start minus the end of the previous extent in its group, of any partition
+//!          listed so far; for the first, minus the start of the group and 96
+//!        2 varlong base offset minus the previous extent's end offset
+//!        4 varlong offsets minus those of the previous extent
+//!        8 varlong bytes minus those of the previous extent
+//!       16 varlong largest timestamp minus that of the group's previous extent; for the first,
+//!          minus that of the previous extent
 //! trailer, the last 52 bytes of the slot:
 //!   at  bytes  field
 //!    0      4  magic "WFTR"
@@ -29,18 +29,20 @@
 //!   32      8  highest group_seq in the slot
 //!   40      4  where the groups end
 //!   44      4  CRC-32C of the group with the highest group_seq
-//!   48      4  CRC-32C over store UUID, the trailer before and the payload
+//!   48      4  CRC-32C over store UUID, the preceding trailer bytes and the payload
 //! ```
 //!
-//! An extent is a sequence of frames of one partition that is contiguous on flash and in offsets,
-//! so that one read gets it. It ends at 64 KiB, so that a read in its middle does not have to walk
-//! far. Extents are listed in the order in which they were written. Replace frames may cover any
-//! offsets of the partition, including those of an older extent in the same slot: the last one is
-//! current. An extent of no bytes is a truncation, with the group_seq of its frame as timestamp:
-//! older records from its base offset on are not current. Other slots that were open then and hold
-//! records of the partition list it, too, but not as part of a group. Group 0 is what comes before
-//! the first group, and its first extent is counted from 0. Before the first extent of a partition,
-//! one of zeros in group 0 is assumed.
+//! An extent is a sequence of frames of one partition that is contiguous both on flash and in
+//! offsets, so a single read fetches it. It ends at 64 KiB, so that a read in the middle does not
+//! have to scan far. Extents are listed in write order. Replace frames may cover any offsets of the
+//! partition, including those of an older extent in the same slot; the last one wins.
+//!
+//! An extent of zero bytes is a truncation, and its timestamp field holds the group_seq of its
+//! frame. It invalidates older records from its base offset onwards. Other slots that were open at
+//! the time and hold records of the partition also list it, but not as part of a group.
+//!
+//! Group 0 is everything before the first group, and its first extent is counted from 0. A
+//! partition's first extent is encoded relative to an all-zero extent in group 0.
 
 pub use super::entry::FrameEntry;
 use super::extent::{Extent, Origin, Step};

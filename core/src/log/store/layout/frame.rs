@@ -3,14 +3,14 @@
 //! ```text
 //! at  bytes  field
 //!  0      1  kind
-//!  1      1  of a replace 1 if it is a copy of what is at its offsets, 0 if that is rewritten
-//!  2      2  of a batch the offsets since its leader epoch began, and 1; 0xffff: so many or more;
-//!            0: not known. Of any other kind 0
-//!  4      4  partition; of a checkpoint the part, 0xffffffff for its root
-//!  8      8  base offset; of a log start the new one; of a checkpoint the group it stands for
-//! 16      4  last offset delta; of a truncation 1 if nothing is left of the partition, 2 if
+//!  1      1  replace: 1 if it is a copy of the records at its offsets, 0 if it rewrites them
+//!  2      2  batch: offsets since its leader epoch began, plus 1; 0xffff: that many or more;
+//!            0: unknown. Other kinds: 0
+//!  4      4  partition; checkpoint: the part, 0xffffffff for its root
+//!  8      8  base offset; log start: the new start; checkpoint: the last group it covers
+//! 16      4  last offset delta; truncate: 1 if nothing is left of the partition, 2 if
 //!            it was deleted, else 0
-//! 20      4  leader epoch; of a hole that of what was there, -1 if it is not known
+//! 20      4  leader epoch; hole: that of the removed records, -1 if unknown
 //! 24      4  bytes of the body
 //! 28      4  CRC-32C over store UUID, seg_seq, bytes 0 to 28 and the body
 //! ```
@@ -26,12 +26,12 @@
 //! | 7 | arrivals | see `arrivals`; older releases skip it |
 //! | 8 | checkpoint | a part, or the root that names the parts |
 //!
-//! The batch's own checksum leaves out base offset, length and leader epoch, and knows nothing of
-//! the partition: hence the frame's.
+//! The batch's own checksum does not cover the base offset, length, leader epoch or partition, so
+//! the frame has its own.
 //!
-//! Why the begin of the epoch: if a truncate frame is lost to damage, together with the first
-//! batches behind it, recovery infers the truncation from it. Otherwise truncated records would
-//! reappear.
+//! Why the start of the epoch is stored: if a truncate frame is lost to damage, together with the
+//! first batches after it, recovery infers the truncation from this field. Otherwise truncated
+//! records would reappear.
 
 use super::{Fields, head};
 use crate::batch;

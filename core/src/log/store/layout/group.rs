@@ -12,12 +12,12 @@
 //! 24      8  seg_seq of the slot
 //! 32      8  group_seq: one sequence for all lanes, never reused
 //! 40      8  durable_seq: the highest group_seq known to be flushed when this group was built
-//! 48      8  prev_group_seq: the lane's group before, 0: none
+//! 48      8  prev_group_seq: the lane's previous group, 0: none
 //! 56      4  prev_group_crc: its checksum
 //! 60      4  slot of the last durable checkpoint's root, 0xffffffff: none
 //! 64      4  where in that slot the root's group begins
 //! 68      4  zero
-//! 72      8  epoch_base: the last group_seq that counts of those before this boot_epoch
+//! 72      8  epoch_base: the last valid group_seq before this boot_epoch
 //! 80      8  epoch_first: the first group_seq of this boot_epoch
 //! 88      4  zero
 //! 92      4  CRC-32C over store UUID, bytes 0 to 92 and the frames

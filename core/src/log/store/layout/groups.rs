@@ -1,12 +1,12 @@
 //! The groups of a slot, as its footer lists them: where each begins, and its `group_seq`.
 //!
 //! ```text
-//! uvarint groups; for each, in order: uvarint blocks from the begin of the one before, or of the
-//!   slot, varlong group_seq less the one before, or 0
+//! uvarint groups; for each, in order: uvarint blocks from the start of the previous one, or of the
+//!   slot, varlong group_seq minus the previous one, or 0
 //! ```
 //!
-//! An extent never spans groups, so recovery by footers alone knows from this list which of two
-//! extents was written later. Nothing else needs it, and cached indexes do without.
+//! An extent never spans groups, so recovery from footers can use this list to tell which of two
+//! extents was written later. Nothing else needs it, and cached indexes omit it.
 
 use super::BLOCK;
 use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong, uvarint_len, varlong_len};

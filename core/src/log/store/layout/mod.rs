@@ -1,14 +1,14 @@
 //! The byte layouts on flash, each with its table in the module that owns it.
 //!
 //! ```text
-//! medium:  unit 0: superblock | unit 1: its copy | slot 0 | slot 1 | …     each of slot_bytes
+//! device:  unit 0: superblock | unit 1: its copy | slot 0 | slot 1 | …     each of slot_bytes
 //! slot:    header, 4 KiB | group | group | … | free | footer, which ends where the slot does
 //! group:   header, 96 bytes | frame | frame | … | padding to 4 KiB
 //! frame:   header, 32 bytes | body
 //! ```
 //!
-//! Integers are big-endian. Every checksum is CRC-32C and begins with the store's UUID, so that
-//! nothing of another store, and no payload that looks like a group, verifies as ours.
+//! Integers are big-endian. Every checksum is CRC-32C and begins with the store's UUID, so neither
+//! data from another store nor a payload that looks like a group passes verification.
 
 pub mod arrivals;
 mod entry;

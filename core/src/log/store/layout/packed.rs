@@ -1,5 +1,5 @@
-//! Lists in memory whose entries take 16 bytes each; where one does not fit, all of them take their
-//! full size.
+//! Compact in-memory lists with 16-byte entries. If one entry does not fit, all entries switch to
+//! their full size.
 
 use alloc::collections::VecDeque;
 use core::ops::Range;

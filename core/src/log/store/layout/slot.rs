@@ -1,4 +1,4 @@
-//! The slot header identifies a segment: what a slot holds until it is used again. It is the first
+//! The slot header identifies a segment: the contents of a slot until it is reused. It is the first
 //! block of the slot, written together with the first group.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //!  8      4  slot
 //! 12      4  boot_epoch
 //! 16      8  seg_seq, never reused
-//! 24      8  seg_seq of the lane's slot before, 0: none
+//! 24      8  seg_seq of the lane's previous slot, 0: none
 //! 32     16  store UUID
 //! 48      4  CRC-32C over store UUID and bytes 0 to 48
 //! ```

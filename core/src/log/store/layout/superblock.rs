@@ -1,5 +1,5 @@
-//! The superblock: what a medium is. Written at format, once at its begin and once a unit further
-//! on.
+//! The superblock identifies and describes a log device. Formatting writes it at the start of the
+//! device, and a copy one unit later.
 //!
 //! ```text
 //! at  bytes  field
@@ -13,9 +13,9 @@
 //! 40      4  CRC-32C over store UUID and bytes 0 to 40
 //! ```
 //!
-//! The table fits one 512-byte sector, so a power cut leaves it whole or absent. The copy stands
-//! `slot_bytes` into the medium; when the first is unreadable, the copy is looked for at each power
-//! of two.
+//! It fits in one 512-byte sector, so a power cut leaves it either intact or absent. The copy is at
+//! offset `slot_bytes`. If the first superblock is unreadable, recovery looks for the copy at each
+//! power of two.
 
 use super::{BLOCK, Fields, Geometry, SLOT_BYTES_MAX, SLOT_BYTES_MIN, checksum, head};
 use alloc::vec;

@@ -1,5 +1,5 @@
-//! What is read from flash is what was written, or it is nothing: not what a flipped bit, a power
-//! cut, or a right checksum over something impossible would make of it.
+//! Tests that decoding returns either what was written or an error, despite bit flips, power cuts,
+//! or invalid data with a correct checksum.
 #![allow(clippy::unwrap_used)]
 
 use super::footer::{self, FrameEntry, SlotIndex, TRAILER_BYTES, Tail};

@@ -1,4 +1,4 @@
-//! How slots are walked, what waits for the disk, and what is kept in memory.
+//! The read path: slot scans, pending reads and caches.
 
 pub mod footers;
 pub mod questions;

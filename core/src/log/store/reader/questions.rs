@@ -1,4 +1,4 @@
-//! Questions that wait for the disk: fetches and searches by timestamp.
+//! Fetches and timestamp searches that are waiting for the disk.
 
 use crate::batch::Header as BatchHeader;
 use crate::limits::SEARCHES_READING_MAX;

@@ -1,4 +1,4 @@
-//! Walking a slot group by group, for what has no footer that can be trusted.
+//! Scans a slot group by group when it has no valid footer.
 
 use crate::batch::Header as BatchHeader;
 use crate::log::store::index::image::ROOT;

@@ -1,4 +1,4 @@
-//! Reading a slot: its footer first, then its groups, where the footer does not do.
+//! Reads a slot: first its footer, then its groups if the footer is not enough.
 
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::{Geometry, footer};

@@ -1,8 +1,9 @@
-//! The extents of one read, and which bytes between them are left out.
+//! The extents covered by one read, and the bytes between them that can be skipped.
 //!
-//! Groups interleave partitions: with a hundred, each has one kilobyte in each hundred. Reading
-//! everything between costs a hundred times the bytes, and reading one extent after the other as
-//! much time. So the driver is told which parts matter, and requests all of them at once.
+//! Groups interleave partitions: with 100 partitions, each has 1 KB in every 100 KB. Reading
+//! everything in between would transfer 100 times the data, and reading the extents one after
+//! another would take just as long. So the driver is told which ranges are needed, and requests
+//! them all together.
 
 use crate::log::store::layout::extent::Extent;
 use crate::types::Offset;

@@ -1,7 +1,7 @@
-//! The tail cache: the newest groups in memory, from which recent records are read.
+//! The tail cache: keeps the newest groups in memory to serve reads of recent records.
 //!
-//! It has its full size only while somebody reads: a gateway that stores readings until its link
-//! is back has no use for it.
+//! It has its full size only while consumers are reading. A gateway that just stores readings until
+//! its uplink returns does not need it.
 
 use crate::log::store::layout::group::SlotPosition;
 use alloc::collections::{BTreeMap, VecDeque};

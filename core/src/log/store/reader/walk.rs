@@ -1,4 +1,4 @@
-//! Walking the frames of extents: which batches of them answer a fetch.
+//! Scans the frames of extents for the batches that a fetch returns.
 
 use crate::batch;
 use crate::batch::{Codec, Header as BatchHeader};

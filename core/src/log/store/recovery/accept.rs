@@ -1,19 +1,21 @@
-//! Decides which of the groups that recovery finds are valid.
+//! Decides which of the groups found by recovery are valid.
 //!
-//! Its input are groups with a right checksum, in slots that may hold them. The rules, in this
+//! The input is groups with a correct checksum, in slots that may hold them. These rules apply, in
 //! order:
 //!
-//! 1. *Disowned.* Every group names the last valid group before its boot epoch (`epoch_base`).
-//!    Groups of earlier epochs above that are invalid.
-//! 2. *Acknowledged or not.* The highest `durable_seq` that any group names, or the last group that
-//!    a footer lists, D, was flushed, and so was everything below. Every group up to D is valid; a
-//!    missing one is damage to acknowledged data.
-//! 3. *Torn tail.* Above D, groups are valid up to the first gap in their sequence: groups behind a
-//!    gap belong to the same commit as the missing one, which was not acknowledged.
-//! 4. *Chain.* Each group names the previous group of its lane. Groups between the two are invalid.
+//! 1. *Disowned.* Every group records the last valid group before its boot epoch (`epoch_base`).
+//!    Later groups from earlier epochs are invalid.
+//! 2. *Acknowledged or not.* Let D be the highest `durable_seq` in any group, or the last group
+//!    that a footer lists. D and everything below it was flushed, so every group up to D is valid,
+//!    and a missing one means that acknowledged data is damaged.
+//! 3. *Torn tail.* Above D, groups are valid up to the first gap in their sequence. Groups after a
+//!    gap belong to the same commit as the missing group, and that commit was not acknowledged.
+//! 4. *Chain.* Each group records the previous group in its lane. Groups between the two are
+//!    invalid.
 //!
-//! Sealing, the third guard against stale tails, was applied before: a slot's footer says where the
-//! slot ends. Rules 1 and 4 and sealing each suffice alone; each makes up for damage to the others.
+//! Sealing, the third guard against stale tails, has already been applied: a slot's footer records
+//! where the slot ends. Rule 1, rule 4 and sealing are each sufficient on their own, so each covers
+//! for damage to the others.
 
 use crate::log::faults::{Fault, Faults};
 use crate::log::store::layout::group::{GroupHeader, SlotPosition};

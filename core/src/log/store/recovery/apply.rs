@@ -1,11 +1,11 @@
-//! The step of recovery that applies the valid groups.
+//! The recovery step that applies the valid groups.
 //!
-//! In the order of `group_seq`, over all lanes: a partition may change its lane, and a replace
-//! frame supersedes everything before it. The visit left an outline of each group, which is enough.
-//! Groups for which there was no memory are read again, each lane a piece at a time, and so are
-//! those that are copied (see `carry`).
+//! Groups are applied in `group_seq` order across all lanes, because a partition may change lanes
+//! and a replace frame supersedes everything before it. The outline of each group from the visit
+//! step is normally enough. Groups whose outlines did not fit in memory are read again, one chunk
+//! per lane at a time, as are groups that will be copied (see `carry`).
 //!
-//! Without a checkpoint, most slots are applied by their footers, in the same order: see
+//! Without a checkpoint, most slots are applied from their footers, in the same order: see
 //! `by_footers`.
 
 use crate::log::faults::Fault;

@@ -1,8 +1,8 @@
-//! Recovery without a checkpoint: slots that are known by their footers alone are applied together
+//! Recovery without a checkpoint: slots for which only the footer was read are applied together
 //! with the groups that were read, in the order of `group_seq`.
 //!
 //! A truncation is applied at its own `group_seq` if any footer lists it: the slot with its frame
-//! may be free already.
+//! may already be free.
 
 use crate::log::faults::{Fault, Faults};
 use crate::log::policy::RetentionClass;

@@ -3,8 +3,8 @@
 //! Why: a slot that was open at a power cut is never appended to again, so a gateway that loses
 //! power a thousand times would have a thousand slots with a few records in each. If the newest
 //! slot of a lane is at most a quarter full, its batches are copied to the next slot as replace
-//! frames, and it is free after the next checkpoint. Until the copy is durable, the original is
-//! current.
+//! frames, and it is free after the next checkpoint. Until the copy is durable, the original
+//! remains in use.
 
 use crate::log::store::layout::frame::FrameHeader;
 use crate::log::store::recovery::Recovery;

@@ -1,8 +1,8 @@
-//! Refuses a medium that was assembled wrongly or truncated, before anything is written to it:
-//! recovery would treat the missing slots as free.
+//! Rejects a log device that is truncated or incorrectly assembled, before anything is written to
+//! it. Recovery would otherwise treat the missing slots as free.
 //!
-//! Damage never stops recovery: neither a lost slot header, nor one that a misdirected write has
-//! put into another slot.
+//! Damage never stops recovery, even if a slot header is lost or a misdirected write has put it in
+//! another slot.
 
 use crate::log::api::OpenError;
 use crate::log::store::recovery::Recovery;

@@ -1,19 +1,20 @@
-//! Recovery: from a medium to a log, in these steps:
+//! Recovery rebuilds the log's state from the device, in these steps:
 //!
-//! - Superblock: read, or its copies when it is bad. Format: both written, flushed, done.
-//! - Headers: the header of every slot on the medium, and of its first group.
-//! - Newest: the newest slot of each lane is visited; its groups name the last checkpoint.
-//! - Checkpoint: root and parts of the newest intact one.
-//! - Visit: every slot that was not sealed at the checkpoint. A visit reads the footer, which says
-//!   where the slot ends, and then the groups. Without a checkpoint, a good footer is enough.
-//! - Judge: see `accept`. Then the valid groups are applied: see `apply`.
-//! - Seal: a flush; slots without a footer get one; a flush; done. Nothing is ever appended to
-//!   them.
+//! - Superblock: read it, or its copy if it is corrupt. When formatting, write both, flush and
+//!   finish.
+//! - Headers: read the header of every slot and of its first group.
+//! - Newest: visit the newest slot of each lane; its groups point to the last checkpoint.
+//! - Checkpoint: read the root and parts of the newest intact checkpoint.
+//! - Visit: visit every slot that was not sealed at the checkpoint. A visit reads the footer, which
+//!   records where the slot ends, and then the groups. Without a checkpoint, a valid footer is
+//!   enough.
+//! - Judge: select the valid groups (see `accept`) and apply them (see `apply`).
+//! - Seal: flush, write a footer to each slot that lacks one, and flush again. Nothing is ever
+//!   appended to those slots.
 //!
-//! Reads: superblocks, 4.2 KiB a slot on the medium, the checkpoint, and the slots that were
-//! written after it: see `checkpoint` for how much that is, whatever the size of the log. Each is
-//! read once, except for batches that are copied (see `carry`), and for groups whose outlines do
-//! not fit into memory.
+//! Recovery reads the superblocks, 4.2 KiB per slot, the checkpoint, and the slots written after
+//! it. The last is bounded regardless of the log's size: see `checkpoint`. Everything is read once,
+//! except for batches that are copied (see `carry`) and groups whose outlines do not fit in memory.
 
 pub mod accept;
 mod apply;

@@ -1,5 +1,5 @@
-//! The records of a partition as recovery without a checkpoint assembles them from footers: pieces
-//! in any order, where later ones supersede earlier ones, and gaps that are lost.
+//! Assembles a partition from footers during recovery without a checkpoint. Offset ranges arrive in
+//! any order, later ones supersede earlier ones, and any gaps are lost records.
 
 use crate::log::store::index::partition::Partition;
 use crate::log::store::index::runs::Run;

@@ -1,8 +1,8 @@
 //! Applies valid groups to partitions, in the order of the log.
 //!
-//! Without a checkpoint, free slots are missing, and cleaned records come later than they were
-//! appended. Then the ranges of offsets in each slot are collected as [`Piece`]s, and gaps between
-//! them are found in the end.
+//! Without a checkpoint, free slots are missing, and cleaned records appear out of append order. In
+//! that case the offset ranges in each slot are collected as [`Piece`]s, and gaps between them are
+//! detected at the end.
 
 use crate::log::faults::{Fault, Faults};
 use crate::log::policy::RetentionClass;

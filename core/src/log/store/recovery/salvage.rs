@@ -1,10 +1,10 @@
-//! Where frames with a right checksum are salvaged from damaged groups.
+//! Selects the regions of damaged groups from which frames with a correct checksum are salvaged.
 //!
-//! Only regions that held acknowledged groups are searched: before a valid group of the same slot,
-//! before the end that the footer states, or at a header of the right epoch whose group was
-//! acknowledged. Torn writes and groups that a later recovery invalidated are never there, nor is
-//! anything behind a group whose header says that it was invalidated. The checksum of a frame
-//! includes the slot's `seg_seq`, so frames of earlier segments are not found.
+//! Only regions that held acknowledged groups are searched: before a valid group in the same slot,
+//! before the end recorded in the footer, or at a header from the right epoch whose group was
+//! acknowledged. This excludes torn writes, groups that a later recovery invalidated, and anything
+//! after a group whose header shows that it was invalidated. A frame's checksum includes the slot's
+//! `seg_seq`, so frames from earlier segments do not match.
 
 use crate::log::store::index::partition::without;
 use crate::log::store::layout::BLOCK;

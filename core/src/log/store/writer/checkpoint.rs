@@ -1,23 +1,23 @@
-//! When a checkpoint is taken, and how it gets onto flash.
+//! Decides when to take a checkpoint, and writes it to flash.
 //!
-//! It is taken when a commit is closed that leaves nothing pending: memory then reflects exactly
-//! everything up to the last group of that commit. The sequences of producers require this: if a
-//! checkpoint held a sequence whose record did not get onto flash, the client's retry would be
-//! taken for a duplicate. If the commit fails, the checkpoint is dropped and taken again.
+//! A checkpoint is taken when a commit closes with nothing left pending, because memory then
+//! reflects exactly the log up to that commit's last group. Producer sequences require this: if a
+//! checkpoint contained the sequence of a record that never reached flash, the client's retry would
+//! be mistaken for a duplicate. If the commit fails, the checkpoint is dropped and taken again.
 //!
-//! State: event, next state
-//! - Idle: a commit closes and a checkpoint is due: Parts, their frames pending (Root if there are
-//!   none)
-//! - Parts: all parts durable: Root, its frame pending
-//! - Root: durable: Idle; this is the checkpoint that the next group headers point to
-//! - any: a commit fails: Idle, and due again
+//! | state | event | next state |
+//! |---|---|---|
+//! | Idle | a commit closes and a checkpoint is due | Parts, or Root if there are no parts |
+//! | Parts | all parts are durable | Root |
+//! | Root | the root is durable | Idle; later group headers point to this checkpoint |
+//! | any | a commit fails | Idle, and a checkpoint is due again |
 //!
-//! Recovery should read at most `checkpoint_bytes` beside slot headers and the checkpoint: what was
-//! written since, and the rest of the open slots. So a checkpoint is due after `checkpoint_bytes`
-//! less one slot for each open lane, or half of `checkpoint_bytes` if that is more; and one slot
-//! earlier if a slot has just been sealed, because slots that are open at a checkpoint are read
-//! from their begin. But at least sixteen times its own size is written between two checkpoints, so
-//! that a large index does not wear the card.
+//! Apart from slot headers and the checkpoint itself, recovery should read at most
+//! `checkpoint_bytes`: the data written since, and the rest of the open slots. So a checkpoint is
+//! due after `checkpoint_bytes` minus one slot per open lane, or half of `checkpoint_bytes` if that
+//! is more. It is due one slot earlier if a slot has just been sealed, because slots that are open
+//! at a checkpoint are read from their start. However, at least 16 times the checkpoint's size is
+//! written between two checkpoints, so that a large index does not wear out the card.
 
 use crate::log::store::index::image;
 use crate::log::store::index::image::PartPlace;

@@ -1,4 +1,4 @@
-//! The commit in flight, and what is truncated meanwhile.
+//! The commit in flight, and the truncations that happen before it completes.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::index::image::LaneTail;

@@ -1,6 +1,7 @@
-//! The lanes: the slot that each writes to, and the frames that wait for their group.
+//! Lanes: each has an open slot and a queue of frames waiting for the next group.
 //!
-//! Partitions whose data dies together share a lane, so that slots become free whole.
+//! Partitions whose data expires at about the same time share a lane, so that whole slots become
+//! free together.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::index::image::LaneTail;

@@ -1,4 +1,4 @@
-//! Frames on their way to flash.
+//! The write path: frames that are not yet durable.
 
 pub mod checkpoint;
 pub mod commit;

@@ -1,4 +1,4 @@
-//! Frames that wait to be moved or replaced.
+//! Frames waiting to be moved or replaced.
 
 use crate::log::api::Ticket;
 use crate::log::policy::RetentionClass;

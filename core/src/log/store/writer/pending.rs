@@ -1,4 +1,4 @@
-//! A frame on its way to a group of the log.
+//! A pending frame, waiting to be written in a commit group.
 
 use crate::batch::Header as BatchHeader;
 use crate::log::api::Append;

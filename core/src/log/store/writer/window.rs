@@ -1,24 +1,24 @@
-//! When a commit is closed: at once, after a short wait for more records, or when the flush cap
-//! allows.
+//! Decides when to close a commit: immediately, after a short wait for more records, or when the
+//! flush cap allows.
 //!
-//! While a commit is in flight, the next one fills; that alone gives a busy log large groups. The
-//! question is whether the next commit should then wait for more records. It is answered by trying,
-//! and counting the records that arrive.
+//! While one commit is in flight the next one fills, which already gives a busy log large groups.
+//! Whether the next commit should then wait for more records is decided adaptively, by waiting and
+//! counting the records that arrive.
 //!
-//! - *A burst.* Clients with a fixed number of requests in flight send the next ones when they get
-//!   their answers. A commit that closes before these arrive splits the clients into two halves
-//!   that wait for each other's flush. So each commit is followed by a window, a share of the flush
-//!   time: the share doubles when a burst came (at least half as many records as the commit before
-//!   had) and halves when none did. The window ends early when as many records have arrived as the
-//!   commit before had, and is never longer than an eighth of a flush, or than the flush window if
-//!   that is more: clients that do not wait for answers would only be delayed.
-//! - *A trickle.* Devices that publish now and then share a flush if the commit waits for the flush
-//!   window: half the processor time and half the wear. This is tried while commits have few
-//!   records. A client that waits for each answer before it sends again gains nothing by it: after
-//!   [`MISSES_MAX`] windows in a row without another record there is none for 32 commits, then for
+//! - *Bursts.* Clients with a fixed number of requests in flight send more when they get responses.
+//!   A commit that closes before those requests arrive splits the clients into two halves that wait
+//!   for each other's flush. So each commit is followed by a window that is a fraction of the flush
+//!   time. The fraction doubles after a burst (at least half as many records as in the previous
+//!   commit) and halves otherwise. The window ends early once as many records have arrived as in
+//!   the previous commit. It never exceeds an eighth of a flush, or the flush window if that is
+//!   longer, because clients that do not wait for responses would only be delayed.
+//! - *Trickles.* Devices that publish occasionally share a flush if the commit waits for the flush
+//!   window, which halves CPU time and wear. This is tried while commits have few records. A client
+//!   that waits for each response before sending again gains nothing, so after [`MISSES_MAX`]
+//!   consecutive windows without another record, the window is disabled for 32 commits, then for
 //!   twice as many, up to 1,024.
 //!
-//! After a pause there is no window: a lone publish is never delayed.
+//! There is no window after an idle period, so an isolated publish is never delayed.
 
 use crate::log::api::FlushCap;
 use crate::types::{Nanos, Time};

@@ -1,26 +1,26 @@
-//! One compaction of one partition, as a state machine.
+//! The state machine for one compaction of one partition.
 //!
 //! | pass | reads | does |
 //! |---|---|---|
 //! | fill | from the first dirty offset | remembers the newest offset of each key |
 //! | rewrite | from the log start up to where the map ends | rewrites batches that lose records |
 //!
-//! Unchanged batches are not moved. But once a batch of a slot is rewritten, the rest of the
-//! partition in that slot is copied along, so that the slot becomes free and the partition stays
+//! Unchanged batches are not moved. But once a batch in a slot is rewritten, the partition's other
+//! batches in that slot are also copied, so that the slot becomes free and the partition stays
 //! contiguous.
 //!
-//! What is kept: the newest record of each key; tombstones until `delete.retention.ms` after they
-//! were first seen here; [pinned](verdict::is_pinned) batches, without records if need be; all
+//! Compaction keeps the newest record for each key; tombstones until `delete.retention.ms` after
+//! this gateway first saw them; [pinned](verdict::is_pinned) batches, emptied if necessary; and all
 //! records beyond the map.
 //!
-//! A batch that cannot be read, or has more records than the map takes, is kept in whole, and so
-//! are all tombstones behind it, as it may hold records that they delete. An interrupted job leaves
-//! a correct partition, because records are replaced in the order of offsets: a tombstone only
+//! A batch that cannot be read, or has more records than fit in the map, is kept intact. So are all
+//! tombstones after it, because it may contain records that they delete. An interrupted job leaves
+//! a correct partition, because records are replaced in offset order: a tombstone is replaced only
 //! after the records that it deletes.
 //!
-//! Transactions: records from the last stable offset on are not touched. Aborted records are
-//! removed, and supersede nothing. A marker is kept while there are records of its transaction, as
-//! readers need it; then it is removed like a tombstone.
+//! Transactions: records at or above the last stable offset are not touched. Aborted records are
+//! removed and supersede nothing. A marker is kept while records of its transaction remain, because
+//! readers need it; after that it is removed like a tombstone.
 
 mod verdict;
 

@@ -1,7 +1,7 @@
 //! The newest offset of each key, in a table of fixed size.
 //!
-//! Open addressing with linear steps over 128-bit hashes; the keys themselves are not kept. A
-//! collision would cost the older key its record: with 2^40 keys, the probability of any collision
+//! Open addressing with linear probing over 128-bit hashes; the keys themselves are not kept. A
+//! collision would delete the older key's record: with 2^40 keys, the probability of any collision
 //! is 2^-49. The hash is SipHash-2-4 with 128 bits of output, keyed with the store's UUID, so that
 //! clients cannot construct collisions. An entry takes 20 bytes; keys that do not fit wait for
 //! another pass.

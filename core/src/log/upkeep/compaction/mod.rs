@@ -1,18 +1,19 @@
-//! Key compaction: which partition's turn it is, and the steps of a job.
+//! Key compaction: selects the next partition and drives its job.
 //!
-//! One partition at a time, the dirtiest first: if `min.cleanable.dirty.ratio` of its bytes were
-//! never compacted (and at least [`DIRTY_BYTES_MIN`]), or if its oldest such record has waited for
-//! `max.compaction.lag.ms`. A turn handles 256 KiB or one batch, and after 256 KiB of frames the
-//! job waits until they are durable. So commits of others are hardly longer, and a power cut leaves
-//! a partition that is compacted up to some offset.
+//! Partitions are compacted one at a time, dirtiest first. A partition is due if
+//! `min.cleanable.dirty.ratio` of its bytes (and at least [`DIRTY_BYTES_MIN`]) have never been
+//! compacted, or if its oldest uncompacted record has waited for `max.compaction.lag.ms`. Each step
+//! handles 256 KiB or one batch, and after 256 KiB of frames the job waits until they are durable.
+//! Other commits are therefore barely delayed, and a power cut leaves the partition compacted up to
+//! some offset.
 //!
-//! When slots are short, a lower ratio is enough: see [`Urgency`]. `min.compaction.lag.ms` always
-//! holds.
+//! When free slots are low, a lower ratio is enough: see [`Urgency`]. `min.compaction.lag.ms`
+//! always applies.
 //!
-//! Lags and the age of tombstones count from the arrival of a record, by the retention clock.
-//! Tombstones are kept until the wall clock was seen once, because their delete horizon is a date.
-//! How far a partition is compacted is stored in checkpoints only; what a power cut loses of that
-//! is read again, but not written again.
+//! Lags and tombstone ages are measured from a record's arrival, by the retention clock. Tombstones
+//! are kept until the wall clock has been seen once, because their delete horizon is a date.
+//! Compaction progress is stored only in checkpoints; progress lost in a power cut is read again
+//! but not rewritten.
 
 mod job;
 mod map;

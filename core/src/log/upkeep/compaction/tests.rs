@@ -1,4 +1,4 @@
-//! A compaction against a model: a map of the newest record of each key.
+//! Compares compaction with a model: a map from each key to its newest record.
 
 mod transactions;
 

@@ -1,5 +1,5 @@
-//! Compaction beside transactions: readers of committed records see of each key the newest one,
-//! here and on a replica that has copied what is left.
+//! Tests of compaction with transactions: `read_committed` readers see the newest committed record
+//! for each key, both locally and on a replica that copied the compacted log.
 
 use super::*;
 use crate::batch::{Marker, Producers, marker_batch};
