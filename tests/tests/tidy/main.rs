@@ -1,6 +1,10 @@
-//! The rules of the tree that neither the compiler nor clippy knows: sizes, layers, absences.
+//! Rules for the source tree that neither the compiler nor clippy checks: sizes, layers and
+//! forbidden constructs.
 
 #![allow(clippy::unwrap_used)]
+
+mod components;
+mod crates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,6 +35,21 @@ fn sources() -> Vec<(PathBuf, String)> {
     }
     assert!(found.len() > 20, "the walk found {} source files only", found.len());
     found
+}
+
+/// The files below a directory, by their paths in it, without comments and tests.
+fn product_code(directory: &str) -> Vec<(PathBuf, String)> {
+    let is_test = |part: &std::ffi::OsStr| {
+        let name = part.to_string_lossy();
+        name.trim_end_matches(".rs").ends_with("tests") || name == "noise.rs"
+    };
+    let product = sources().into_iter().filter_map(|(path, text)| {
+        let path = path.strip_prefix(directory).ok().filter(|it| !it.iter().any(is_test))?;
+        let lines = text.split("\nmod tests {").next()?.lines();
+        let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+        Some((path.to_path_buf(), code.join("\n")))
+    });
+    product.collect()
 }
 
 fn collect(folder: &Path, found: &mut Vec<(PathBuf, String)>) {
@@ -132,7 +151,7 @@ fn imports_of_the_core_point_down_only() {
         if room == "lib" {
             continue;
         }
-        let own = layer_of(&room).unwrap_or_else(|| panic!("{room} has no layer in tidy.rs"));
+        let own = layer_of(&room).unwrap_or_else(|| panic!("{room} has no layer in LAYERS"));
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
             for part in code.split("crate::").skip(1) {
@@ -174,8 +193,8 @@ const MQTT: Layered = Layered {
     folder: "bridge/src/mqtt",
     path: "crate::mqtt::",
     layers: &[
-        &["clock", "guard", "headers", "packet", "status"],
-        &["websocket"],
+        &["clock", "guard", "packet", "status"],
+        &["rules", "websocket"],
         &["connection"],
         &["delivery"],
         &["notices", "session"],
