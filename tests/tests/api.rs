@@ -100,11 +100,11 @@ fn every_route_rejects_clients_without_its_role() {
         let code = |headers: &str| send(&gateway, &line, headers, "").code;
         let anonymous = code("X-Forwarded-For: 192.0.2.7\r\n");
         assert_eq!(anonymous, if role == "Public" { 200 } else { 401 }, "{line}");
-        let (allowed, denied): (_, &[&str]) = match role {
-            "Public" | "Local" | "Login" | "User" => ("device", &[]),
-            "Reader" => ("reader", &["device", "watcher"]),
-            "Status" => ("watcher", &["device", "reader"]),
-            "Administrator" => ("chief", &["device", "reader", "watcher"]),
+        let (allowed, denied) = match role {
+            "Public" | "Local" | "Login" | "User" => ("device", vec![]),
+            "Reader" => ("reader", vec!["device", "watcher"]),
+            "Status" => ("watcher", vec!["device", "reader"]),
+            "Administrator" => ("chief", vec!["device", "reader", "watcher"]),
             other => panic!("no client is defined for the role {other}"),
         };
         denied.iter().for_each(|user| assert_eq!(code(&basic(user)), 403, "{line} as {user}"));

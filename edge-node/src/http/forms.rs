@@ -55,7 +55,9 @@ pub async fn settings(call: Call) -> Reply {
 async fn submit(call: Call, default_kind: &str) -> Reply {
     let form = &call.parameters;
     let kind = form.get("of").unwrap_or(default_kind);
-    let (name, verb) = (form.get("name").unwrap_or_default(), form.get("do").unwrap_or_default());
+    let name = form.get("name").unwrap_or_default();
+    let verb =
+        form.get("do").ok_or_else(|| error(404, "the form has no action: `do` is missing"))?;
     let segments = [kind, name, verb].into_iter().filter(|segment| !segment.is_empty());
     let path = format!("{API_PREFIX}{}", segments.map(escaped).collect::<Vec<_>>().join("/"));
     let reply = match verb == "delete" && form.get("confirm") != Some(name) {
