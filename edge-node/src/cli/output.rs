@@ -1,8 +1,8 @@
 //! Prints the output of commands: tables, wrapped text, progress and JSON.
 
 use super::Failure;
-use crate::text::units::format_bytes;
 pub use crate::text::counted;
+use crate::text::units::format_bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};

@@ -8,10 +8,8 @@ pub enum Cluster {
     /// Show gateways, the metadata quorum and the state of partitions
     Status(KafkaTarget),
     /// Move all leadership off a gateway before maintenance, and wait for it to finish
-    #[command(
-        after_help = "The gateway remains a follower but is not elected leader. Draining
-ends with --cancel, or when the gateway restarts."
-    )]
+    #[command(after_help = "The gateway remains a follower but is not elected leader. Draining
+ends with --cancel, or when the gateway restarts.")]
     Drain {
         /// The gateway's node id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
