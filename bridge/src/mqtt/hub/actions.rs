@@ -37,7 +37,7 @@ pub(crate) enum Action {
     /// Serve a shared subscription for as long as it has members here.
     JoinGroup(Rc<str>),
     /// Read what a session needs to move here.
-    MoveSession(Rc<str>, ToRead),
+    MoveSession(Rc<str>, Box<ToRead>),
     /// Read the other gateways' sessions to their ends.
     CheckSessions,
 }
@@ -65,7 +65,7 @@ impl Hub {
             .or_else(|| self.poll_rounds())
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
-            .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it)))
+            .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))
             .or_else(|| self.remote.checks().begin(self.clock.now).then_some(Action::CheckSessions))
     }
 

@@ -69,7 +69,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
         }
         Action::JoinGroup(name) => shared::serve(&context, &name).await,
         Action::CheckSessions => takeover::check(&context).await,
-        Action::MoveSession(id, to_read) => takeover::read(&context, &id, to_read).await,
+        Action::MoveSession(id, to_read) => takeover::read(&context, &id, *to_read).await,
     }
 }
 
