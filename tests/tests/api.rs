@@ -260,3 +260,10 @@ fn a_client_that_stalls_before_login_is_disconnected() {
     });
     assert_eq!(responses, ["", "", "HTTP/1.1 408"]);
 }
+
+#[test]
+fn a_query_string_may_hold_quotes_as_curl_sends_them() {
+    let gateway = with_topic("api-quotes");
+    post(&gateway, &format!(r#"{PRODUCE}?value={{"level":"<3"}}"#), "", "");
+    assert_eq!(values(&gateway), [r#"{"level":"<3"}"#]);
+}

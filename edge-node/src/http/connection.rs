@@ -10,6 +10,7 @@
 //! client that does not read therefore holds one response at most, and a failed write never cancels
 //! an operation halfway.
 
+use super::first_line::FirstLine;
 use super::login::Visitor;
 use super::proxy::Ends;
 use super::response::{Chunks, Response};
@@ -75,7 +76,8 @@ pub async fn serve(
         has_unread_input: Cell::new(false),
     });
     let service = service_fn(|request| handle(connection.clone(), request));
-    let served = protocol().serve_connection(FuturesIo::new(Socket(connection.clone())), service);
+    let socket = Socket(connection.clone(), FirstLine::default());
+    let served = protocol().serve_connection(FuturesIo::new(socket), service);
     let served = async {
         if let Err(error) = served.await {
             debug!("http: {client}: {error}");
@@ -187,14 +189,17 @@ impl Connection {
 }
 
 /// Hyper's view of the connection.
-struct Socket(Rc<Connection>);
+struct Socket(Rc<Connection>, FirstLine);
 
 impl AsyncRead for Socket {
     fn poll_read(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &mut [u8],
     ) -> Poll<io::Result<usize>> {
+        if let len @ 1.. = self.1.take(bytes) {
+            return Poll::Ready(Ok(len));
+        }
         let len = match *self.0.permit.borrow() {
             Some(_) => bytes.len().min(READ_BYTES_BEFORE_LOGIN),
             None => bytes.len(),
@@ -206,7 +211,7 @@ impl AsyncRead for Socket {
         {
             info!("http: {}: closed: {}", self.0.ends.client, tls::explain(error));
         }
-        Poll::Ready(read)
+        Poll::Ready(read.map(|len| self.1.encode(bytes, len)))
     }
 }
 

@@ -20,6 +20,7 @@ mod connection;
 mod console;
 mod dispatch;
 mod events;
+mod first_line;
 mod forms;
 mod login;
 mod look;

@@ -1,0 +1,62 @@
+//! Percent-encodes `"`, `<` and `>` in the first request line of a connection.
+//!
+//! Hyper rejects these characters in a URL, but curl sends them as typed, as in
+//! `produce?value={"on":true}`. Later requests are left alone, because only hyper knows where they
+//! start, and clients that reuse connections encode their URLs.
+
+use std::collections::VecDeque;
+use std::io::Read;
+
+#[derive(Default)]
+pub struct FirstLine {
+    has_ended: bool,
+    /// Input that no longer fitted into the caller's buffer once it was encoded.
+    overflow: VecDeque<u8>,
+}
+
+impl FirstLine {
+    /// Moves input that is left from the last call into `buffer`, and returns its length.
+    pub fn take(&mut self, buffer: &mut [u8]) -> usize {
+        self.overflow.read(buffer).unwrap_or(0)
+    }
+
+    /// Encodes the `len` bytes that were just read into `buffer`, and returns their new length.
+    pub fn encode(&mut self, buffer: &mut [u8], len: usize) -> usize {
+        if self.has_ended {
+            return len;
+        }
+        for byte in &buffer[..len] {
+            self.has_ended |= *byte == b'\n';
+            match byte {
+                b'"' | b'<' | b'>' if !self.has_ended => {
+                    self.overflow.extend(format!("%{byte:02X}").bytes());
+                }
+                _ => self.overflow.push_back(*byte),
+            }
+        }
+        self.take(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_line_changes_however_it_is_split() {
+        let input = b"POST /p?value={\"a\":\"<>\"} HTTP/1.1\r\nA: \"b\"\r\n\r\n<body>";
+        let expected = "POST /p?value={%22a%22:%22%3C%3E%22} HTTP/1.1\r\nA: \"b\"\r\n\r\n<body>";
+        for size in 1..=input.len() {
+            let (mut line, mut output) = (FirstLine::default(), Vec::new());
+            for chunk in input.chunks(size) {
+                let mut buffer = chunk.to_vec();
+                let mut len = line.encode(&mut buffer, chunk.len());
+                while len > 0 {
+                    output.extend_from_slice(&buffer[..len]);
+                    len = line.take(&mut buffer);
+                }
+            }
+            assert_eq!(String::from_utf8_lossy(&output), expected, "reads of {size} bytes");
+        }
+    }
+}
