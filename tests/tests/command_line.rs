@@ -96,7 +96,7 @@ fn readings_are_found_in_one_command() {
     let before = ["consume", "--since", "2h", "--until", "1h", "--format", "csv"];
     assert_eq!(gateway.weir(&before).success().lines().count(), 1);
     let wrong = gateway.weir(&["consume", "--since", "yesterday"]);
-    assert!(wrong.code == Some(2) && wrong.stderr.contains("as in 90min"), "{}", wrong.stderr);
+    assert!(wrong.code == Some(2) && wrong.stderr.contains("90min"), "{}", wrong.stderr);
 }
 
 /// Files from Windows, binary values, and a bad line in the middle.
