@@ -41,7 +41,8 @@ async fn connector_config(context: &Context<'_>, name: &str) -> Parts {
             h2 { (name) }
             dl {
                 @for (key, value) in &config {
-                    dt { (key) } dd { (value) }
+                    dt { (key) }
+                    dd { (value.as_str().map_or_else(|| value.to_string(), String::from)) }
                 }
             }
             form method="post" action=(format!("connectors?name={}&do=alter", escaped(name))) {
