@@ -72,7 +72,7 @@ fn mqtt_rule(mut section: Section) -> bridge::Rule {
     if let Some(partitions) = section.integer("partitions", 1..=1_000) {
         rule.partitions = partitions as u32;
     }
-    section.check(rule.check());
+    section.check(rule.check().map_err(|why| format!("{why} (filter \"{}\")", rule.filter)));
     section.finish();
     rule
 }
@@ -91,7 +91,8 @@ fn mqtt_downlink(mut section: Section) -> bridge::Downlink {
         downlink.qos = qos as u8;
     }
     downlink.retain = section.boolean("retain").unwrap_or(false);
-    section.check(downlink.check());
+    let topic = &downlink.topic;
+    section.check(downlink.check().map_err(|why| format!("{why} (topic \"{topic}\")")));
     section.finish();
     downlink
 }
