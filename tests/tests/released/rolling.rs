@@ -1,9 +1,11 @@
 //! Upgrades a running site from the previous release, one gateway at a time.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::process::Command;
-use weir_tests::tools::{command, run};
-use weir_tests::{Site, cache, release_binary, skipped};
+use weir_tests::site::WHOLE;
+use weir_tests::tools::{Background, command, run};
+use weir_tests::{Site, cache, release_binary, skipped, wait_within};
 
 const GATEWAYS: [usize; 3] = [1, 2, 3];
 
@@ -46,9 +48,13 @@ fn sessions_keep_their_waiting_messages_across_a_rolling_upgrade() {
     }
     for gateway in GATEWAYS {
         let mut subscriber = client(&mut site, gateway % 3 + 1, &subscribe(gateway));
-        subscriber.args(["-W", "60", "-C", &published.len().to_string()]);
-        let received = run(&mut subscriber).success();
-        let received: BTreeSet<String> = received.lines().map(String::from).collect();
-        assert_eq!(received, published, "the session from gateway {gateway}");
+        let output = site.gateway(gateway).folder().join("received");
+        let _subscriber = Background::new(subscriber.stdout(File::create(&output).unwrap()));
+        // QoS 1 allows duplicates, and messages from the time of the upgrade may come twice.
+        let received = || -> BTreeSet<String> {
+            fs::read_to_string(&output).unwrap().lines().map(String::from).collect()
+        };
+        let is_complete = wait_within(WHOLE, || (published == received()).then_some(()));
+        assert!(is_complete.is_some(), "the session from gateway {gateway} got {:?}", received());
     }
 }
