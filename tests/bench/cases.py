@@ -75,7 +75,7 @@ def deliveries(*options):
 def start(broker):
     row = {"to accepting, ms": broker.ready_s * 1000}
     if isinstance(broker, Weir):
-        binary = pathlib.Path(os.environ.get("WEIR_BIN", TARGET / "dist/weir"))
+        binary = pathlib.Path(os.environ.get("WEIR_BIN", TARGET / "release/weir"))
         row["binary MB"] = binary.stat().st_size / 1e6
     return row
 
