@@ -191,4 +191,4 @@ ALL |= three.ALL
 ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
              "link", "schemas", "queries", "station"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.
-NO_TOOLS = {"export", "fleet", "history", "mirror", "schemas", "queries", "station"}
+NO_TOOLS = {"export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}

@@ -3,7 +3,6 @@ import functools
 import os
 import pathlib
 import re
-import shutil
 import struct
 import subprocess
 
@@ -13,6 +12,8 @@ from produce import string
 from tools import output
 
 ARM = "aarch64-unknown-linux-gnu"
+# The dynamically linked emulator: the static one cannot load plugins.
+QEMU = str(CACHE / "qemu-user/usr/bin/qemu-aarch64")
 # The request, and how many records it has.
 CASES = {
     "Produce, a reading of 100 B": ("reading", 1),
@@ -25,9 +26,9 @@ CASES = {
 @functools.cache
 def plugin() -> pathlib.Path:
     """Builds the QEMU plugin that counts."""
-    if not shutil.which("qemu-aarch64"):
-        raise RuntimeError("qemu-aarch64 is missing: apt-get install qemu-user")
-    release = int(re.search(r"version (\d+)", output(["qemu-aarch64", "--version"]))[1])
+    if not os.path.exists(QEMU):
+        output([ROOT / "tests/setup/arm", "armv6"])
+    release = int(re.search(r"version (\d+)", output([QEMU, "--version"]))[1])
     counter = CACHE / "count.so"
     output(["cc", "-O2", "-shared", "-fPIC", f"-DVERSION={2 if release >= 9 else 1}", "-o", counter,
             ROOT / "tests/bench/count.c"])
@@ -45,7 +46,7 @@ def prepare():
 
 def count(counter, program, case, times):
     environment = dict(os.environ, QEMU_LD_PREFIX="/usr/aarch64-linux-gnu")
-    run = subprocess.run(["qemu-aarch64", "-plugin", counter, "-d", "plugin", program, case, str(times)],
+    run = subprocess.run([QEMU, "-plugin", counter, "-d", "plugin", program, case, str(times)],
                          env=environment, capture_output=True, text=True, check=True)
     return int(re.search(r"instructions: (\d+)", run.stderr)[1])
 
@@ -66,7 +67,7 @@ def packaged() -> list[str]:
         subprocess.run([ROOT / "cross/build", ARM, "--profile", "dist"], capture_output=True, check=True)
         binary = TARGET / ARM / "dist/weir"
     # The plugin has one counter, so the threads must not run at the same time.
-    return ["taskset", "-c", "0", "qemu-aarch64", "-L", "/usr/aarch64-linux-gnu", "-plugin", str(plugin()),
+    return ["taskset", "-c", "0", QEMU, "-L", "/usr/aarch64-linux-gnu", "-plugin", str(plugin()),
             "-d", "plugin", str(binary)]
 
 
