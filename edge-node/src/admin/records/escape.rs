@@ -30,7 +30,13 @@ static CLASSES: [u8; 256] = {
 
 /// Returns the classes of all bytes together.
 pub fn classes(bytes: &[u8]) -> u8 {
-    bytes.iter().fold(0, |all, byte| all | CLASSES[usize::from(*byte)])
+    let class = |byte: u8| CLASSES[usize::from(byte)];
+    // Unrolled by hand, because the compiler does not do it when it optimises for size.
+    let (words, rest) = bytes.as_chunks();
+    let all = words.iter().fold(0, |all, &[a, b, c, d, e, f, g, h]| {
+        all | class(a) | class(b) | class(c) | class(d) | class(e) | class(f) | class(g) | class(h)
+    });
+    rest.iter().fold(all, |all, byte| all | class(*byte))
 }
 
 /// Whether a terminal would act on a character, or it would reorder the text after it.
