@@ -114,13 +114,16 @@ RATE = ["records/s", "CPU s/M"]
 ALL = {
     "station": ("A day of a station with 200 sensors that each publish every 10 s", [],
                 {"": with_broker(Kafka)(station.measure)}),
-    "disk": ("The disk alone", [], {"4 MiB a flush": device.disk_alone}),
+    "disk": ("The disk alone", [], {f"{kib:,} KiB a flush": functools.partial(device.disk_alone, kib=kib)
+                                    for kib in (256, 2048, 4096)}),
     "produce": ("Kafka produce, acks=all, franz-go", RATE, subjects(producers.shapes(
         producers.franz_go, (100, 1, 2_000_000), (100, 100, 1_000_000), (1024, 1, 500_000), (1024, 100, 300_000)), KAFKAS)),
     "java": ("Kafka produce, acks=all, Java client", RATE, subjects(producers.shapes(
         producers.java, (100, 1, 600_000), (100, 100, 400_000), (1024, 1, 60_000)), [(Weir, 0), (KafkaSync, 0)])),
     "encoded": ("Kafka produce, acks=all, requests that are encoded once", RATE, subjects(producers.shapes(
         producers.encoded, (100, 1, 9_000), (1024, 100, 1)), [(Weir, 0), (Kafka, 0), (KafkaSync, 0)])),
+    "requests": ("Kafka produce, four clients that send requests of 16 MiB", ["MB/s", "peak MiB"],
+                 subjects(producers.largest_requests, [(Weir, 0), (KafkaSync, 0)])),
     "growth": ("A new log that grows to 10 GiB, records of 1 KiB", [], subjects(producers.growth, [(producers.WeirLarge, 0)])),
     "consume": ("Kafka consume, 100 B", RATE, subjects(consume, [(Weir, 0), (Kafka, 0)])),
     "e2e": ("End to end, 100 B at 1,000/s", ["p50 ms", "p99 ms"], subjects(e2e, [(Weir, 0), (Weir, 10), (Kafka, 0)])),

@@ -21,9 +21,9 @@ def disk_counters(path):
         return None, None
 
 
-def disk_alone(folder, writes=256):
-    """Without a broker: 1 GiB in direct writes of 4 MiB, each flushed, to new blocks and over them."""
-    path, block, row = folder / "alone", mmap.mmap(-1, 4 << 20), {}
+def disk_alone(folder: pathlib.Path, kib: int) -> dict[str, float]:
+    """Writes 1 GiB without a broker, first to new blocks and then over them. Each direct write is flushed."""
+    path, block, writes, row = folder / "alone", mmap.mmap(-1, kib << 10), (1 << 20) // kib, {}
     block.write(os.urandom(len(block)))
     file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_DIRECT)
     try:

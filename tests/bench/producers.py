@@ -1,8 +1,9 @@
 """Kafka producers at full speed. One broker runs all variants of a case in turn, each after its own warm-up."""
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import device
-from brokers import Weir
+from brokers import Broker, Weir
 from produce import Client
 from tools import cost, franz, kafka_tool, spent, topic
 
@@ -49,6 +50,16 @@ def encoded(broker, name, size, partitions, records):
     client.wait_leaders(0)
     client.stream(GIB / 2, 4)
     return streamed(broker, client, GIB / 2, 4)
+
+
+def largest_requests(broker: Broker, producers: int = 4) -> dict[str, float]:
+    """Each request has a batch of almost 1 MiB for each of 16 partitions, which is close to Weir's limit."""
+    clients = [Client(broker.kafka, "bench", 16, 1024, count=1000) for _ in range(producers)]
+    clients[0].wait_leaders(0)
+    begin = time.perf_counter()
+    with ThreadPoolExecutor(producers) as pool:
+        records = sum(pool.map(lambda client: client.stream(GIB / 4, 10), clients))
+    return {"MB/s": records * 1024 / 1e6 / (time.perf_counter() - begin), "peak MiB": broker.rss_mib("VmHWM")}
 
 
 class WeirLarge(Weir):
