@@ -4,7 +4,7 @@
 //! in the log, and would be lost with them when the disk fills up. So a session with only a few
 //! small messages *parks* them: they are copied into its own record, and it no longer pins the log.
 //! Until then, the node protects them as the newest part of the log
-//! ([`weir_core::limits::KEPT_TAIL_BYTES_MAX`]).
+//! ([`KEPT_TAIL_BYTES_MAX`]).
 
 use super::entry::{Origin, Source};
 use super::jobs::{Scope, Task};
@@ -15,6 +15,7 @@ use super::{Delivery, Guard, Outputs};
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use weir_core::limits::KEPT_TAIL_BYTES_MAX;
 
 pub(super) const OVER_BYTES: &str = "its queue has reached mqtt.session_queue_bytes";
 const OVER_AGE: &str = "they are older than mqtt.session_queue_seconds";
@@ -24,12 +25,14 @@ pub(super) const DELETED: &str =
 /// How long the log is still held for a session that has moved to another gateway.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(60);
 
-/// Parking may add at most one byte for this many that were appended to the log.
+/// Parking waits until the log has grown by this multiple of what it has to write, but no longer
+/// than the node protects the messages.
 const PARKING_RATIO: u64 = 4;
+const PARKING_DELAY_BYTES_MAX: u64 = KEPT_TAIL_BYTES_MAX / 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
-    /// The durable end of the log in the previous round.
+    /// The durable end of the log when parking was last considered.
     previous_end: i64,
     /// The bytes that had been appended to the log when messages were last parked.
     parked_at_bytes: u64,
@@ -66,10 +69,8 @@ impl Delivery {
 
     /// Expires old messages, and parks those that have held the log since the previous round.
     pub fn run_upkeep(&mut self, outputs: &mut Outputs) {
-        let (now, age_max, durable) = (outputs.clock.now, self.limits.age, self.log.durable());
-        let previous_end = std::mem::replace(&mut self.upkeep.previous_end, durable);
+        let (now, age_max) = (outputs.clock.now, self.limits.age);
         let busy = self.subscribers.iter().filter(|(_, subscriber)| !subscriber.is_drained());
-        let (mut parking, mut bytes) = (Vec::new(), 0);
         for key in busy.map(|(key, _)| key).collect::<Vec<_>>() {
             self.change(key, |subscriber, outlet| {
                 let mut count = 0;
@@ -82,15 +83,27 @@ impl Delivery {
                 outlet
                     .unwritten
                     .extend((count > 0 && subscriber.is_persistent).then_some(subscriber.session));
-                if subscriber.pin().is_some_and(|pin| pin < previous_end) && can_park(subscriber) {
-                    bytes += (subscriber.memory().1 + ITEM_BYTES) as u64;
-                    parking.push(key);
-                }
             });
             self.flush(key, outputs);
         }
+        self.park(false);
+    }
+
+    /// Parks the small queues that have held the log since the previous call, or all of them.
+    pub fn park(&mut self, parks_all: bool) {
+        let durable = self.log.durable();
+        let previous_end = std::mem::replace(&mut self.upkeep.previous_end, durable);
+        let below = if parks_all { durable } else { previous_end };
+        let (mut parking, mut bytes) = (Vec::new(), 0);
+        for (key, subscriber) in self.subscribers.iter() {
+            if can_park(subscriber) && subscriber.pin().is_some_and(|pin| pin < below) {
+                bytes += (subscriber.memory().1 + ITEM_BYTES) as u64;
+                parking.push(key);
+            }
+        }
         let appended = self.log.appended_bytes();
-        if !parking.is_empty() && bytes * PARKING_RATIO <= appended - self.upkeep.parked_at_bytes {
+        let delay_bytes = (bytes * PARKING_RATIO).min(PARKING_DELAY_BYTES_MAX);
+        if !parking.is_empty() && appended - self.upkeep.parked_at_bytes >= delay_bytes {
             self.upkeep.parked_at_bytes = appended;
             for key in parking {
                 self.change(key, |subscriber, outlet| {
@@ -162,7 +175,7 @@ impl Delivery {
         self.log.reset(durable, end);
         self.groups.log_ends_at(durable);
         self.commands = Default::default();
-        self.upkeep.previous_end = self.upkeep.previous_end.min(durable);
+        self.upkeep.previous_end = durable;
         for key in self.subscribers.iter().map(|(key, _)| key).collect::<Vec<_>>() {
             self.clamp(key);
         }

@@ -32,6 +32,8 @@ pub(crate) enum Action {
     AskLogStart,
     /// Delete the part of the delivery log that no gateway and no group needs.
     TrimLog,
+    /// Store the positions of the feeds without waiting for their next turn.
+    StorePositions,
     /// Delete the records of this gateway's sessions below an offset.
     TrimSessions(i64),
     /// Serve a shared subscription for as long as it has members here.
@@ -63,6 +65,7 @@ impl Hub {
             .or_else(|| self.delivery.next_read().map(Action::Read))
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
             .or_else(|| self.poll_rounds())
+            .or_else(|| self.safekeeping.poll())
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
             .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))

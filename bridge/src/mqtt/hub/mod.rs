@@ -22,6 +22,7 @@
 //! capacity   limits on sessions, retained messages and wills
 //! events     the history of each client   inspect    what an operator is shown
 //! manage     an administrator's actions
+//! safekeeping  what a full disk must not delete with the delivery log
 //! ```
 
 mod actions;
@@ -40,6 +41,7 @@ mod publish;
 mod republish;
 pub(super) mod restore;
 mod rounds;
+mod safekeeping;
 mod schemas;
 mod scram;
 mod sockets;
@@ -78,6 +80,7 @@ use crate::mqtt::rules::settings;
 use crate::slab::Key;
 use login::Auth;
 use rounds::Rounds;
+use safekeeping::Safekeeping;
 use stats::Stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,6 +102,7 @@ pub(crate) struct Hub {
     delivery: Delivery,
     notices: Notices,
     rounds: Rounds,
+    safekeeping: Safekeeping,
     stats: Stats,
     /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
     tick_before: Option<Instant>,
@@ -139,6 +143,7 @@ impl Hub {
             ingest,
             delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
+            safekeeping: Safekeeping::default(),
             stats: Stats::new(counters, clock.now),
             tick_before: None,
         }
@@ -175,6 +180,7 @@ impl Hub {
         self.tick_by(claims_due);
         let (delivery, mut outputs) = self.outputs();
         delivery.settle(&mut outputs);
+        self.keep_safe();
         self.collect_unwritten();
         self.tick_by(self.upkeep_deadline());
         let (counters, counts) = (self.stats.counters(), self.delivery.counts());

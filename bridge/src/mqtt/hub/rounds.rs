@@ -227,6 +227,11 @@ impl Hub {
         self.rounds.feeds_pin = offset;
     }
 
+    /// Whether the log holds copies that the stored positions of the feeds do not cover.
+    pub(super) fn has_feeds_pin(&self) -> bool {
+        self.rounds.feeds_pin.is_some()
+    }
+
     /// Has the log trimmed without waiting for it to grow, because a session has released it.
     pub(super) fn trim_soon(&mut self) {
         self.rounds.is_trim_wanted = true;

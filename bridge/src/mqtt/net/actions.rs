@@ -63,6 +63,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
             logged(trim_log(&context).await);
             context.hub().trim_done();
         }
+        Action::StorePositions => context.want_positions(),
         Action::TrimSessions(below) => {
             let topic = session::topic(context.peek().ingest().node());
             logged(topics::delete_below(client, &topic, below).await);

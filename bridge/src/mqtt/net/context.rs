@@ -25,12 +25,14 @@ pub(crate) struct Context {
     /// Its tasks hold this context, so they end when the executor is dropped.
     executor: Weak<LocalExecutor<'static>>,
     changed: Signal,
+    positions_wanted: Signal,
 }
 
 impl Context {
     pub fn new(hub: Hub, client: Client, executor: Weak<LocalExecutor<'static>>) -> Rc<Context> {
         let hub = Rc::new(RefCell::new(hub));
-        Rc::new(Context { hub, client, executor, changed: Signal::default() })
+        let (changed, positions_wanted) = Default::default();
+        Rc::new(Context { hub, client, executor, changed, positions_wanted })
     }
 
     /// Borrows the hub to change it. It is settled as soon as the calling task yields.
@@ -52,6 +54,16 @@ impl Context {
     /// Returns when a task has changed the hub.
     pub async fn changed(&self) {
         self.changed.wait().await;
+    }
+
+    /// Asks the feeds to store their positions now.
+    pub fn want_positions(&self) {
+        self.positions_wanted.notify();
+    }
+
+    /// Returns when [`Context::want_positions`] has been called.
+    pub async fn positions_wanted(&self) {
+        self.positions_wanted.wait().await;
     }
 
     /// The client for requests that are answered at once.

@@ -2,8 +2,9 @@
 //!
 //! A topic is fed if a downlink names it, or if gateways with an earlier release store publishes in
 //! it. One gateway of a site does that, the first that is configured to. It stores its position
-//! every few seconds. Each entry names the record that it was copied from, so a successor finds in
-//! the log what was copied after that position, and no message is copied twice.
+//! every few seconds, and whenever the log grows quickly. Each entry names the record that it was
+//! copied from, so a successor finds in the log what was copied after that position, and no message
+//! is copied twice.
 
 use super::context::{Context, offset_at};
 use super::copier::{Copier, Purpose};
@@ -65,6 +66,8 @@ struct Feeds {
     idle: Option<((i32, bool), Client)>,
     list_at: Instant,
     store_at: Instant,
+    /// The [mark](Hub::flush_mark) after the last copy.
+    copied: (i64, u64),
     legacy_seen_at: Instant,
 }
 
@@ -72,9 +75,9 @@ struct Feeds {
 pub(crate) async fn run(context: Rc<Context>) {
     loop {
         let now = runtime::now();
-        let (by_key, pending, idle) = Default::default();
-        let mut feeds =
-            Feeds { by_key, pending, idle, list_at: now, store_at: now, legacy_seen_at: now };
+        let (by_key, pending, idle, copied) = Default::default();
+        let (list_at, store_at, legacy_seen_at) = (now, now, now);
+        let mut feeds = Feeds { by_key, pending, idle, list_at, store_at, copied, legacy_seen_at };
         let error = loop {
             let has_downlinks = !context.peek().delivery().downlinks().is_empty();
             if !has_downlinks && !context.peek().notices().offers_import() {
@@ -113,7 +116,13 @@ impl Feeds {
             runtime::sleep_until(self.list_at).await;
             None
         };
-        let Some((at, response)) = answered.or(time_to_list).await else { return Ok(()) };
+        let time_to_store = async {
+            context.positions_wanted().await;
+            self.store_at = runtime::now();
+            None
+        };
+        let event = time_to_store.or(answered).or(time_to_list).await;
+        let Some((at, response)) = event else { return Ok(()) };
         let Some(Pending { client, asked, .. }) = self.pending.remove(&at) else { return Ok(()) };
         let mut has_failed = response.is_err();
         for fetched in response.unwrap_or_default() {
@@ -123,15 +132,18 @@ impl Feeds {
                 self.by_key.get_mut(&asked_for.0).filter(|_| asked.contains(&asked_for))
             {
                 has_failed |= !feed.take(context, &fetched).await?;
+                if !fetched.records.is_empty() {
+                    self.copied = context.peek().flush_mark();
+                }
             }
         }
+        let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
+        context.peek().set_feeds_pin(pin);
         if has_failed {
             runtime::sleep(PAUSE).await;
             self.list_at = runtime::now();
             return Ok(());
         }
-        let pin = self.by_key.values().filter_map(|feed| feed.unstored_from).min();
-        context.peek().set_feeds_pin(pin);
         self.idle = Some((at, client));
         Ok(())
     }
@@ -204,11 +216,12 @@ impl Feeds {
         if self.by_key.values().all(|feed| feed.unstored_from.is_none()) {
             return;
         }
-        let mark = context.peek().flush_mark();
-        context.until(|hub| hub.is_flushed(mark)).await;
+        // Later entries are not awaited: a burst of them could push the copies out of the log.
+        context.until(|hub| hub.is_flushed(self.copied)).await;
+        let log_offset = context.peek().delivery().log_durable();
         for (key, feed) in &mut self.by_key {
             if feed.unstored_from.take().is_some() {
-                feed.position.log_offset = mark.0;
+                feed.position.log_offset = log_offset;
                 context.hub().notices().write_position(key, Some(feed.position.clone()));
             }
         }
@@ -256,8 +269,14 @@ impl Feed {
         let name = (purpose == Purpose::Downlink).then_some(key.as_str());
         let copier = Copier::start(context, name).await?;
         let stored = context.peek().notices().positions().get(&key).cloned();
+        let mut unstored_from = None;
         let position = match stored.filter(|stored| stored.topic_id == topic.id.0) {
-            Some(stored) => recover(context.client(), purpose, topic, stored).await?,
+            Some(stored) => {
+                let position = recover(context.client(), purpose, topic, stored.clone()).await?;
+                // The copies that it has found may leave the log before the next start.
+                unstored_from = (position != stored).then_some(stored.log_offset);
+                position
+            }
             None => {
                 // The topic is newer than its feed. The log may have copies from an older topic of
                 // the same name, so the position must be stored before the first new one.
@@ -268,14 +287,8 @@ impl Feed {
                 position
             }
         };
-        Ok(Feed {
-            purpose,
-            topic: topic.clone(),
-            position,
-            unstored_from: None,
-            is_behind: false,
-            copier,
-        })
+        let topic = topic.clone();
+        Ok(Feed { purpose, topic, position, unstored_from, is_behind: false, copier })
     }
 
     /// Copies what was fetched of a partition. Returns `false` if its leader has to be looked up.

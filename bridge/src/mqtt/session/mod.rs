@@ -170,6 +170,8 @@ pub(crate) struct Exchange {
     pub missing: Option<Missing>,
     /// It was read from storage, which is older than the client's state after a restore.
     pub is_restored: bool,
+    /// The rounds of safekeeping that have seen it. The second one writes it to its session.
+    pub rounds: u8,
     /// The connection that gets the PUBREC, and the number among its answers.
     pub waiting: Option<(Key, u32)>,
 }
@@ -244,8 +246,14 @@ impl Session {
         let (wills, publishes): (Vec<Found>, Vec<Found>) =
             known.chain(found.iter().copied()).partition(|it| it.packet_identifier == WILL);
         let open = publishes.into_iter().map(|Found { packet_identifier, sequence, missing }| {
-            let exchange =
-                Exchange { sequence, pending: 0, missing, is_restored: true, waiting: None };
+            let exchange = Exchange {
+                sequence,
+                pending: 0,
+                missing,
+                is_restored: true,
+                rounds: 0,
+                waiting: None,
+            };
             (packet_identifier, exchange)
         });
         let open: BTreeMap<u16, Exchange> = open.collect();
@@ -294,7 +302,14 @@ impl Session {
     pub fn publishes_will(&mut self, missing: Option<Missing>) -> String {
         let sequence = self.next;
         self.next += 1;
-        let pending = Exchange { sequence, pending: 1, missing, is_restored: false, waiting: None };
+        let pending = Exchange {
+            sequence,
+            pending: 1,
+            missing,
+            is_restored: false,
+            rounds: 0,
+            waiting: None,
+        };
         self.open.insert(WILL, pending);
         exchange(self.id, sequence, WILL)
     }

@@ -29,6 +29,7 @@ mod queues;
 mod republishing;
 mod rights;
 mod room;
+mod safekeeping;
 mod scram;
 mod seeds;
 mod sharing;

@@ -1,0 +1,67 @@
+//! Copies state out of the delivery log before a full disk can delete it.
+//!
+//! A restart rebuilds three things from the log: small queues, unreleased QoS 2 publishes, and the
+//! positions of downlinks. A full disk spares only the newest part of the log
+//! ([`weir_core::limits::KEPT_TAIL_BYTES_MAX`]), and a burst can write that much in milliseconds.
+//! So rounds are driven by the growth of the log, never by a timer. A round runs as soon as the
+//! entry that makes it due is queued, and its records are sent along with that entry.
+//!
+//! Most messages are acknowledged at once, so a round saves only what the previous one has seen
+//! already. After a large entry it saves everything. Either way, the log grows by less than three
+//! steps before something that is durable in it is saved.
+
+use super::{Action, Hub};
+
+/// Three steps fit twice into the part that a log of 16 MiB keeps.
+const STEP_BYTES_MIN: u64 = 128 << 10;
+
+/// A round visits every session, so the steps grow with their number.
+const STEP_BYTES_PER_SESSION: u64 = 64;
+const STEP_BYTES_MAX: u64 = 512 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Safekeeping {
+    /// The bytes that had been appended to the log in the previous round.
+    round_bytes: u64,
+    wants_positions: bool,
+}
+
+impl Safekeeping {
+    pub fn poll(&mut self) -> Option<Action> {
+        std::mem::take(&mut self.wants_positions).then_some(Action::StorePositions)
+    }
+}
+
+impl Hub {
+    /// Runs a round if the log has grown by a step.
+    pub(super) fn keep_safe(&mut self) {
+        let appended = self.delivery.appended_bytes();
+        let grown = appended - self.safekeeping.round_bytes;
+        let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
+        let step = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        if grown < step {
+            return;
+        }
+        let saves_all = grown >= 2 * step;
+        self.safekeeping =
+            Safekeeping { round_bytes: appended, wants_positions: self.has_feeds_pin() };
+        self.delivery.park(saves_all);
+        self.record_lingering_publishes(saves_all);
+    }
+
+    /// Writes the sessions with an unreleased QoS 2 publish, once for each such publish.
+    fn record_lingering_publishes(&mut self, saves_all: bool) {
+        let open =
+            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
+        for key in open.map(|(key, _)| key).collect::<Vec<_>>() {
+            let Some(session) = self.sessions.get_mut(key) else { continue };
+            let mut is_due = false;
+            for exchange in session.open.values_mut().filter(|it| it.pending == 0 && it.rounds < 2)
+            {
+                exchange.rounds = if saves_all { 2 } else { exchange.rounds + 1 };
+                is_due |= exchange.rounds == 2;
+            }
+            self.sessions.mark_dirty(is_due.then_some(key));
+        }
+    }
+}
