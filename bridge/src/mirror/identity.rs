@@ -69,6 +69,16 @@ impl Running {
         Ok(())
     }
 
+    /// Reads the site's records again, after the target's positions. Another gateway of the site
+    /// may have run the route until it was fenced just now, and would be taken for a copied card if
+    /// its token were missed.
+    pub async fn confirm_identity(&self, fenced: &str) -> Result<(), Ended> {
+        if let Err(error) = self.store.refresh().await {
+            log::debug!("mirror {}: {error}", self.settings.name);
+        }
+        if self.identity() == fenced { Ok(()) } else { Err(Ended::Again) }
+    }
+
     /// The mark of this process, saved before it is used; none when it cannot be saved.
     pub async fn token(&mut self) -> Option<u64> {
         if self.token.is_none() {

@@ -257,6 +257,28 @@ fn two_gateways_from_one_card_are_told_apart() {
     assert_ne!(ids[0], ids[1]);
 }
 
+/// After a site has restarted, two of its gateways may each believe for a moment that it is first.
+#[test]
+fn two_gateways_of_one_site_are_not_taken_for_copies() {
+    let (site, target) = (Centre::named("site", 1), Centre::named("centre", 1));
+    site.create("t", 1);
+    let check = || {
+        let mut arrived = Arrived::default();
+        arrived.read(&target);
+        arrived.check("x")
+    };
+    for (number, gateways) in (0..).zip([1, 2, 2, 2, 2, 1]) {
+        produce(&site, "t", "x", number..number + 1);
+        let start = |_| Process::start(&site, &target, StartAt::Earliest);
+        let processes: Vec<Process> = (0..gateways).map(start).collect();
+        wait("the record", || check() == Ok(number + 1), || format!("{:?}", check()));
+        for process in processes {
+            process.wait("the identity", |route| !route.transactional_id.is_empty());
+            assert_eq!(process.handle.snapshot().routes[0].transactional_id, "weir.site.r");
+        }
+    }
+}
+
 #[test]
 fn a_route_goes_on_where_the_first_release_stopped() {
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));

@@ -73,6 +73,7 @@ impl<'a> Session<'a> {
         let transactional = route.settings.transactional.then_some(&transactional);
         let started = Writer::start(target, transactional, id.clone(), route.link.clone()).await;
         let (mut writer, committed) = started.map_err(Ended::Target)?;
+        route.confirm_identity(&id).await?;
         (writer.account, writer.store) = (Some(route.account.clone()), Some(route.store.clone()));
         route.handle.update(|status| {
             status.target_cluster = target_cluster.clone();

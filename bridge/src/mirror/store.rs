@@ -77,6 +77,17 @@ pub(super) struct RouteRecord {
     pub site: Option<String>,
 }
 
+impl RouteRecord {
+    /// Adds the tokens of an earlier record. Two gateways that start the route at the same time
+    /// each save a list without the other's token.
+    fn with_tokens(mut self, mut earlier: Vec<u64>) -> RouteRecord {
+        earlier.retain(|token| !self.tokens.contains(token));
+        earlier.drain(..earlier.len().saturating_sub(TOKENS_MAX));
+        self.tokens.splice(..0, earlier);
+        self
+    }
+}
+
 /// The restores that a route knows of, each by the first leader epoch after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RouteHistory {
@@ -369,7 +380,8 @@ impl RouteStore {
         match (kind, topic) {
             (Some("paused"), None) => state.is_paused = value.is_some(),
             (Some("route"), None) if !is_newer(state.is_route_unsaved) => {
-                state.route = value.and_then(decode_route);
+                let known = state.route.take().unwrap_or_default().tokens;
+                state.route = value.and_then(decode_route).map(|it| it.with_tokens(known));
             }
             (Some("topic"), Some(topic)) if !is_newer(state.unsaved.contains(topic)) => {
                 match value.and_then(decode_topic) {
