@@ -167,17 +167,18 @@ class Receiver:
             if filters and message not in self.received and (message.is_prompt or not only_prompt)
             if message.is_required(self.life) and self._is_guaranteed(message)
         ]
-        if missing and self._has_lost_to_a_full_disk():
+        if missing and self._has_lost_to_a_limit():
             for message in missing:
                 self.session.offered[message].clear()
         elif missing:
             raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE)
 
-    def _has_lost_to_a_full_disk(self):
-        """Only a session with a long queue may lose messages that way, and never silently."""
+    def _has_lost_to_a_limit(self):
+        """Only a long queue may lose messages to a full disk or its own limit, and never silently."""
         size = sum(len(m.record.value) + MESSAGE_OVERHEAD_BYTES for m in self.session.offered)
         is_exposed = self.life.has_filled_log and size >= self.safe_queue_bytes
-        return is_exposed and self.reported_name in self.life.reported_losses
+        is_overflowing = size > self.life.site.config.get("mqtt", {}).get("session_queue_bytes", size)
+        return (is_exposed or is_overflowing) and self.reported_name in self.life.reported_losses
 
     def _is_guaranteed(self, message):
         if min(message.qos, self.session.qos) > 0:

@@ -23,7 +23,8 @@ def verify_agrees(life):
     if mirror.is_shared(life) and "named-late" in life.features:
         return
     for partition in life.history.topics[JOURNAL].partitions:
-        count = len(life.history.retained(partition))
+        # A restore may bring back records that were deleted before the mirror had sent them.
+        count = sum(it not in life.ledger.deleted for _, it in life.history.retained(partition))
         report = reports.get((JOURNAL, partition.number), {"verified": 0})
         if report["verified"] < count:
             raise NotYet(f"`weir mirror verify` has not compared {count} records: {report}")

@@ -196,7 +196,8 @@ def the_centre_shows_no_lag(life):
         raise NotYet(f"{group} has no offsets at the centre")
     current = {(topic.name, partition.number) for topic, partition in life.history.partitions()}
     for (_, topic, number), offset in offsets.items():
-        if (source_name(life, topic), number) in current:
+        # Offset 0 says that the route has not written there. Its predecessor may have.
+        if (source_name(life, topic), number) in current and (offset or not life.restores):
             if lag := life.centre.read(topic, number).end - offset:
                 raise NotYet(f"{group} shows a lag of {lag} in {topic}-{number}")
 

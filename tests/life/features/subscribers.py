@@ -308,7 +308,8 @@ def bring_online(life, subscriber):
 
 def collect_reported_losses(life):
     """The status forgets them at a restart, and the log leaves out warnings that repeat."""
-    for gateway in life.site.running if life.has_filled_log else []:
+    may_lose = life.has_filled_log or "short-queues" in life.features
+    for gateway in life.site.running if may_lose else []:
         missed = gateway.api("status")["mqtt"]["missed"]
         life.reported_losses.update(session["client_id"] for session in missed)
         log = gateway.log.read_text(errors="replace")
