@@ -39,6 +39,8 @@ pub(crate) enum Guard {
     Pin,
     /// A subscription waits until the other gateways log its messages.
     Announced,
+    /// What a restart needs from the delivery log is saved before a full disk can delete it.
+    Safekeeping,
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! steps before something that is durable in it is saved.
 
 use super::{Action, Hub};
+use crate::mqtt::delivery::Guard;
 
 /// Three steps fit twice into the part that a log of 16 MiB keeps.
 const STEP_BYTES_MIN: u64 = 128 << 10;
@@ -39,7 +40,7 @@ impl Hub {
         let grown = appended - self.safekeeping.round_bytes;
         let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
         let step = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        if grown < step {
+        if grown < step || !Guard::Safekeeping.holds() {
             return;
         }
         let saves_all = grown >= 2 * step;

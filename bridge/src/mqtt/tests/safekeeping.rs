@@ -2,10 +2,11 @@
 
 use super::backlog::{catch_up, offline, padded, publish_all, slow};
 use super::downlinks::FIND_SECONDS;
+use super::guards::holds_only_with;
 use super::subscribing::subscribe;
 use super::wire::{connect, publish, pubrel};
 use super::world::World;
-use crate::mqtt::delivery::LOG;
+use crate::mqtt::delivery::{Guard, LOG};
 use crate::mqtt::rules::settings;
 
 /// Pictures in a burst, and their size. Each burst exceeds what a log of 16 MiB keeps.
@@ -30,55 +31,77 @@ fn lose_the_log(world: &mut World, (count, bytes): (usize, usize)) {
     world.restart();
 }
 
+/// Runs a scenario with each burst, and checks that it fails without safekeeping.
+fn with_each_burst(scenario: impl Fn((usize, usize)) -> bool) {
+    BURSTS.into_iter().for_each(|burst| holds_only_with(Guard::Safekeeping, || scenario(burst)));
+}
+
 #[test]
 fn a_small_queue_survives_a_burst() {
-    for (burst, restarts) in BURSTS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut world = world();
-        offline(&mut world, "away", "valve", 1);
-        let (stalled, _) = slow(&mut world, "stalled", 1);
-        world.send(stalled, &subscribe(true, 9, "valve", 1));
-        publish_all(&mut world, 2, "valve", &["open", "close"]);
-        if restarts {
-            world.restart();
-        }
-        lose_the_log(&mut world, burst);
-        for name in ["away", "stalled"] {
-            assert_eq!(catch_up(&mut world, name), ["open", "close"], "{name}, {burst:?}");
-        }
+    for restarts in [false, true] {
+        with_each_burst(|burst| {
+            let mut world = world();
+            offline(&mut world, "away", "valve", 1);
+            let (stalled, _) = slow(&mut world, "stalled", 1);
+            world.send(stalled, &subscribe(true, 9, "valve", 1));
+            publish_all(&mut world, 2, "valve", &["open", "close"]);
+            if restarts {
+                world.restart();
+            }
+            lose_the_log(&mut world, burst);
+            ["away", "stalled"].iter().all(|name| catch_up(&mut world, name) == ["open", "close"])
+        });
     }
+}
+
+/// A gateway whose downlink has copied two commands, but has stored only the first position.
+fn world_with_commands() -> World {
+    let mut world = world();
+    offline(&mut world, "away", "valve", 1);
+    world.passes(FIND_SECONDS);
+    for command in ["open", "close"] {
+        world.write("commands", "", command, &[]);
+        world.passes_ms(100);
+    }
+    world
 }
 
 #[test]
 fn a_command_is_not_copied_again_after_a_burst() {
-    for (burst, restarts) in BURSTS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut world = world();
-        offline(&mut world, "away", "valve", 1);
-        world.passes(FIND_SECONDS);
-        // The position is stored after the first command, and then not for some seconds.
-        world.write("commands", "", "open", &[]);
-        world.write("commands", "", "close", &[]);
-        if restarts {
-            world.restart();
-        }
+    with_each_burst(|burst| {
+        let mut world = world_with_commands();
+        assert_eq!(catch_up(&mut world, "away"), ["open", "close"]);
         lose_the_log(&mut world, burst);
         world.passes(FIND_SECONDS);
-        assert_eq!(catch_up(&mut world, "away"), ["open", "close"], "{burst:?}, {restarts}");
-    }
+        catch_up(&mut world, "away").is_empty()
+    });
+}
+
+#[test]
+fn a_position_that_a_start_has_recovered_from_the_log_is_stored() {
+    let mut world = world_with_commands();
+    world.restart();
+    assert_eq!(catch_up(&mut world, "away"), ["open", "close"]);
+    world.trim(LOG, 0, 2);
+    world.restart();
+    world.passes(FIND_SECONDS);
+    assert_eq!(catch_up(&mut world, "away"), [""; 0]);
 }
 
 #[test]
 fn an_unreleased_qos_2_publish_is_not_delivered_again_after_a_burst() {
-    for burst in BURSTS {
+    with_each_burst(|burst| {
         let mut world = world();
         offline(&mut world, "away", "valve", 1);
         let device = world.connection();
         world.send(device, &connect(false, "device", false));
         world.send(device, &publish(false, 4, "valve", 7, "open"));
+        assert_eq!(catch_up(&mut world, "away"), ["open"]);
         lose_the_log(&mut world, burst);
         let device = world.connection();
         world.send(device, &connect(false, "device", false));
         world.send(device, &publish(false, 4 | 8, "valve", 7, "open"));
         world.send(device, &pubrel(7));
-        assert_eq!(catch_up(&mut world, "away"), ["open"], "{burst:?}");
-    }
+        catch_up(&mut world, "away").is_empty()
+    });
 }
