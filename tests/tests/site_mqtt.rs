@@ -109,6 +109,21 @@ fn write(site: &Site, numbers: std::ops::Range<usize>) {
     run_with_input(&mut command(&line), records.as_bytes()).success();
 }
 
+/// Starts three gateways, and waits until they all have the cluster level that a downlink needs.
+fn site_with_downlink(name: &str) -> Site {
+    let mut site = Site::new(name, 3);
+    for number in 1..=3 {
+        site.gateway(number).reconfigure(|text| format!("{text}{DOWNLINK}"));
+    }
+    let mut site = site.started();
+    wait_for("the cluster level is raised", Duration::from_secs(60), || {
+        (1..=3).any(|it| site.gateway(it).log().contains("raising the cluster")).then_some(())
+    });
+    // The level is committed when a later change is.
+    site.create("later", 1, 3, 2);
+    site
+}
+
 /// One of three gateways is lost while all of this goes on: a session whose client is away, a group
 /// that shares messages, and commands that are retained.
 fn lose_one(seed: u64) {
@@ -117,11 +132,7 @@ fn lose_one(seed: u64) {
     let left: Vec<usize> = (1..=3).filter(|number| *number != lost).collect();
     let (when, home) = (20 + rng.below(100) as usize, 1 + rng.below(3) as usize);
     println!("seed {seed}: gateway {lost} is lost after {when}; the session is from {home}");
-    let mut site = Site::new(&format!("site-mqtt-lost-{seed}"), 3);
-    for number in 1..=3 {
-        site.gateway(number).reconfigure(|text| format!("{text}{DOWNLINK}"));
-    }
-    let mut site = site.started();
+    let mut site = site_with_downlink(&format!("site-mqtt-lost-{seed}"));
     write(&site, 0..1);
     let filters = "-t plant/# -t site/#";
     let session = format!("mosquitto_sub -c -i away -q 1 {filters} -E");
@@ -164,6 +175,15 @@ fn lose_one(seed: u64) {
         let what = format!("seed {seed}: {what}");
         wait_for(&what, soon, || missing(wanted, &heard()).is_none().then_some(()));
     }
+}
+
+#[test]
+fn a_downlink_of_a_new_site_starts_while_a_gateway_is_down() {
+    let mut site = site_with_downlink("site-mqtt-new");
+    site.kill(2);
+    write(&site, 0..1);
+    let heard = run(&mut site.mosquitto(1, "mosquitto_sub -t site/# -v -W 60 -C 1")).success();
+    assert_eq!(heard.trim(), "site/pump0/set 0");
 }
 
 #[test]

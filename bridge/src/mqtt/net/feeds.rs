@@ -7,7 +7,7 @@
 //! is copied twice.
 
 use super::context::{Context, offset_at};
-use super::copier::{Copier, Purpose};
+use super::copier::{self, Copier, Purpose};
 use crate::client::{Client, Error, FetchFrom, FetchLimits, Fetched, LATEST, OwnedRecord, Topic};
 use crate::headers;
 use crate::mqtt::delivery::{LOG, copied_from};
@@ -32,6 +32,9 @@ const STORE_EVERY: Duration = Duration::from_secs(5);
 /// The import ends this long after the last gateway was upgraded, or one that was not has left.
 const IMPORT_AFTER_UPGRADE: Duration = Duration::from_secs(10);
 const IMPORT_AFTER_ABSENCE: Duration = Duration::from_secs(3_600);
+
+/// Errors that may pass are logged as warnings once they have lasted this long.
+const WARN_AFTER: Duration = Duration::from_secs(60);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -73,6 +76,8 @@ struct Feeds {
 
 /// Runs this gateway's feeds for ever.
 pub(crate) async fn run(context: Rc<Context>) {
+    copier::enable_fencing(&context).await;
+    let mut warn_at = runtime::now() + WARN_AFTER;
     loop {
         let now = runtime::now();
         let (by_key, pending, idle, copied) = Default::default();
@@ -86,8 +91,12 @@ pub(crate) async fn run(context: Rc<Context>) {
             if let Err(error) = feeds.step(&context).await {
                 break error;
             }
+            warn_at = runtime::now() + WARN_AFTER;
         };
-        let level = if error.is_retriable() { log::Level::Debug } else { log::Level::Warn };
+        let mut level = log::Level::Debug;
+        if !error.is_retriable() || runtime::now() >= warn_at {
+            (level, warn_at) = (log::Level::Warn, runtime::now() + WARN_AFTER);
+        }
         log::log!(level, "mqtt: copying records for subscribers: {error}; retrying");
         runtime::sleep(PAUSE).await;
     }
