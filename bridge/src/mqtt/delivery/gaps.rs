@@ -1,7 +1,7 @@
 //! Counts the messages that each session has lost, and reports them to its client.
 //!
-//! An MQTT 5 client receives the count as a user property on its next messages, until it has
-//! acknowledged one of them. Older versions have no such field; `$SYS`, the status and the log
+//! An MQTT 5 client receives the count as a user property on its next message, and again if it
+//! disconnects without acknowledging that. Older versions have no such field; `$SYS`, the status and the log
 //! report losses for all clients.
 
 use super::message::{Copy, Message};
@@ -30,8 +30,8 @@ struct Gap {
     records: u64,
     /// Those that its client does not know of.
     untold: u64,
-    /// The packet identifier of a message that tells it, and what that says.
-    telling: Option<(u16, u64)>,
+    /// The packet identifiers of unacknowledged messages that tell it, and what each says.
+    telling: Vec<(u16, u64)>,
 }
 
 impl Gaps {
@@ -63,18 +63,19 @@ impl Gaps {
         packet_bytes_max: u32,
     ) -> Option<Vec<u8>> {
         let gap = self.0.get_mut(client_id).filter(|gap| gap.untold > 0)?;
-        if copy.version != Version::V5 || gap.telling.is_some() || is_sys(message.topic) {
+        let news = gap.untold - gap.telling.iter().map(|(_, told)| told).sum::<u64>();
+        if copy.version != Version::V5 || news == 0 || is_sys(message.topic) {
             return None;
         }
         let mut properties = message.properties.to_vec();
-        put_pair(PROPERTY, &gap.untold.to_string(), &mut properties);
+        put_pair(PROPERTY, &news.to_string(), &mut properties);
         let message = Message { properties: &properties, ..*message };
         if message.packet_bytes(copy) > packet_bytes_max as usize {
             return None;
         }
         match copy.qos {
-            0 => gap.untold = 0,
-            _ => gap.telling = Some((copy.packet_identifier, gap.untold)),
+            0 => gap.untold -= news,
+            _ => gap.telling.push((copy.packet_identifier, news)),
         }
         Some(properties)
     }
@@ -82,16 +83,16 @@ impl Gaps {
     /// A client has a message.
     pub fn acknowledged(&mut self, client_id: &str, packet_identifier: u16) {
         if let Some(gap) = self.0.get_mut(client_id)
-            && let Some((_, told)) = gap.telling.take_if(|(told, _)| *told == packet_identifier)
+            && let Some(at) = gap.telling.iter().position(|(it, _)| *it == packet_identifier)
         {
-            gap.untold -= told;
+            gap.untold -= gap.telling.swap_remove(at).1;
         }
     }
 
     /// What a client did not acknowledge it is told once more.
     pub fn disconnected(&mut self, client_id: &str) {
         if let Some(gap) = self.0.get_mut(client_id) {
-            gap.telling = None;
+            gap.telling.clear();
         }
     }
 
@@ -109,5 +110,32 @@ impl Gaps {
             records: *records,
         };
         all.iter().take(NAMED_MAX).map(missed).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tell(gaps: &mut Gaps, packet_identifier: u16) -> Option<u8> {
+        let (version, subscriptions) = (Version::V5, &[][..]);
+        let copy =
+            Copy { version, qos: 1, dup: false, retain: false, packet_identifier, subscriptions };
+        let properties = gaps.properties("c", &Message::default(), &copy, u32::MAX)?;
+        properties.last().map(|digit| digit - b'0')
+    }
+
+    #[test]
+    fn a_loss_is_told_with_the_next_message_even_while_an_earlier_one_is_unacknowledged() {
+        let (mut gaps, client_id) = (Gaps::default(), Rc::from("c"));
+        gaps.add(&client_id, 3);
+        assert_eq!([tell(&mut gaps, 1), tell(&mut gaps, 2)], [Some(3), None]);
+        gaps.add(&client_id, 4);
+        assert_eq!(tell(&mut gaps, 3), Some(4));
+        gaps.acknowledged("c", 1);
+        gaps.disconnected("c");
+        assert_eq!(tell(&mut gaps, 3), Some(4));
+        gaps.acknowledged("c", 3);
+        assert_eq!(gaps.untold("c"), 0);
     }
 }
