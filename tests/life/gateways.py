@@ -90,7 +90,10 @@ class Gateway:
             for table in shared if is_list else [{**own.get(name, {}), **shared}]:
                 lines.append(f"[[{name}]]" if is_list else f"[{name}]")
                 lines += [f"{json.dumps(k)} = {json.dumps(v)}" for k, v in table.items()]
-        self.config.write_text("\n".join(lines) + "\n")
+        # The gateway may still be reading the file for the previous reload.
+        draft = self.config.with_suffix(".new")
+        draft.write_text("\n".join(lines) + "\n")
+        draft.replace(self.config)
 
     def launch(self):
         self.write_config()

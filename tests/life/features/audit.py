@@ -5,7 +5,7 @@ import json
 from ..model import JOURNAL
 from ..registry import Moment, action, checker
 from ..waiting import Broken, NotYet, eventually
-from . import mirror
+from . import mirror, thin
 
 
 @checker(mirror.PROMISE, Moment.END, needs="mirror")
@@ -16,6 +16,8 @@ def verify_agrees(life):
     reports = {(r["topic"], r["partition"]): r for r in json.loads(done.stdout)["partitions"]}
     # The centre may rightly have these topics' records twice.
     revived = {record.topic for record in life.ledger.revived}
+    # After a restore, the query closes its windows again and writes the same rows.
+    revived |= {thin.TABLE} if life.restores else set()
     for (topic, _), report in reports.items():
         if report["difference"] and topic not in revived:
             raise Broken(f"`weir mirror verify` disagrees: {report}")

@@ -198,8 +198,11 @@ def the_centre_shows_no_lag(life):
     for (_, topic, number), offset in offsets.items():
         # Offset 0 says that the route has not written there. Its predecessor may have.
         if (source_name(life, topic), number) in current and (offset or not life.restores):
-            if lag := life.centre.read(topic, number).end - offset:
-                raise NotYet(f"{group} shows a lag of {lag} in {topic}-{number}")
+            found = life.centre.read(topic, number)
+            is_behind = any(it.committed and it.offset >= offset for it in found.records)
+            # A crash may leave an aborted transaction after the last record.
+            if found.end != offset and (is_behind or not life.crash_times):
+                raise NotYet(f"{group} shows a lag of {found.end - offset} in {topic}-{number}")
 
 
 def route_statuses(life):
