@@ -117,6 +117,8 @@ class Receiver:
     is_ordered = True
     # A queue that takes less memory than this survives a full disk.
     safe_queue_bytes = 64 << 10
+    # Whether any message may be missing once its queue has overflowed.
+    may_overflow = True
 
     def __init__(self, life, name):
         self.life = life
@@ -177,7 +179,8 @@ class Receiver:
         """Only a long queue may lose messages to a full disk or its own limit, and never silently."""
         size = sum(len(m.record.value) + MESSAGE_OVERHEAD_BYTES for m in self.session.offered)
         is_exposed = self.life.has_filled_log and size >= self.safe_queue_bytes
-        is_overflowing = size > self.life.site.config.get("mqtt", {}).get("session_queue_bytes", size)
+        limit = self.life.site.config.get("mqtt", {}).get("session_queue_bytes", size)
+        is_overflowing = self.may_overflow and size > limit
         return (is_exposed or is_overflowing) and self.reported_name in self.life.reported_losses
 
     def _is_guaranteed(self, message):
