@@ -1,8 +1,8 @@
 //! Counts the messages that each session has lost, and reports them to its client.
 //!
 //! An MQTT 5 client receives the count as a user property on its next message, and again if it
-//! disconnects without acknowledging that. Older versions have no such field; `$SYS`, the status and the log
-//! report losses for all clients.
+//! disconnects without acknowledging that. Older versions have no such field; `$SYS`, the status
+//! and the log report losses for all clients.
 
 use super::message::{Copy, Message};
 use super::properties::put_pair;

@@ -65,7 +65,7 @@ impl Hub {
             .or_else(|| self.delivery.next_read().map(Action::Read))
             .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
             .or_else(|| self.poll_rounds())
-            .or_else(|| self.safekeeping.poll())
+            .or_else(|| self.rounds.safekeeping().poll())
             .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
             .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
             .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))

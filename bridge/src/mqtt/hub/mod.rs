@@ -80,7 +80,6 @@ use crate::mqtt::rules::settings;
 use crate::slab::Key;
 use login::Auth;
 use rounds::Rounds;
-use safekeeping::Safekeeping;
 use stats::Stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -102,7 +101,6 @@ pub(crate) struct Hub {
     delivery: Delivery,
     notices: Notices,
     rounds: Rounds,
-    safekeeping: Safekeeping,
     stats: Stats,
     /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
     tick_before: Option<Instant>,
@@ -143,7 +141,6 @@ impl Hub {
             ingest,
             delivery: Delivery::new(settings),
             rounds: Rounds::new(clock.now),
-            safekeeping: Safekeeping::default(),
             stats: Stats::new(counters, clock.now),
             tick_before: None,
         }

@@ -14,6 +14,7 @@
 //! | that gateway announces the trim offset, so no session counts it as a loss | it is durable |
 //! | the records are deleted | |
 
+use super::safekeeping::Safekeeping;
 use super::{Action, Hub};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::topics::Internal;
@@ -53,6 +54,7 @@ pub(super) struct Rounds {
     asks_log_start: bool,
     /// Whether the next tick should find out how far the log can be trimmed.
     is_trim_wanted: bool,
+    safekeeping: Safekeeping,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +87,12 @@ impl Rounds {
             is_trimming: false,
             asks_log_start: false,
             is_trim_wanted: false,
+            safekeeping: Safekeeping::default(),
         }
+    }
+
+    pub fn safekeeping(&mut self) -> &mut Safekeeping {
+        &mut self.safekeeping
     }
 }
 

@@ -37,14 +37,14 @@ impl Hub {
     /// Runs a round if the log has grown by a step.
     pub(super) fn keep_safe(&mut self) {
         let appended = self.delivery.appended_bytes();
-        let grown = appended - self.safekeeping.round_bytes;
+        let grown = appended - self.rounds.safekeeping().round_bytes;
         let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
         let step = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         if grown < step || !Guard::Safekeeping.holds() {
             return;
         }
         let saves_all = grown >= 2 * step;
-        self.safekeeping =
+        *self.rounds.safekeeping() =
             Safekeeping { round_bytes: appended, wants_positions: self.has_feeds_pin() };
         self.delivery.park(saves_all);
         self.record_lingering_publishes(saves_all);
