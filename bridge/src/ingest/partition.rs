@@ -30,9 +30,6 @@ use weir_core::error::ErrorCode;
 /// The batch is sealed and the next one opened when it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Room for the headers of a batch and of a typical record.
-const HEADERS_BYTES: usize = 256;
-
 /// Kafka keeps the sequences of five batches of each producer.
 const IN_FLIGHT_MAX: usize = 5;
 
@@ -153,8 +150,7 @@ impl Partition {
         }
         if self.open.is_empty() {
             self.since = Some(now);
-            let record_bytes = record.key.len() + record.value.map_or(0, <[u8]>::len);
-            self.open = Builder::with_capacity(self.batch_bytes.max(record_bytes + HEADERS_BYTES));
+            self.open = Builder::with_capacity(self.batch_bytes);
         }
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
         self.tickets.push(ticket);

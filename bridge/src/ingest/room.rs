@@ -74,12 +74,9 @@ impl Ingest {
     /// acknowledgements should then wait for its next response, or they would fill all the memory.
     pub fn is_saturated(&self, place: PartitionHandle) -> bool {
         let partition = &self.partitions[place.index()];
-        self.is_busy() && partition.queued_bytes() >= LAZY_PARTITION_BYTES && partition.is_moving()
-    }
-
-    /// Whether so much is queued that the next publisher may have to wait.
-    pub fn is_busy(&self) -> bool {
         self.room.queued_bytes >= LAZY_BYTES
+            && partition.queued_bytes() >= LAZY_PARTITION_BYTES
+            && partition.is_moving()
     }
 
     /// Whether those who found no room shall try again. That is so when there is more than a

@@ -138,8 +138,8 @@ impl Hub {
         Ok((is_over || skipped > 0).then_some((step, skipped)))
     }
 
-    /// How much to read at once from a connection that has `kept` unused bytes. A connection that
-    /// may have to wait reads little, because it keeps what it has read until it can go on.
+    /// How much to read at once, where so many bytes are kept: little of those that may have to
+    /// wait.
     pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
         const FEW: usize = 4 << 10;
         if let Some(max) = self.connections.get(key).and_then(|one| one.peer.bytes_max()) {
@@ -147,8 +147,7 @@ impl Hub {
         }
         let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
         let max = self.settings.memory.mqtt_input_bytes();
-        let may_wait = self.connections.input_bytes() >= max / 2 || self.ingest.is_busy();
-        if may_wait && !begun { FEW } else { usize::MAX }
+        if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
     }
 
     /// The packet is complete, or never will be.

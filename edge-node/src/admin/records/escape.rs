@@ -30,13 +30,7 @@ static CLASSES: [u8; 256] = {
 
 /// Returns the classes of all bytes together.
 pub fn classes(bytes: &[u8]) -> u8 {
-    let class = |byte: u8| CLASSES[usize::from(byte)];
-    // Unrolled by hand, because the compiler does not do it when it optimises for size.
-    let (words, rest) = bytes.as_chunks();
-    let all = words.iter().fold(0, |all, &[a, b, c, d, e, f, g, h]| {
-        all | class(a) | class(b) | class(c) | class(d) | class(e) | class(f) | class(g) | class(h)
-    });
-    rest.iter().fold(all, |all, byte| all | class(*byte))
+    bytes.iter().fold(0, |all, byte| all | CLASSES[usize::from(*byte)])
 }
 
 /// Whether a terminal would act on a character, or it would reorder the text after it.

@@ -96,8 +96,6 @@ impl Export {
         if !self.put_header(client, out, until).await? {
             return Ok(false);
         }
-        // Growing step by step would copy every line once more.
-        out.reserve(PAGE_BYTES + PAGE_BYTES / 16);
         let mut has_time = true;
         while self.records_left > 0
             && let Some(&Reverse((time, index))) = self.heads.peek()
@@ -160,7 +158,6 @@ impl Export {
     async fn fill(&mut self, client: &Client, index: usize, due: i64) -> Result<()> {
         let Queue { span, lines, bytes, next_time } = &mut self.queues[index];
         *next_time = None;
-        bytes.reserve(self.queue_bytes_max.min(PAGE_BYTES));
         let mut add = |record: &Record<'_>| {
             let (time, offset, start) =
                 (record.stored.timestamp, record.stored.offset, bytes.len());

@@ -74,7 +74,6 @@ impl Download {
         if self.is_complete || DOWNLOADS.load(Ordering::Relaxed) > QUEUES_KEPT_MAX {
             self.export.release_memory();
         }
-        out.shrink_to_fit();
         Ok(Some(out))
     }
 }
