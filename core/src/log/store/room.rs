@@ -41,7 +41,11 @@ impl Store {
             self.rejected.internal |= !has_room;
             return has_room;
         }
-        if self.space.disk_full || self.is_index_full() {
+        if self.space.disk_full {
+            return false;
+        }
+        if self.is_index_full() {
+            self.space.deny_run();
             return false;
         }
         // An open transaction holds up retention and compaction until its marker is written.

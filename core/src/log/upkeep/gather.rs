@@ -31,6 +31,12 @@
 //! partition, so the footers that are needed stay in the cache. If that finds little, the number of
 //! slots is quadrupled, up to all of them.
 //!
+//! # Coming to rest
+//!
+//! Gathering leaves dead records for the cleaner, and the cleaner splits runs where it fills a
+//! slot, so in a crowded log each could keep the other busy for ever. A round therefore begins only
+//! if the index is smaller than before the last one, or if an append has needed a run since then.
+//!
 //! # Why old runs are not paged out
 //!
 //! Footers record what a slot holds, not which of it is live, and checkpoints, recovery, the
@@ -72,6 +78,19 @@ struct Work {
     moved: bool,
 }
 
+/// The state of the index when a round began.
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    runs: u64,
+    runs_wanted: u64,
+}
+
+impl Round {
+    fn may_follow(self, last: Round) -> bool {
+        self.runs < last.runs || self.runs_wanted != last.runs_wanted
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Gatherer {
     /// Copies are on their way: it goes on when they are durable.
@@ -79,6 +98,7 @@ pub struct Gatherer {
     work: Option<Work>,
     /// The next `seg_seq` when there was nothing to gather.
     fruitless_at: Option<u64>,
+    last_round: Option<Round>,
     /// The warning was logged.
     is_full: bool,
     /// Runs that were gathered into fewer.
@@ -122,7 +142,9 @@ impl Gatherer {
     /// Chooses the slots of which most runs become fewer for the bytes.
     fn begin(&mut self, store: &Store) {
         let opened = store.space().next_seg_seq;
-        if self.fruitless_at == Some(opened) {
+        let round = Round { runs: store.space().runs, runs_wanted: store.space().runs_wanted() };
+        let is_futile = self.last_round.is_some_and(|last| !round.may_follow(last));
+        if is_futile || self.fruitless_at == Some(opened) {
             return;
         }
         let slots = store.space().iter().filter(|(_, slot)| slot.state == SlotState::Sealed);
@@ -139,6 +161,7 @@ impl Gatherer {
                 log::debug!("defragmenting {width} slots, {} runs in total", store.space().runs);
                 let done = (PartitionNumber(0), Offset(i64::MIN));
                 self.work = Some(Work { slots, stretch: None, done, moved: false });
+                self.last_round = Some(round);
                 return;
             }
             if last {
@@ -301,4 +324,25 @@ fn next_stretch(store: &Store, work: &Work) -> Option<Stretch> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Round;
+
+    /// The sizes are those of a crowded log that would never rest: seed 1579 of the campaign.
+    #[test]
+    fn rounds_without_appends_end_when_the_index_stops_shrinking() {
+        let mut last = Round { runs: 41, runs_wanted: 7 };
+        let mut begun = alloc::vec![];
+        for runs in [39, 40, 37, 41, 39, 40, 37] {
+            let round = Round { runs, ..last };
+            if round.may_follow(last) {
+                begun.push(runs);
+                last = round;
+            }
+        }
+        assert_eq!(begun, [39, 37]);
+        assert!(Round { runs: 41, runs_wanted: 8 }.may_follow(last));
+    }
 }

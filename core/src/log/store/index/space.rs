@@ -82,6 +82,8 @@ pub struct Space {
     pub dead: u32,
     /// Runs in all slots.
     pub runs: u64,
+    /// Counts the runs that appends have added, and those that a full index has denied them.
+    runs_wanted: u64,
 }
 
 impl Space {
@@ -284,6 +286,16 @@ impl Space {
     pub fn add_run(&mut self, slot: u32) {
         self.slot_mut(slot).runs += 1;
         self.runs += 1;
+        self.runs_wanted += 1;
+    }
+
+    /// Notes an append that was rejected because the index is full.
+    pub fn deny_run(&mut self) {
+        self.runs_wanted += 1;
+    }
+
+    pub fn runs_wanted(&self) -> u64 {
+        self.runs_wanted
     }
 
     pub fn take_run(&mut self, slot: u32) {
