@@ -17,7 +17,8 @@
 //! it would publish next, because its packets are processed in order.
 //!
 //! A share with any space left accepts a record of any size. If large records for many stalled
-//! partitions add up to twice the limit, no more records are accepted.
+//! partitions add up to twice the limit, no more records are accepted. Packets that wait count
+//! against the memory for MQTT input, so enough of them also hold up other clients' large packets.
 
 use super::{Ingest, PartitionHandle};
 

@@ -60,7 +60,7 @@ impl Memory {
         self.scaled(200_000)
     }
 
-    /// Bytes of MQTT packets that have arrived only in part. One packet may exceed it.
+    /// Bytes of MQTT packets that are incomplete or have to wait. One packet may exceed it.
     pub fn mqtt_input_bytes(self) -> usize {
         (self.bytes / 16).min(16 * MIB)
     }

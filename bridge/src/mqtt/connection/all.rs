@@ -23,8 +23,10 @@ pub(crate) struct Connections {
     /// Connections with output that has not been offered to their sockets yet.
     dirty: VecDeque<Key>,
     blocked: Vec<Key>,
-    /// The memory that is reserved for incomplete packets.
+    /// The memory of packets that are incomplete or have to wait.
     input_bytes: usize,
+    /// A connection waits for some of that memory.
+    is_input_wanted: bool,
     /// The time of the log's last response.
     answered: Option<Instant>,
     /// How often connections of a client have replaced each other, and since when.
@@ -203,9 +205,10 @@ impl Connections {
         if others > 0 && others + whole > max {
             weir_core::limit_reached!(
                 "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
-                 large packets must wait until these are complete",
+                 large packets must wait until these are complete and stored",
                 max >> 20
             );
+            self.is_input_wanted = true;
             return false;
         }
         connection.extras.partial_bytes = whole;
@@ -213,12 +216,28 @@ impl Connections {
         true
     }
 
-    /// Ends a connection's reservation. Returns whether it had one.
+    /// Counts the bytes that a blocked connection has read already, unless they are few.
+    pub fn hold_input(&mut self, key: Key, bytes: usize) {
+        let Some(connection) = self.all.get_mut(key) else { return };
+        if bytes > SMALL_BYTES.max(connection.extras.partial_bytes) {
+            self.input_bytes += bytes - connection.extras.partial_bytes;
+            connection.extras.partial_bytes = bytes;
+        }
+    }
+
+    /// Whether the connections that wait for memory should try again. The caller resumes them.
+    pub fn offer_input(&mut self, max: usize) -> bool {
+        let has_memory = self.input_bytes < max;
+        self.is_input_wanted &= !has_memory;
+        has_memory
+    }
+
+    /// Ends a connection's reservation. Returns whether another one waits for that memory.
     pub fn release_input(&mut self, key: Key) -> bool {
         let connection = self.all.get_mut(key).filter(|it| it.extras.partial_bytes > 0);
         let Some(connection) = connection else { return false };
         self.input_bytes -= std::mem::take(&mut connection.extras.partial_bytes);
-        true
+        self.is_input_wanted
     }
 
     /// Counts that a connection replaces another of the same client. Returns the recent total.

@@ -23,7 +23,7 @@ pub(crate) struct Extras {
     pub login_paused_until: Option<Instant>,
     /// The sync that its SUBSCRIBE waits for; 0 if there is none.
     pub sync: u64,
-    /// Room that is set aside for a packet that has come only in part.
+    /// The memory that is reserved for a packet that is incomplete or has to wait.
     pub partial_bytes: usize,
     /// A packet that is too large, while it comes.
     pub oversize: Option<Box<Oversize>>,

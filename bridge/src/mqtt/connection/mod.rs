@@ -282,7 +282,11 @@ impl Connection {
     }
 
     /// Keeps bytes until more come, or until it is no longer blocked.
-    pub fn keep(&mut self, bytes: Vec<u8>) {
+    pub fn keep(&mut self, mut bytes: Vec<u8>) {
+        // What follows a large packet must not keep its buffer alive.
+        if bytes.capacity() > 2 * bytes.len().max(self.extras.partial_bytes) + (256 << 10) {
+            bytes.shrink_to_fit();
+        }
         match bytes.is_empty() {
             true => self.extras.free_if(Extras::is_empty),
             false => self.extras.kept = bytes,

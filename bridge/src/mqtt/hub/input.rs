@@ -3,6 +3,7 @@
 //! A packet is buffered until it is complete. Memory for a large packet is reserved in full before
 //! it is read, so that thousands of devices sending a picture each cannot exhaust the gateway, and
 //! every packet that has started can finish. The others wait. Small packets need no reservation.
+//! A packet keeps its memory until it is taken, so the limit also holds while the log is slow.
 
 use super::{Hub, Step};
 use crate::mqtt::clock::Clock;
@@ -76,7 +77,6 @@ impl Hub {
                 false => Ok(Some((Step::Wait(Blocked::Memory), 0))),
             },
             Ok(Framed::Whole { first, body, packet }) => {
-                self.release_room(key);
                 let step = match (version, source) {
                     (Some(version), _) if first >> 4 == 3 => {
                         self.publish(key, version, &Publish::parse(version, first, body)?, clock)
@@ -89,7 +89,12 @@ impl Hub {
                     }
                     _ => self.packet(key, version, first, body, packet, clock.now),
                 }?;
-                self.stats.traffic().packets_received += u64::from(step == Step::Taken);
+                if step == Step::Taken {
+                    self.stats.traffic().packets_received += 1;
+                    self.release_room(key);
+                } else {
+                    self.connections.hold_input(key, bytes.len());
+                }
                 Ok(Some((step, packet.len())))
             }
             Err(refusal) => match version {
@@ -150,7 +155,7 @@ impl Hub {
         if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
     }
 
-    /// The packet is complete, or never will be.
+    /// The packet has been taken, or never will be.
     pub(super) fn release_room(&mut self, key: Key) {
         if self.connections.release_input(key) {
             self.unblock();
@@ -160,7 +165,7 @@ impl Hub {
     /// Resumes the connections that are no longer blocked.
     pub fn unblock(&mut self) {
         let window = usize::from(self.settings.receive_maximum) / 2;
-        let has_memory = self.connections.input_bytes() < self.settings.memory.mqtt_input_bytes();
+        let has_memory = self.connections.offer_input(self.settings.memory.mqtt_input_bytes());
         let stored = self.ingest.done(self.place(Internal::Sessions)) as u32;
         self.connections.resume(|connection| match connection.blocked {
             Some(Blocked::Closing(records)) => stored.wrapping_sub(records) as i32 >= 0,

@@ -6,6 +6,8 @@ use super::world::{Device, World, defaults};
 use super::{PUBACK, answers};
 use crate::client::Broker;
 use crate::ingest::murmur::partition_of_key;
+use crate::mqtt::rules::settings::Mqtt;
+use weir_core::limits::Memory;
 use weir_core::wire::topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
 
 const PAYLOAD_BYTES: usize = 900_000;
@@ -25,7 +27,7 @@ fn with_will(world: &mut World, name: &str, topic: &str) -> Device {
 
 /// A site whose default topic has one partition on each gateway, without other replicas.
 fn site() -> World {
-    let mut world = World::without_mqtt(GATEWAYS, defaults());
+    let mut world = World::without_mqtt(GATEWAYS, Mqtt { memory: Memory::SMALLEST, ..defaults() });
     let on =
         |index| CreatableReplicaAssignment { partition_index: index, broker_ids: vec![index + 1] };
     let topic = CreatableTopic {
@@ -43,13 +45,38 @@ fn site() -> World {
     world
 }
 
+fn topic_in(partition: u32) -> String {
+    let mut topics = (0..).map(|number| format!("t{number}"));
+    topics.find(|it| partition_of_key(it.as_bytes(), GATEWAYS as u32) == partition).unwrap()
+}
+
+#[test]
+fn packets_that_wait_for_a_partition_count_against_the_memory_for_input() {
+    // Pictures that need a reservation, and pictures that arrive in a single read.
+    for (cameras, payload_bytes) in [(30, PAYLOAD_BYTES), (280, 60_000)] {
+        let mut world = site();
+        let cameras: Vec<_> =
+            (0..cameras).map(|it| connected_at(&mut world, 0, &format!("camera {it}"))).collect();
+        world.cut_power(2);
+        world.passes(FAILOVER_SECONDS);
+        let picture = publish(false, 0, &topic_in(2), 0, &"0".repeat(payload_bytes));
+        cameras.iter().for_each(|camera| world.send_only(*camera, &picture));
+        world.passes(1);
+        let sensor = connected_at(&mut world, 0, "sensor");
+        let out = world.send(sensor, &publish(false, 2, &topic_in(0), 1, "x"));
+        assert_eq!(answers(&out), [(PUBACK, 1)], "small packets do not wait");
+        let mut hub = world.gateway(0).hub();
+        let kept: usize = hub.connections().iter().map(|(_, it)| it.extras.kept.len()).sum();
+        drop(hub);
+        assert!(kept <= Memory::SMALLEST.mqtt_input_bytes() + cameras.len() * 4096, "{kept}");
+        world.start(2);
+        world.wait("all pictures", |world| world.read("sensors", 2, 0).len() == cameras.len());
+    }
+}
+
 #[test]
 fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
     let mut world = site();
-    let topic_in = |partition| {
-        let mut topics = (0..).map(|number| format!("t{number}"));
-        topics.find(|it| partition_of_key(it.as_bytes(), GATEWAYS as u32) == partition).unwrap()
-    };
     let (away, elsewhere) = (topic_in(2), topic_in(0));
     let first = connected_at(&mut world, 0, "first");
     let left = [("will 1", &away), ("will 2", &elsewhere)];
