@@ -8,6 +8,10 @@ use rustix::process::{Resource, getrlimit};
 use std::fs;
 use std::path::Path;
 
+/// Address space that is reserved but hardly used, mostly for thread stacks. It takes no memory,
+/// but `RLIMIT_DATA` counts it.
+const RESERVED_BYTES: u64 = 32 << 20;
+
 /// Bytes of memory that this process may use: the machine's, or what its control group, its
 /// container or its `RLIMIT_DATA` (`LimitDATA` of a systemd unit, `ulimit -d`) allows.
 pub fn available() -> u64 {
@@ -15,6 +19,7 @@ pub fn available() -> u64 {
     let machine = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
     let group = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let data = getrlimit(Resource::Data).current.unwrap_or(u64::MAX);
+    let data = data.saturating_sub(RESERVED_BYTES);
     machine.min(data).min(group_limit(Path::new("/sys/fs/cgroup"), &group))
 }
 

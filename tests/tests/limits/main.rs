@@ -2,8 +2,8 @@
 //! limits.
 //!
 //! Memory is capped with `RLIMIT_DATA`, which needs no privileges. The gateway scales its limits to
-//! the cap, and an allocation beyond it ends the process. The cap counts reserved memory and thread
-//! stacks, but not the kernel's socket buffers. Each test prints its peak anonymous memory.
+//! the cap, and an allocation beyond it ends the process. The cap does not count the kernel's socket
+//! buffers. Each test prints its peak anonymous memory.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,13 +16,15 @@ use std::time::Duration;
 use weir_tests::{Gateway, long, release_binary, say, skipped, wait_for};
 
 const CAP_MIB: u64 = 128;
+/// What the gateway deducts from `RLIMIT_DATA`, which also counts the unused part of thread stacks.
+const RESERVED_MIB: u64 = 32;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Drives a gateway to a limit. Returns the connections that keep it there.
 type Load = fn(&Gateway) -> Vec<TcpStream>;
 
 fn small_gateway(name: &str) -> Gateway {
-    let cap = format!("--data={}", CAP_MIB << 20);
+    let cap = format!("--data={}", (CAP_MIB + RESERVED_MIB) << 20);
     Gateway::new(name).emulated(vec!["prlimit".into(), cap.into(), release_binary().into()])
 }
 
