@@ -6,6 +6,7 @@ client's side, which remembers what has arrived in any history.
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import accumulate
 
 from paho.mqtt.client import topic_matches_sub as matches
 
@@ -117,8 +118,6 @@ class Receiver:
     is_ordered = True
     # A queue that takes less memory than this survives a full disk.
     safe_queue_bytes = 64 << 10
-    # Whether any message may be missing once its queue has overflowed.
-    may_overflow = True
 
     def __init__(self, life, name):
         self.life = life
@@ -169,19 +168,25 @@ class Receiver:
             if filters and message not in self.received and (message.is_prompt or not only_prompt)
             if message.is_required(self.life) and self._is_guaranteed(message)
         ]
-        if missing and self._has_lost_to_a_limit():
-            for message in missing:
+        if missing and self.reported_name in self.life.reported_losses:
+            exposed = self._exposed_to_a_limit()
+            for message in exposed.intersection(missing):
                 self.session.offered[message].clear()
-        elif missing:
+            missing = [message for message in missing if message not in exposed]
+        if missing:
             raise NotYet(f"{self} misses {len(missing)} messages: {missing[:4]}", PROMISE)
 
-    def _has_lost_to_a_limit(self):
-        """Only a long queue may lose messages to a full disk or its own limit, and never silently."""
-        size = sum(len(m.record.value) + MESSAGE_OVERHEAD_BYTES for m in self.session.offered)
-        is_exposed = self.life.has_filled_log and size >= self.safe_queue_bytes
-        limit = self.life.site.config.get("mqtt", {}).get("session_queue_bytes", size)
-        is_overflowing = self.may_overflow and size > limit
-        return (is_exposed or is_overflowing) and self.reported_name in self.life.reported_losses
+    def _exposed_to_a_limit(self):
+        """The messages that a long queue may lose: any to a full disk, the oldest to its own limit."""
+        messages = list(self.session.offered)
+        sizes = [len(message.record.value) + MESSAGE_OVERHEAD_BYTES for message in messages]
+        if self.life.has_filled_log and sum(sizes) >= self.safe_queue_bytes:
+            return set(messages)
+        limit = self.life.site.config.get("mqtt", {}).get("session_queue_bytes", sum(sizes))
+        if sum(sizes) <= limit:
+            return set()
+        kept = sum(total <= limit // 2 for total in accumulate(reversed(sizes)))
+        return set(messages[: len(messages) - kept])
 
     def _is_guaranteed(self, message):
         if min(message.qos, self.session.qos) > 0:

@@ -16,10 +16,12 @@ def verify_agrees(life):
     reports = {(r["topic"], r["partition"]): r for r in json.loads(done.stdout)["partitions"]}
     # The centre may rightly have these topics' records twice.
     revived = {record.topic for record in life.ledger.revived}
-    # After a restore, the query closes its windows again and writes the same rows.
-    revived |= {thin.TABLE} if life.restores else set()
     for (topic, _), report in reports.items():
-        if report["difference"] and topic not in revived:
+        if not report["difference"] or topic in revived:
+            continue
+        # After a restore, the query closes its windows again and writes the same rows.
+        is_repeated = topic == thin.TABLE and report["difference"]["kind"] == "duplicated"
+        if not (is_repeated and life.restores):
             raise Broken(f"`weir mirror verify` disagrees: {report}")
     # The command does not follow a site back to the partitions that it had before a renaming.
     if mirror.is_shared(life) and "named-late" in life.features:

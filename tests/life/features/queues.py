@@ -28,8 +28,6 @@ def flood(life):
     """Returns a subscriber that has returned to too many messages, and those messages."""
     life.check()
     subscriber = add_subscriber(life, ["flood/#"])
-    # Here the test knows which messages must remain.
-    subscriber.may_overflow = False
     subscriber.leave(politely=True)
     publisher = Publisher(life)
     life.note(f"{publisher} publishes more than the queue of {subscriber.name} holds")
