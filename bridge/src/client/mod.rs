@@ -349,7 +349,7 @@ impl Client {
             Broker::Controller => self.controller().await?,
             Broker::Leader(topic, partition) => self.leader(topic, partition).await?,
             Broker::Group(group) => self.coordinator(CoordinatorKind::Group, group).await?,
-            Broker::Transaction(id) => self.coordinator(CoordinatorKind::Transaction, id).await?,
+            Broker::Transaction(id) => self.transaction_coordinator(id).await?,
         };
         if self.inner.settings.stays_with_lone_broker && self.is_lone_broker().await? {
             return self.any_connection().await;
@@ -456,6 +456,10 @@ impl Client {
     /// The level of a finalized feature when the connection was opened.
     pub async fn feature(&self, name: &str) -> Result<Option<i16>> {
         Ok(self.any_connection().await?.versions().feature(name))
+    }
+
+    pub(crate) async fn transaction_coordinator(&self, id: &str) -> Result<i32> {
+        self.coordinator(CoordinatorKind::Transaction, id).await
     }
 
     async fn coordinator(&self, kind: CoordinatorKind, key: &str) -> Result<i32> {

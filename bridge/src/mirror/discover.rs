@@ -53,9 +53,7 @@ impl Session<'_> {
             return Ok(false);
         }
         // Another gateway of the site may have been asked for a pause.
-        if let Err(error) = self.route.store.refresh().await {
-            log::debug!("mirror {}: {error}", self.route.settings.name);
-        }
+        self.route.catch_up().await;
         self.route.handle.saved(self.route.store.is_paused());
         if !self.target_is_the_same().await? {
             return Ok(false);

@@ -69,13 +69,19 @@ impl Running {
         Ok(())
     }
 
+    /// Reads what other gateways of the site have stored. If that fails, the route goes on with
+    /// what it knows.
+    pub async fn catch_up(&self) {
+        if let Err(error) = self.store.refresh().await {
+            log::debug!("mirror {}: {error}", self.settings.name);
+        }
+    }
+
     /// Reads the site's records again, after the target's positions. Another gateway of the site
     /// may have run the route until it was fenced just now, and would be taken for a copied card if
     /// its token were missed.
     pub async fn confirm_identity(&self, fenced: &str) -> Result<(), Ended> {
-        if let Err(error) = self.store.refresh().await {
-            log::debug!("mirror {}: {error}", self.settings.name);
-        }
+        self.catch_up().await;
         if self.identity() == fenced { Ok(()) } else { Err(Ended::Again) }
     }
 

@@ -271,14 +271,7 @@ impl Hub {
         let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
         let identity = lasts.then(|| exchange(session.id, session.next, packet_identifier));
         let waiting = Some((key, connection.owe(response::PUBREC, packet_identifier, 1)));
-        let exchange = Exchange {
-            sequence: session.next,
-            pending: 1,
-            missing,
-            is_restored: false,
-            rounds: 0,
-            waiting,
-        };
+        let exchange = Exchange { waiting, ..Exchange::new(session.next, missing) };
         session.next += 1;
         let ticket = Ticket::Exactly { session: session_key, packet_identifier };
         let storing = Storing { identity: identity.as_deref(), missing, ticket, ..storing };

@@ -18,6 +18,7 @@ use super::safekeeping::Safekeeping;
 use super::{Action, Hub};
 use crate::mqtt::clock::Clock;
 use crate::mqtt::topics::Internal;
+use crate::slab::Key;
 use std::time::{Duration, Instant};
 
 /// The upkeep runs after this much was logged, so its flushes add little to those of the messages.
@@ -305,11 +306,16 @@ impl Hub {
     /// A start looks for unreleased QoS 2 publishes in the log, so their sessions must have them
     /// before it is trimmed.
     fn record_open_publishes(&mut self) {
-        let open =
-            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
-        for key in open.map(|(key, _)| key).collect::<Vec<_>>() {
+        for key in self.sessions_with_open_publishes() {
             self.sessions.mark_dirty(Some(key));
         }
+    }
+
+    /// The stored sessions that have an unreleased QoS 2 publish.
+    pub(super) fn sessions_with_open_publishes(&self) -> Vec<Key> {
+        let open =
+            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
+        open.map(|(key, _)| key).collect()
     }
 }
 

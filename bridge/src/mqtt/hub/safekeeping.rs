@@ -52,9 +52,7 @@ impl Hub {
 
     /// Writes the sessions with an unreleased QoS 2 publish, once for each such publish.
     fn record_lingering_publishes(&mut self, saves_all: bool) {
-        let open =
-            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
-        for key in open.map(|(key, _)| key).collect::<Vec<_>>() {
+        for key in self.sessions_with_open_publishes() {
             let Some(session) = self.sessions.get_mut(key) else { continue };
             let mut is_due = false;
             for exchange in session.open.values_mut().filter(|it| it.pending == 0 && it.rounds < 2)

@@ -6,7 +6,7 @@
 
 use super::clock;
 use super::context::Context;
-use crate::client::{Acks, Broker, Error, Fetched, TransactionalId};
+use crate::client::{Acks, Error, Fetched, TransactionalId};
 use crate::ingest::{Wanted, topics};
 use crate::mqtt::delivery::filters::is_match;
 use crate::mqtt::delivery::groups::shared_filter;
@@ -21,7 +21,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_core::batch::{Builder, Header, ProducerStamp, Record};
 use weir_core::error::ErrorCode;
-use weir_core::wire::group::FindCoordinatorRequest;
 
 /// A gateway of a site stores publishes with this producer epoch or a higher one. Gateways with an
 /// earlier release begin at 0, and write no entries for theirs.
@@ -73,10 +72,7 @@ pub(super) async fn enable_fencing(context: &Context) {
     if !is_site || context.peek().delivery().downlinks().is_empty() {
         return;
     }
-    // Key type 1 asks for a transaction coordinator.
-    let request =
-        FindCoordinatorRequest { key: "weir.mqtt".into(), key_type: 1, ..Default::default() };
-    if let Err(error) = context.client().request(Broker::Any, &request).await {
+    if let Err(error) = context.client().transaction_coordinator("weir.mqtt").await {
         log::debug!("mqtt: {error}");
     }
 }

@@ -280,7 +280,8 @@ impl Feed {
         let stored = context.peek().notices().positions().get(&key).cloned();
         let mut unstored_from = None;
         let position = match stored.filter(|stored| stored.topic_id == topic.id.0) {
-            Some(stored) => {
+            Some(mut stored) => {
+                stored.partitions.resize(topic.partitions.len(), Cursor::default());
                 let position = recover(context.client(), purpose, topic, stored.clone()).await?;
                 // The copies that it has found may leave the log before the next start.
                 unstored_from = (position != stored).then_some(stored.log_offset);
@@ -331,7 +332,6 @@ async fn recover(
     topic: &Topic,
     mut position: Position,
 ) -> Result<Position, Error> {
-    position.partitions.resize(topic.partitions.len(), Cursor::default());
     let mut has_more = false;
     for (index, cursor) in (0..).zip(&position.partitions) {
         let end = offset_at(client, (&topic.name, index), LATEST).await;

@@ -176,6 +176,13 @@ pub(crate) struct Exchange {
     pub waiting: Option<(Key, u32)>,
 }
 
+impl Exchange {
+    /// An exchange whose record is on its way to the log.
+    pub fn new(sequence: u64, missing: Option<Missing>) -> Exchange {
+        Exchange { sequence, pending: 1, missing, is_restored: false, rounds: 0, waiting: None }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     pub place: PartitionHandle,
@@ -246,15 +253,8 @@ impl Session {
         let (wills, publishes): (Vec<Found>, Vec<Found>) =
             known.chain(found.iter().copied()).partition(|it| it.packet_identifier == WILL);
         let open = publishes.into_iter().map(|Found { packet_identifier, sequence, missing }| {
-            let exchange = Exchange {
-                sequence,
-                pending: 0,
-                missing,
-                is_restored: true,
-                rounds: 0,
-                waiting: None,
-            };
-            (packet_identifier, exchange)
+            let exchange = Exchange::new(sequence, missing);
+            (packet_identifier, Exchange { pending: 0, is_restored: true, ..exchange })
         });
         let open: BTreeMap<u16, Exchange> = open.collect();
         let sent = wills.last().map(|will| will.missing);
@@ -302,15 +302,7 @@ impl Session {
     pub fn publishes_will(&mut self, missing: Option<Missing>) -> String {
         let sequence = self.next;
         self.next += 1;
-        let pending = Exchange {
-            sequence,
-            pending: 1,
-            missing,
-            is_restored: false,
-            rounds: 0,
-            waiting: None,
-        };
-        self.open.insert(WILL, pending);
+        self.open.insert(WILL, Exchange::new(sequence, missing));
         exchange(self.id, sequence, WILL)
     }
 

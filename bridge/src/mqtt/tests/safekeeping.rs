@@ -9,7 +9,7 @@ use super::world::World;
 use crate::mqtt::delivery::{Guard, LOG};
 use crate::mqtt::rules::settings;
 
-/// Pictures in a burst, and their size. Each burst exceeds what a log of 16 MiB keeps.
+/// Pictures in a burst, and their size. Each is about what a full log of 16 MiB keeps.
 const BURSTS: [(usize, usize); 3] = [(90, 10_000), (9, 100_000), (1, 900_000)];
 
 /// A gateway that logs pictures for a session that is offline, and has a downlink.
