@@ -65,9 +65,12 @@ fn packets_that_wait_for_a_partition_count_against_the_memory_for_input() {
         let sensor = connected_at(&mut world, 0, "sensor");
         let out = world.send(sensor, &publish(false, 2, &topic_in(0), 1, "x"));
         assert_eq!(answers(&out), [(PUBACK, 1)], "small packets do not wait");
-        let mut hub = world.gateway(0).hub();
-        let kept: usize = hub.connections().iter().map(|(_, it)| it.extras.kept.len()).sum();
-        drop(hub);
+        let mut kept = 0;
+        for (_, connection) in world.gateway(0).hub().connections().iter_mut() {
+            let bytes = connection.take_kept();
+            kept += bytes.len();
+            connection.keep(bytes);
+        }
         assert!(kept <= Memory::SMALLEST.mqtt_input_bytes() + cameras.len() * 4096, "{kept}");
         world.start(2);
         world.wait("all pictures", |world| world.read("sensors", 2, 0).len() == cameras.len());
