@@ -15,12 +15,13 @@
 //! cleaning or compaction. A full campaign covers at least 100,000 points and reports the count for
 //! each script.
 
-use crate::checks::{Bounded, Verdict, Violation};
+use crate::checks::{Bounded, DamageIsNamed, Verdict, Violation};
 use crate::disk::{Disk, Moment};
 use crate::flash::{Flash, Tear};
 use crate::log_run::{LogRun, Partition};
 use crate::plan::Plan;
 use crate::runner::Tally;
+use crate::scrub::scrub;
 use crate::world::World;
 use std::collections::BTreeMap;
 use weir_core::rng::Rng;
@@ -117,6 +118,22 @@ pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
     )?;
     tally.cleaning_points = tally.crash_points;
     Ok(tally)
+}
+
+/// Cuts a script at each of its boundaries, and has the scrub look at what the next start leaves.
+pub fn run_scrubbed(seed: u64, plan: &Plan, steps: u32) -> Result<Tally, Violation> {
+    let snapshots = record(LogRun::new(seed, plan.clone()), steps)?;
+    let pending = |snapshot: &Snapshot| snapshot.flash.pending_sectors();
+    cut_each(&mut Rng::new(seed), &snapshots, 2, pending, |seed, snapshot, tear| {
+        let mut run = LogRun::resume(seed, plan.clone(), snapshot.clone());
+        run.cut(tear);
+        run.boot_or_format()?;
+        scrub(&mut run, true)?;
+        if let Some(damage) = run.damages.first() {
+            DamageIsNamed::fails(format!("a power cut is taken for damage: {damage}"))?;
+        }
+        Ok(run.tally())
+    })
 }
 
 /// Cuts at each of these moments, in each way, and lets `settle` say what comes of it.

@@ -1,11 +1,13 @@
 //! Bit rot in records that are not read: the scrub finds it and quarantines the lost records.
 
 use crate::checks::{Verdict, Violation};
+use crate::crash_points;
 use crate::damage::at_work;
 use crate::log_run::LogRun;
-use crate::plan::Bug;
+use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, seeds};
 use weir_core::log::ScrubPlan;
+use weir_core::rng::Rng;
 use weir_core::types::Nanos;
 
 /// After the scrub has read everything, no reader is the first to meet damage.
@@ -66,4 +68,11 @@ fn the_scrub_finds_what_rots() {
 #[test]
 fn a_scrub_that_reads_from_a_cache_is_found() {
     must_find("CachedScrub", &["RotIsFound"], |seed| rotten(seed, Bug::CachedScrub));
+}
+
+#[test]
+fn the_scrub_finds_nothing_after_a_power_cut() {
+    seeds("the_scrub_finds_nothing_after_a_power_cut", 2, |seed| {
+        crash_points::run_scrubbed(seed, &Plan::small(&mut Rng::new(seed)), 100)
+    });
 }

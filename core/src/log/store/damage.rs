@@ -45,6 +45,8 @@ impl Store {
             || self.space.pinned.contains(&number)
             || slot.last_seq > self.checkpointer.as_of();
         let known = match slot.state {
+            // It holds a checkpoint whose commit was interrupted: no valid group, and so no footer.
+            SlotState::Sealed if slot.last_seq == 0 => false,
             SlotState::Sealed => self.unwritten().all(|(slot, _)| slot != number),
             SlotState::Open => true,
             SlotState::Free | SlotState::Abandoned => false,

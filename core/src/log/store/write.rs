@@ -327,9 +327,12 @@ impl Store {
             *newest = run.max_timestamp.max(*newest);
         }
         for (number, slot) in self.space.iter().filter(|(_, slot)| slot.state != SlotState::Free) {
+            // A footer that is still to be written shares its commit with the checkpoint, so a
+            // power cut may leave the checkpoint alone. Recovery then has to write the footer.
+            let lacks_footer = self.writer.sealed.iter().any(|(slot, _)| *slot == number);
             let entry = SlotImage {
                 lane: slot.lane,
-                sealed: slot.state != SlotState::Open,
+                sealed: slot.state != SlotState::Open && !lacks_footer,
                 seg_seq: slot.seg_seq,
                 first_seq: slot.first_seq,
                 last_seq: slot.last_seq,

@@ -215,3 +215,35 @@ fn the_scrub_keeps_its_pace() {
     let took = world.now.since(begin).0 as f64 / day.0 as f64;
     assert!((0.5..1.5).contains(&took), "a pass took {took} days");
 }
+
+/// Recovery uses such a checkpoint. If it is the first group in its slot, no group there is valid.
+#[test]
+fn a_checkpoint_that_outlives_the_rest_of_its_commit_is_no_damage() {
+    let cases = (0..SLOT / 4096).flat_map(|before| [(before, 0), (before, 1)]);
+    for (checkpoints_before, dropped) in cases {
+        let mut world = World::new();
+        let number = world.add(1, RetentionClass::Long);
+        for _ in 0..=checkpoints_before {
+            world.write(number, &["acknowledged"]);
+            world.checkpoint();
+        }
+        world.log.checkpoint(world.now);
+        loop {
+            world.append(number, &["later"]).unwrap();
+            match world.log.poll_io(world.now) {
+                Some(Io::Flush { .. }) if world.cache.len() > 1 => break,
+                Some(io) => world.perform(io),
+                None => world.now = world.now.max(world.log.deadline().unwrap()),
+            }
+        }
+        let mut writes = core::mem::take(&mut world.cache);
+        writes.remove(dropped);
+        writes.iter().for_each(|(at, bytes)| world.keep(*at, bytes));
+        for _ in 0..2 {
+            world.restart();
+            assert_eq!(check(&world), [], "{checkpoints_before}, {dropped}");
+            assert_eq!(scrub(&mut world), [], "{checkpoints_before}, {dropped}");
+        }
+        assert_eq!(world.values(number, 0)[checkpoints_before], "acknowledged");
+    }
+}

@@ -68,6 +68,7 @@ pub struct PartPlace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotImage {
     pub lane: u8,
+    /// It takes no more groups and has its footer, so recovery does not visit it.
     pub sealed: bool,
     pub seg_seq: u64,
     pub first_seq: u64,
