@@ -159,6 +159,15 @@ impl Capacity {
         }
     }
 
+    /// Frees what a connection's buffer has beyond its unwritten bytes and an equal share of spare
+    /// room, because only the unwritten bytes are counted.
+    pub fn trim_output(&self, connection: &mut Connection) {
+        let share = self.memory.mqtt_output_bytes() / self.connected_count.max(1);
+        if connection.out.capacity() > 2 * connection.out.len() + share.max(OUTPUT_BYTES_MIN) {
+            connection.out.shrink_to_fit();
+        }
+    }
+
     /// Whether a client may have a filter besides those that it has and those in `granted`. A
     /// client may always subscribe to one of its filters again.
     pub fn grant(

@@ -142,6 +142,7 @@ impl Delivery {
     /// Updates the totals after a socket has taken output, or its connection was closed.
     pub fn count_output(&mut self, connection: &mut Connection) {
         self.outlet.capacity.count_output(connection);
+        self.outlet.capacity.trim_output(connection);
     }
 
     /// Sends the response to a SUBSCRIBE or UNSUBSCRIBE once the session's record has the change.

@@ -1,4 +1,5 @@
-//! Tests which clients are blocked by a partition whose gateways are offline.
+//! Tests which clients are blocked by a partition whose gateways are offline, and the memory of
+//! connections' buffers.
 
 use super::site::{FAILOVER_SECONDS, GATEWAYS, connected_at};
 use super::wire::{packet, packets, publish, text};
@@ -110,4 +111,21 @@ fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
             value.len() == PAYLOAD_BYTES && value.ends_with(format!("{number:0>10}").as_bytes())
         );
     }
+}
+
+#[test]
+fn subscribers_keep_no_more_buffer_than_their_share() {
+    let mut world = World::with(Mqtt { memory: Memory::SMALLEST, ..defaults() });
+    let subscribe = packet(0x82, &[&[0, 1], &text("picture"), &[0]]);
+    let panels: Vec<_> =
+        (0..200).map(|it| connected_at(&mut world, 0, &format!("panel {it}"))).collect();
+    panels.iter().for_each(|panel| drop(world.request(*panel, &subscribe)));
+    let camera = connected_at(&mut world, 0, "camera");
+    world.send(camera, &publish(false, 0, "picture", 0, &"0".repeat(60_000)));
+    for panel in panels {
+        assert!(world.run(panel).len() > 60_000);
+    }
+    let mut hub = world.gateway(0).hub();
+    let buffers: usize = hub.connections().iter().map(|(_, it)| it.out.capacity()).sum();
+    assert!(buffers <= Memory::SMALLEST.mqtt_output_bytes(), "{buffers}");
 }
