@@ -6,9 +6,11 @@ use super::damage::{filled, read_all};
 use super::*;
 use crate::log::store::index::image::{self as format, PartPlace};
 use crate::log::store::index::space::SlotState;
+use crate::log::store::layout::BLOCK;
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind};
 use crate::log::store::layout::group::{GROUP_HEADER_BYTES, SlotPosition};
+use crate::log::store::layout::slot::SlotHeader;
 use crate::log::store::recovery::accept::Candidate;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -283,6 +285,34 @@ fn the_sequence_in_the_footer_of_a_torn_slot_is_not_reused() {
         world.write(a, &values[values.len() - 1..]);
         world.restart();
         assert_eq!(world.values(a, 0), values);
+    }
+}
+
+#[test]
+fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write() {
+    let mut world = World::with(u64::MAX, 0);
+    let a = world.add(1, RetentionClass::Short);
+    world.write(a, &[&"too much to be carried to the next slot".repeat(500)]);
+    // The next slot is free, and still has the header of an earlier segment.
+    let stale = SlotHeader { lane: 0, slot: 1, boot_epoch: 1, seg_seq: 0, prev_seg_seq: 0 };
+    world.keep(world.place(1, 0) as u64, &stale.encode(&STORE));
+    let b = PartitionNumber(2);
+    // Of the first write to it only the group is kept, and of the second only the header.
+    for (value, kept) in [("dropped", BLOCK..2 * BLOCK), ("later", 0..BLOCK)] {
+        world.add(b.0, RetentionClass::Long);
+        world.append(b, &[value]).unwrap();
+        loop {
+            match world.log.poll_io(world.now) {
+                Some(Io::Flush { .. }) => break,
+                Some(io) => world.perform(io),
+                None => world.now = world.now.max(world.log.deadline().unwrap()),
+            }
+        }
+        let at = world.place(1, 0) as u64 + u64::from(kept.start);
+        world.keep(at, &world.read(at, kept.len() as u32));
+        world.restart();
+        world.add(b.0, RetentionClass::Long);
+        assert_eq!(world.end(b), Offset(0), "after {value}");
     }
 }
 

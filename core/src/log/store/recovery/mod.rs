@@ -239,6 +239,7 @@ impl Recovery {
         headers.waiting -= 1;
         match SlotHeader::parse(bytes, &self.geometry.store, slot) {
             Some(header) => {
+                self.headerless.note_first_group(&header, bytes);
                 self.headers.insert(slot, header);
             }
             // A slot that was never used is all zeros.

@@ -67,7 +67,12 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     // if the header of the next segment is torn, too.
     let footers = recovery.visited.values().map(|visited| visited.footer_seq).max();
     let next = next.max(footers.map_or(0, |seg_seq| seg_seq + 1));
-    space.next_seg_seq = newest.map_or(next, |(seg_seq, _)| next.max(seg_seq + 1));
+    let next = newest.map_or(next, |(seg_seq, _)| next.max(seg_seq + 1));
+    // Nor is that of a segment whose header was lost: a header that is torn from the next one would
+    // bring its groups back. Their numbers are unchecked, so those that are far off are ignored.
+    let hidden = recovery.headerless.hidden.iter();
+    let hidden = hidden.filter(|seg_seq| **seg_seq < next + u64::from(geometry.slots)).max();
+    space.next_seg_seq = hidden.map_or(next, |seg_seq| next.max(seg_seq + 1));
     space.resume(last_used(recovery, &space));
     space
 }

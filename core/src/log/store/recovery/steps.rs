@@ -6,7 +6,7 @@ use crate::log::store::index::image::PartPlace;
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::group::{GroupHeader, SlotPosition};
 use crate::log::store::layout::slot::SlotHeader;
-use crate::log::store::layout::{Geometry, superblock};
+use crate::log::store::layout::{BLOCK, Geometry, superblock};
 use crate::log::store::reader::scan::frames;
 use crate::log::store::recovery::accept::Candidate;
 use crate::log::store::recovery::by_footers::ByFooters;
@@ -75,12 +75,20 @@ pub struct Headerless {
     pub slots: Vec<u32>,
     /// Those with the header of another slot, and which.
     pub misplaced: BTreeMap<u32, u32>,
+    /// Segments whose first group was written, while the slot kept the header of an earlier one.
+    pub hidden: Vec<u64>,
 }
 
 impl Headerless {
     pub fn note(&mut self, slot: u32, block: &[u8], store: &[u8; 16]) {
         self.slots.push(slot);
         self.misplaced.extend(SlotHeader::parse_any(block, store).map(|h| (slot, h.slot)));
+    }
+
+    pub fn note_first_group(&mut self, header: &SlotHeader, bytes: &[u8]) {
+        let group = bytes.get(BLOCK as usize..).and_then(GroupHeader::peek);
+        let newer = group.filter(|it| it.slot == header.slot && it.seg_seq > header.seg_seq);
+        self.hidden.extend(newer.map(|group| group.seg_seq));
     }
 }
 
