@@ -2,8 +2,8 @@
 //! limits.
 //!
 //! Memory is capped with `RLIMIT_DATA`, which needs no privileges. The gateway scales its limits to
-//! the cap, and an allocation beyond it ends the process. The cap does not count the kernel's socket
-//! buffers. Each test prints its peak anonymous memory.
+//! the cap, and an allocation beyond it ends the process. The cap does not count the kernel's
+//! socket buffers. Each test prints its peak anonymous memory.
 
 #![allow(clippy::unwrap_used)]
 

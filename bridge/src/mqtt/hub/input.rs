@@ -103,18 +103,30 @@ impl Hub {
                         && first >> 4 == 3
                         && refusal.reason == reason::PACKET_TOO_LARGE =>
                 {
-                    let Some((oversize, len)) = Oversize::begin(version, bytes)? else {
-                        let endless = bytes.len() > self.settings.packet_bytes_max as usize;
-                        return if endless { Err(refusal) } else { Ok(None) };
-                    };
-                    if let Some(connection) = self.connections.get_mut(key) {
-                        connection.extras.oversize = Some(Box::new(oversize));
-                    }
-                    Ok(Some((Step::Taken, len)))
+                    self.begin_oversize(key, version, bytes, refusal)
                 }
                 _ => Err(refusal),
             },
         }
+    }
+
+    /// Takes the header of a PUBLISH that is too large. Returns `refusal` if the header alone
+    /// exceeds the limit.
+    fn begin_oversize(
+        &mut self,
+        key: Key,
+        version: Version,
+        bytes: &[u8],
+        refusal: Refusal,
+    ) -> Result<Option<(Step, usize)>, Refusal> {
+        let Some((oversize, len)) = Oversize::begin(version, bytes)? else {
+            let endless = bytes.len() > self.settings.packet_bytes_max as usize;
+            return if endless { Err(refusal) } else { Ok(None) };
+        };
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.extras.oversize = Some(Box::new(oversize));
+        }
+        Ok(Some((Step::Taken, len)))
     }
 
     /// Goes on with a PUBLISH that is too large.
