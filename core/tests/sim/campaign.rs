@@ -187,3 +187,10 @@ fn the_same_seed_gives_the_same_trace() {
         assert!(traces.insert(one.trace), "two seeds do the same");
     }
 }
+
+/// The batches were below the log start offset when the partition was read, and a power cut then
+/// undid their expiry.
+#[test]
+fn batches_whose_expiry_is_undone_do_not_count_as_dropped() {
+    run(1_188).expect("the campaign passes");
+}

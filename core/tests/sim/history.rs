@@ -197,7 +197,10 @@ impl History {
         let known = self.acked.values().chain(self.served.values()).copied();
         let known = known.chain(self.damaged.values().copied());
         let known = known.chain(self.removed.values().map(|removed| removed.id));
-        let kept: BTreeSet<BatchId> = there.chain(known).collect();
+        // The audit says nothing about batches below the log start offset, and a power cut may
+        // undo their expiry.
+        let expired = self.placed.range(..audit.log_start).map(|(_, placed)| placed.id);
+        let kept: BTreeSet<BatchId> = there.chain(known).chain(expired).collect();
         self.dropped.extend(self.sent.keys().filter(|id| !kept.contains(id)));
         self.serve(audit.batches.iter());
         self.high_watermark = self.high_watermark.max(audit.high_watermark);
