@@ -26,6 +26,7 @@ pub struct DiskStats {
     pub reads: u64,
     pub read_bytes: u64,
     pub errors: u64,
+    pub failed_writes: u64,
     pub cuts: u64,
 }
 
@@ -311,6 +312,7 @@ impl Disk {
             Io::Write { op, at, bytes } => {
                 let full = at + bytes.len() as u64 > self.bytes_max;
                 let fails = full || rng.below(1000) < self.faults.write_error;
+                self.stats.failed_writes += u64::from(fails);
                 self.start_write(rng, *at, bytes, fails);
                 (*op, fails, self.takes(rng, 20, 300))
             }

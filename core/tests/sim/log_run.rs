@@ -207,7 +207,7 @@ impl LogRun {
             // Recovery that finds its checkpoint harmed reads more, but each slot twice at most.
             let read_bytes_max = match self.disk.harm.any() || self.plan.no_checkpoints {
                 true => 4 * self.plan.medium_bytes(),
-                false => self.plan.start_read_bytes_max(),
+                false => self.plan.start_read_bytes_max(self.disk.stats.failed_writes),
             };
             AlwaysStarts::check(true, read_bytes, read_bytes_max)?;
             self.started()?;

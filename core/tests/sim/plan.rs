@@ -278,10 +278,11 @@ impl Plan {
     }
 
     /// Superblocks, headers of all slots, the checkpoint's root, and the slots written since: each
-    /// is read twice, and its footer once.
-    pub fn start_read_bytes_max(&self) -> u64 {
+    /// is read twice, and its footer once. Each failed write may have used up one more slot.
+    pub fn start_read_bytes_max(&self, failed_writes: u64) -> u64 {
         let slot = u64::from(self.slot_bytes);
         let visited = 2 * self.checkpoint_bytes.div_ceil(slot) + self.slots_cut_max;
+        let visited = visited + failed_writes;
         let fixed = 32 * 4096 + u64::from(self.slots) * 4608 + slot.min(1 << 20);
         fixed + visited * (2 * slot + slot.min(64 << 10))
     }
