@@ -66,6 +66,7 @@ pub struct Site {
 
 impl Site {
     pub fn new(seed: u64, plan: Plan) -> Site {
+        log::debug!("{plan:?}");
         let mut world = World::new(seed ^ 0x5e91);
         for at in 0..plan.replicas as usize {
             world.after(Nanos(0), Event::Start { at });
@@ -154,6 +155,7 @@ impl Site {
 
     fn arrive(&mut self, from: NodeId, to: NodeId, message: Message) -> Verdict {
         let now = self.world.now;
+        log::trace!("{now:?} {from:?} to {to:?}: {message:?}");
         if to == CONTROLLER {
             return self.ask_controller(from, message);
         }
@@ -332,6 +334,7 @@ impl Site {
             return Ok(());
         }
         self.tally.cuts += 1;
+        log::debug!("{:?} gateway {} loses power", self.world.now, at + 1);
         self.gateways[at].cut(&mut self.world.rng);
         self.paused[at] = Time::ZERO;
         let longest = [20_000, 500_000, 4_000_000][self.world.rng.below(3) as usize];
