@@ -38,19 +38,23 @@ impl Cluster {
         self.converge()?;
         for target in crowd::targets().into_iter().take(3) {
             let Some(dead) = self.leader_of(Some(&target)) else { continue };
+            // A gateway that has only just started may not be connected to the leader yet, and so
+            // cannot notice that it hangs up.
+            let linked = |index: &usize| self.net.link((*index, dead)) != 0;
+            let linked: Vec<usize> = (0..self.gateways.len()).filter(linked).collect();
             self.end(dead, End::Kill);
             let after_ms = 5 + self.world.rng.below(500);
             self.pass(Nanos::from_ms(after_ms))?;
-            self.ask_who_leads(&target.0, dead)?;
+            self.ask_who_leads(&linked, &target.0, dead)?;
             self.boot(dead)?;
             self.converge()?;
         }
         self.audit()
     }
 
-    fn ask_who_leads(&mut self, topic: &str, dead: usize) -> Verdict {
+    fn ask_who_leads(&mut self, among: &[usize], topic: &str, dead: usize) -> Verdict {
         let serving = |index: &usize| *index != dead && self.gateways[*index].serves;
-        let Some(asked) = (0..self.gateways.len()).find(serving) else { return Ok(()) };
+        let Some(asked) = among.iter().copied().find(serving) else { return Ok(()) };
         let topic = MetadataRequestTopic { name: Some(topic.into()), ..Default::default() };
         let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
         let (conn, begin) = (self.own_conn(asked), self.world.now);
