@@ -1,5 +1,6 @@
-//! A minimal, correct controller. It runs outside the gateways, never fails, and makes the same
-//! decisions as `metadata`: epochs, the in-sync set, eligible leader replicas and elections.
+//! A minimal controller. It runs outside the gateways, never fails, and makes the same decisions
+//! as `metadata`: epochs, the in-sync set, eligible leader replicas and elections. Unlike
+//! `metadata`, it compares the replicas' logs in an election if their storage may lie.
 
 use super::plan::{Bug, Plan};
 use super::site::Report;
