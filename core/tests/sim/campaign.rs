@@ -6,7 +6,7 @@
 //! reproduce one.
 
 use crate::checks::Violation;
-use crate::plan::{Bug, Plan};
+use crate::plan::Plan;
 use crate::runner::{self, Tally, outcome, repeat, say_line};
 use crate::{cleaning, cluster, compacting, crash_points, damage, gathering};
 use crate::{life, log_tests, node_tests, replica};
@@ -39,7 +39,7 @@ pub fn run(seed: u64) -> Result<Tally, Violation> {
         0..8 => log_tests::random(seed, often),
         8..10 => cleaning::random(seed, often),
         10 if (seed / 20).is_multiple_of(2) => gathering::random(seed, often),
-        10 => gathering::crowded(seed, Bug::None),
+        10 => gathering::crowded(seed),
         11..15 => damage::random(seed, often),
         15 => node_tests::random(seed, often),
         16 => life::random(seed, |_| {}),

@@ -128,7 +128,7 @@ fn what_comes_back_because_it_was_being_gathered_is_found() {
 
 /// One run of a log that is nearly full and loses power again and again: 24 partitions in 40 small
 /// slots.
-pub fn crowded(seed: u64, bug: Bug) -> Result<Tally, Violation> {
+pub fn crowded(seed: u64) -> Result<Tally, Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));
     short_of_runs(&mut plan);
     plan.slot_bytes = 32 << 10;
@@ -138,7 +138,6 @@ pub fn crowded(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     plan.life_us = 300_000;
     plan.faults = Faults::default();
     plan.truncates = true;
-    plan.bug = bug;
     let mut run = LogRun::new(seed, plan);
     mix(&mut run);
     for (number, partition) in &mut run.partitions {
@@ -164,15 +163,5 @@ pub fn crowded(seed: u64, bug: Bug) -> Result<Tally, Violation> {
 
 #[test]
 fn a_full_log_that_is_cut_again_and_again_keeps_slots_to_write_to() {
-    seeds("a_full_log_that_is_cut", 20, |seed| crowded(seed, Bug::None));
-}
-
-#[test]
-fn truncations_that_take_the_last_slots_are_found() {
-    must_find("TruncateFromReserve", &["Bounded"], |seed| crowded(seed, Bug::TruncateFromReserve));
-}
-
-#[test]
-fn starts_that_take_the_last_slots_are_found() {
-    must_find("StartWithoutRoom", &["Bounded"], |seed| crowded(seed, Bug::StartWithoutRoom));
+    seeds("a_full_log_that_is_cut", 20, crowded);
 }

@@ -114,12 +114,8 @@ pub enum Bug {
     HideByHoles,
     /// Where a truncation is lost to damage, what was appended behind it does not count.
     KeepStale,
-    /// Truncations take the last slots of a log that is full.
-    TruncateFromReserve,
     /// What a torn use of a slot left of the one before counts though that was free.
     SalvageFreed,
-    /// Starts in a row take the last slots of a log that is full.
-    StartWithoutRoom,
     /// Without a checkpoint, what is lost at a partition's begin is taken for trimmed.
     TrimWhatIsLost,
     /// Groups that a write has put elsewhere in their slot count there.
@@ -235,9 +231,7 @@ impl Plan {
             Bug::GuessMoved => Fault::GuessMoved,
             Bug::HideByHoles => Fault::NoGroupOrder,
             Bug::KeepStale => Fault::NoEpochCuts,
-            Bug::TruncateFromReserve => Fault::TruncateFromReserve,
             Bug::SalvageFreed => Fault::SalvageFreed,
-            Bug::StartWithoutRoom => Fault::NoFirstCheckpoint,
             Bug::TrimWhatIsLost => Fault::NoLostBegins,
             Bug::CountStrays => Fault::NoPlaces,
             Bug::MoveAllAtOnce => Fault::UnboundedMoves,

@@ -47,7 +47,7 @@ impl Tally {
     }
 }
 
-/// Runs `runs` seeds, or those that the environment asks for; the first that fails ends the test.
+/// Runs `runs` seeds, or those that the environment asks for, and reports all that fail.
 pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation>) -> Tally {
     let usual = runs * number("SIM_TIMES").unwrap_or(1);
     let (from, count) = match number("SIM_SEED") {
@@ -55,13 +55,15 @@ pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation
         None => (number("SIM_FROM").unwrap_or(1), number("SIM_RUNS").unwrap_or(usual)),
     };
     let began = Instant::now();
-    let mut total = Tally::default();
+    let (mut total, mut failures) = (Tally::default(), Vec::new());
     for seed in from..from + count {
         match outcome(|| run(seed)) {
             Ok(tally) => total.add(&tally),
-            Err(violation) => panic!("{}", repeat(name, seed, &violation)),
+            Err(violation) => failures.push(repeat(name, seed, &violation)),
         }
     }
+    let failed = failures.len();
+    assert!(failed == 0, "{failed} of {count} seeds failed\n{}", failures.join("\n"));
     say(name, &format!("{count} seeds"), &total, began);
     total
 }
@@ -97,14 +99,12 @@ const KNOWN: &[(&str, u64)] = &[
     ("TermNotFlushed of a quorum", 90),
     ("VoteNotFlushed of a quorum", 76),
     ("WipedVoterVotes of a quorum", 166),
-    ("TruncateFromReserve", 2509),
     ("DropsUnknown of a site", 2),
     ("TellUncommitted of a site", 2),
     ("RangesTooEarly of a site", 2),
     ("ForgetEnds", 3),
     ("LoseMarkers", 2),
     ("GuessMoved", 11),
-    ("StartWithoutRoom", 7),
     ("FollowWallClock", 6),
     ("TellTimeLate", 19),
     ("ForgetAssignments of a node", 5),

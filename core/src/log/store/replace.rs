@@ -30,6 +30,7 @@ use crate::batch::Header as BatchHeader;
 use crate::log::api::{ReplaceError, Replacement, Ticket};
 use crate::log::faults::Fault;
 use crate::log::policy::RetentionClass;
+use crate::log::store::index::runs::Run;
 use crate::log::store::layout::footer::FrameEntry;
 use crate::log::store::layout::frame::Kind;
 use crate::log::store::layout::group::SlotPosition;
@@ -163,6 +164,21 @@ impl Store {
         }
     }
 
+    /// Corrects the estimated sizes of the runs below `end`, whose batches compaction has counted.
+    /// Runs are divided by offsets, so one that begins with a long hole keeps far too many bytes,
+    /// and its slot would never seem worth cleaning.
+    pub fn correct_runs(&mut self, number: PartitionNumber, end: Offset, bytes_total: u64) {
+        let Some(partition) = self.partitions.get_mut(&number) else { return };
+        for index in partition.runs.below(partition.log_start)..partition.runs.below(end) {
+            let run = partition.runs.at(index);
+            let excess = u64::from(run.bytes).saturating_sub(bytes_total);
+            if excess > 0 && partition.run_end(index) <= end {
+                partition.runs.set(index, Run { bytes: bytes_total as u32, ..run });
+                partition.bytes -= excess;
+            }
+        }
+    }
+
     /// Only for [`Fault::FreeBeforeReplace`](crate::log::faults::Fault::FreeBeforeReplace).
     pub fn free_early(&mut self, slot: u32) {
         self.space.free_early(slot);
@@ -198,10 +214,13 @@ impl Store {
         if !self.moves.is_waiting() || self.has_moves_pending() {
             return;
         }
+        // A start needs a slot without live records. If none is left, one is emptied in a single
+        // commit, so that a power cut does not find its records split between two.
+        let is_bounded = self.unpromised_slots(None) > 0 && !self.faults.has(Fault::UnboundedMoves);
         let (mut bytes, mut previous) = (0, None);
         while let Some(&(wanted, ref frame)) = self.moves.queue.front() {
             bytes += frame.header.frame_bytes();
-            let full = bytes > self.move_bytes_max() && !self.faults.has(Fault::UnboundedMoves);
+            let full = is_bounded && bytes > self.move_bytes_max();
             let Some(lane) = self.lane_for_move(wanted, frame.body.len()) else { break };
             // Frames keep their order only within one lane of a commit.
             let changes_lane = previous.is_some_and(|(same, used)| same == wanted && used != lane);

@@ -12,7 +12,8 @@
 //! | checkpoints, the metadata quorum | nothing | 0 | 0 |
 //!
 //! A restart seals every open slot, so it can leave a full log with fewer free slots than that.
-//! Cleaning and compaction then share the open slot of another lane.
+//! Cleaning and compaction then share the open slot of another lane, and internal topics wait until
+//! they have finished.
 
 use crate::log::api::Append;
 use crate::log::faults::Fault;
@@ -37,8 +38,9 @@ impl Store {
         let bytes = append.batch.len();
         if lane == RetentionClass::Meta {
             let is_exempt = append.partition.is_reserved() || self.faults.has(Fault::NoMetaReserve);
-            let has_room = is_exempt || self.has_room_for_internal(bytes);
-            self.rejected.internal |= !has_room;
+            let has_room =
+                is_exempt || !self.is_restoring_reserve() && self.has_room_for_internal(bytes);
+            self.rejected.internal = self.rejected.internal.max((!has_room).then_some(bytes));
             return has_room;
         }
         if self.space.disk_full {
@@ -78,16 +80,31 @@ impl Store {
         free >= reserve + self.writer.slots_wanted(&self.geometry, Some((lane, bytes)))
     }
 
-    fn has_room_for_internal(&self, bytes: usize) -> bool {
+    /// Whether upkeep is still trying to win back slots of the reserve. Internal topics wait for
+    /// that, or they would fill the open slot that it needs for its copies.
+    fn is_restoring_reserve(&self) -> bool {
+        self.rejected.internal.is_some() && self.unpromised_slots(None) < self.space.meta_reserve()
+    }
+
+    /// The slots that stay free once all pending frames and `next` are written. The meta lane
+    /// always needs an open slot, for the next checkpoint.
+    pub(super) fn unpromised_slots(&self, next: Option<(RetentionClass, usize)>) -> u32 {
+        let meta = &self.writer.lanes[RetentionClass::Meta as usize];
+        let more = next.filter(|(lane, _)| *lane == RetentionClass::Meta).map_or(0, |it| it.1);
+        let for_meta = meta.slots_wanted(&self.geometry, Some(more));
+        self.space.free().saturating_sub(for_meta + self.writer.slots_wanted(&self.geometry, next))
+    }
+
+    pub fn has_room_for_internal(&self, bytes: usize) -> bool {
         let meta = &self.writer.lanes[RetentionClass::Meta as usize];
         let (free, reserve) = (self.space.free(), self.space.meta_reserve());
         let promised = self.writer.slots_wanted(&self.geometry, None);
         if free >= reserve + promised + meta.slots_wanted(&self.geometry, Some(bytes)).max(1) {
             return true;
         }
-        // No slot may follow the open one. Its last quarter is for compacting what it holds, and
-        // frames that wait for it come first.
-        let kept = self.geometry.slot_bytes as usize / 4;
+        // No slot may follow the open one. Its end is kept for checkpoints, and for compaction if
+        // that cannot open a slot either. Frames that wait for it come first.
+        let kept = self.geometry.slot_bytes as usize / if free < reserve { 4 } else { 8 };
         let is_promised = free < reserve && self.moves.is_waiting();
         !is_promised && meta.spare_bytes(&self.geometry) >= FRAME_HEADER_BYTES + bytes + kept
     }
@@ -108,7 +125,11 @@ impl Store {
     /// The kinds of appends that were rejected and still find no slot.
     pub fn starved(&mut self) -> Rejected {
         self.rejected.user_data &= self.space.free() <= self.space.reserve();
-        self.rejected.internal &= self.space.free() <= self.space.meta_reserve();
+        let has_room = self.rejected.internal.is_some_and(|it| self.has_room_for_internal(it));
+        if has_room && !self.is_restoring_reserve() || self.space.free() > self.space.meta_reserve()
+        {
+            self.rejected.internal = None;
+        }
         self.rejected
     }
 
@@ -123,15 +144,16 @@ impl Store {
         body_bytes: usize,
     ) -> Option<RetentionClass> {
         let own = self.writer.lanes[wanted as usize].slots_wanted(&self.geometry, Some(body_bytes));
-        let slots = self.writer.slots_wanted(&self.geometry, Some((wanted, body_bytes)));
-        let leaves = |reserve: u32| self.space.free() >= reserve + slots;
-        if own == 0 || wanted == RetentionClass::Meta || leaves(self.space.meta_reserve()) {
+        let left = |lane| self.unpromised_slots(Some((lane, body_bytes)));
+        if own == 0 || wanted == RetentionClass::Meta || left(wanted) >= self.space.meta_reserve() {
             return Some(wanted);
         }
         let fits =
             |lane: &RetentionClass| self.shared_bytes(*lane) >= FRAME_HEADER_BYTES + body_bytes;
         let shared = RetentionClass::ALL.into_iter().find(fits);
-        shared.or(leaves(self.space.last_reserve()).then_some(wanted))
+        // The last slot but one goes to the meta lane, which would otherwise soon need the last.
+        let opened = if left(wanted) > 1 { wanted } else { RetentionClass::Meta };
+        shared.or((left(opened) >= self.space.last_reserve()).then_some(opened))
     }
 
     /// How many bytes of frames can be relocated; unlimited if a slot may be opened for them.
@@ -147,7 +169,7 @@ impl Store {
 
     /// Bytes of a lane's open slot that relocated frames may use. The meta lane keeps room for
     /// checkpoints.
-    fn shared_bytes(&self, lane: RetentionClass) -> usize {
+    pub fn shared_bytes(&self, lane: RetentionClass) -> usize {
         let spare = self.writer.lanes[lane as usize].spare_bytes(&self.geometry);
         match lane {
             RetentionClass::Meta => spare.saturating_sub(self.geometry.slot_bytes as usize / 8),
@@ -231,6 +253,8 @@ impl Store {
     /// Seals an open slot before it is full, so that it can be cleaned or freed.
     pub fn seal(&mut self, now: Time, idle: IdleSlot) {
         self.seal_open(idle.lane);
+        // It is not full, so cleaning it gains room even if it holds nothing but copies.
+        self.space.slot_mut(idle.slot).copied = 0;
         // Internal topics cannot open the next slot themselves.
         self.checkpointer.wanted |= idle.lane == RetentionClass::Meta;
         self.writer.wake(now);

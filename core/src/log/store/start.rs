@@ -83,17 +83,21 @@ impl Store {
             self.footers.insert(slot, index);
         }
         self.sweep();
+        // The slot that the meta lane is about to open comes from the reserve.
+        self.rejected.internal = (self.space.free() <= self.space.meta_reserve()).then_some(0);
         // Taken before the owner can append, so that the first commit already frees slots.
         if self.checkpointer.wanted && !self.faults.has(Fault::NoFirstCheckpoint) {
             self.close_commit(now);
         }
-        // The meta lane opens a slot in any case, so its copies come first and are always made.
-        // Those of each other lane need a slot to spare.
+        // The meta lane opens a slot in any case, so its copies come first. Those of each other
+        // lane need a slot to spare.
         let spare = self.space.free().saturating_sub(self.space.pressure() + 1);
         let carried = core::mem::take(&mut recovery.carried);
         for (index, carry) in (0..).zip(carried.into_iter().rev()) {
             let lane = RetentionClass::checked(self.space.slot(carry.slot).lane);
-            if lane == RetentionClass::Meta || index < spare {
+            let is_small = carry.bytes <= self.geometry.slot_bytes as usize / 4;
+            let is_worth = is_small || self.space.available() <= 1;
+            if is_worth && (lane == RetentionClass::Meta || index < spare) {
                 self.carry(now, lane, carry);
             }
         }

@@ -34,7 +34,7 @@ use crate::log::store::Store;
 use crate::log::store::index::space::{Rejected, SlotState};
 use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
-use crate::log::store::layout::frame_seed;
+use crate::log::store::layout::{BLOCK, frame_seed};
 use crate::log::store::room::IdleSlot;
 use crate::log::store::writer::pending::Pending;
 use crate::log::upkeep::retention::kept_tail;
@@ -304,16 +304,20 @@ pub fn worth_sealing(store: &Store, rejected: Rejected) -> Option<IdleSlot> {
     let slots = slot_contents(store);
     let half = u64::from(store.geometry().slot_bytes) / 2;
     let live = |slot: u32| store.space().framed(slot, slots[slot as usize].live);
+    let is_meta_full = rejected.internal.is_some_and(|bytes| !store.has_room_for_internal(bytes));
     let is_worth = |idle: &IdleSlot| {
         let (live, stays) = (live(idle.slot), slots[idle.slot as usize].stays);
         let can_clean = live <= half && live < store.move_room_bytes() as u64;
         // These two lanes need a new slot at once, so they gain only the dead bytes: at least a
-        // quarter of the slot.
-        let has_dead = u64::from(idle.used_bytes) >= live + half / 2;
+        // quarter of the slot, beyond the new one's header and first padding.
+        let has_dead = u64::from(idle.used_bytes) >= live + half / 2 + 2 * u64::from(BLOCK);
         match idle.lane {
             RetentionClass::Short | RetentionClass::Long => !stays || can_clean,
             RetentionClass::Compacted => !stays || can_clean && has_dead,
-            RetentionClass::Meta => rejected.internal && has_dead && store.space().free() > 0,
+            RetentionClass::Meta => {
+                let fits_elsewhere = live < store.shared_bytes(RetentionClass::Compacted) as u64;
+                is_meta_full && (has_dead || fits_elsewhere) && store.space().free() > 0
+            }
         }
     };
     store.idle_slots().filter(is_worth).min_by_key(|idle| live(idle.slot))

@@ -80,6 +80,7 @@ impl Jobs {
                 self.begin_compaction(store, Urgency::Usual);
             }
             if self.compactor.task.is_idle() {
+                self.cleaner.task.look_again();
                 self.relief.look_again();
             }
             self.compactor

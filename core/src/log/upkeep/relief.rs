@@ -10,6 +10,8 @@
 //! | 6 | the same | held records expire early, the lowest priority first |
 //! | 7 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
 //!
+//! When an internal topic is out of room, small internal topics are compacted before step 2.
+//!
 //! Records expire early only where their policy allows it. Step 5 is slow, so it follows step 6
 //! when producers are about to be rejected: a full log keeps accepting new records.
 //!
@@ -36,6 +38,9 @@ impl Jobs {
         }
         let is_freeing = store.reclaim(now) || store.is_checkpointing();
         let starved = store.starved();
+        if starved.internal.is_some() && self.compacts_internal(store, is_freeing) {
+            return;
+        }
         let is_tight = store.space().available() <= store.space().tight();
         let is_mostly_empty = is_tight && self.survey(store).is_mostly_empty;
         let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
@@ -58,9 +63,11 @@ impl Jobs {
             || self.retention.expire_held(now, store)
             || self.clean(now, store, Some(cleaner::LAST))
             || !starved.any()
-            || self.is_paused(store)
         {
             return;
+        }
+        if self.is_paused(store) {
+            return store.forget_rejected();
         }
         if self.compactor.task.backlog_bytes(store) >= u64::from(store.geometry().slot_bytes) / 8 {
             self.begin_compaction(store, Urgency::Urgent);
@@ -73,6 +80,20 @@ impl Jobs {
             None if self.compactor.task.is_idle() => store.forget_rejected(),
             None => {}
         }
+    }
+
+    /// Compacts internal topics ahead of the cleaner, which would fill the last room with records
+    /// that have been superseded. Returns whether the other steps have to wait.
+    fn compacts_internal(&mut self, store: &mut Store, is_freeing: bool) -> bool {
+        if !self.cleaner.task.is_idle() || self.is_paused(store) {
+            return false;
+        }
+        self.cleaner.forget();
+        if is_freeing {
+            return true;
+        }
+        self.begin_compaction(store, Urgency::Internal);
+        self.compactor.task.is_internal() && store.has_room_to_move()
     }
 
     /// Counts the contents of the log unless they are known, and then begins compaction.

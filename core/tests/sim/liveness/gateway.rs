@@ -148,6 +148,13 @@ impl Gateway {
         self.log.trim(self.now(), number, self.durable_end(number).plus(-1));
     }
 
+    /// Removes a partition's newest record, as a follower does whose log has diverged.
+    pub fn truncate(&mut self, number: PartitionNumber) {
+        let end = self.durable_end(number).plus(-1);
+        self.log.truncate(self.now(), number, end);
+        self.keys.entry(number).or_default().truncate(end.0 as usize);
+    }
+
     pub fn delete(&mut self, number: PartitionNumber) {
         self.policies.remove(&number);
         self.log.drop_partitions(self.now(), &[number]);

@@ -229,6 +229,22 @@ fn full(seed: u64, faults: Faults) -> Result<Tally, Violation> {
     run.finish()
 }
 
+/// Truncates a partition in each data lane of a full log, after a restart has sealed their slots.
+fn diverged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
+    let mut run = Run::new(seed, faults)?;
+    let lanes = [RetentionClass::Short, RetentionClass::Long, RetentionClass::Compacted];
+    run.gateway.policies.extend(YIELDING.into_iter().zip(lanes.map(Policy::for_ever)));
+    run.restart()?;
+    for number in YIELDING.into_iter().cycle() {
+        if !run.offer(number, run.slot_bytes() / 8)? {
+            break;
+        }
+    }
+    run.restart()?;
+    YIELDING.into_iter().for_each(|number| run.gateway.truncate(number));
+    run.finish()
+}
+
 #[test]
 fn a_log_of_any_size_keeps_wrapping() {
     seeds("a_log_of_any_size_keeps_wrapping", 24, |seed| wrapping(seed, Faults::default()));
@@ -242,6 +258,37 @@ fn a_nearly_empty_log_reports_no_pressure() {
 #[test]
 fn a_full_log_accepts_offset_commits_and_recovers_after_a_deletion() {
     seeds("a_full_log_accepts_offset", 40, |seed| full(seed, Faults::default()));
+}
+
+#[test]
+fn the_smallest_full_log_keeps_a_slot_for_the_next_start() {
+    for seed in [41, 107, 153, 190, 236, 314, 320] {
+        full(seed, Faults::default()).unwrap_or_else(|it| panic!("seed {seed}: {}", it.what));
+    }
+}
+
+#[test]
+fn the_smallest_full_log_keeps_compacting_its_offsets() {
+    for seed in [49, 57, 65, 99, 102, 127, 170, 229, 245] {
+        full(seed, Faults::default()).unwrap_or_else(|it| panic!("seed {seed}: {}", it.what));
+    }
+}
+
+#[test]
+fn a_full_log_can_be_truncated() {
+    seeds("a_full_log_can_be_truncated", 40, |seed| diverged(seed, Faults::default()));
+}
+
+#[test]
+fn truncations_that_take_the_last_slots_are_found() {
+    let faults = Faults::default().and(Fault::TruncateFromReserve);
+    must_find("TruncateFromReserve", &["SpaceIsReclaimed"], |seed| diverged(seed, faults));
+}
+
+#[test]
+fn starts_that_take_the_last_slots_are_found() {
+    let faults = Faults::default().and(Fault::NoFirstCheckpoint);
+    must_find("NoFirstCheckpoint", &["SpaceIsReclaimed"], |seed| full(seed, faults));
 }
 
 #[test]

@@ -217,7 +217,11 @@ impl Partition {
             let missing = u64::from(entry.batch_bytes).saturating_sub(bytes - left.sum::<u64>());
             self.deduct_bytes(from.slot, first, missing);
         }
-        changes.extend(self.join_runs(first + 1));
+        // Compaction goes on to divide the rest. Joined with a long hole, it would seem to have
+        // almost no bytes per offset, and the records that are removed would still count as live.
+        if moved || rest.is_none() {
+            changes.extend(self.join_runs(first + 1));
+        }
         changes.extend(self.join_runs(first));
         changes
     }

@@ -58,12 +58,13 @@ pub struct Sweep {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rejected {
     pub user_data: bool,
-    pub internal: bool,
+    /// The size of the largest batch that an internal topic could not append.
+    pub internal: Option<usize>,
 }
 
 impl Rejected {
     pub fn any(self) -> bool {
-        self.user_data || self.internal
+        self.user_data || self.internal.is_some()
     }
 }
 

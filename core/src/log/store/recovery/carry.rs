@@ -5,17 +5,28 @@
 //! slot of a lane is at most a quarter full, its batches are copied to the next slot as replace
 //! frames, and it is free after the next checkpoint. Until the copy is durable, the original
 //! remains in use.
+//!
+//! A start that takes the last free slot must leave one for the next start, so it copies the meta
+//! lane's slot even if that is three quarters full.
 
+use crate::log::policy::RetentionClass;
 use crate::log::store::layout::frame::FrameHeader;
+use crate::log::store::layout::slot::SlotHeader;
 use crate::log::store::recovery::Recovery;
 use crate::log::store::recovery::steps::Carry;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Recovery {
     /// Prepares the copy of a slot, unless it is known to hold too much. Its batches are read again
     /// for that.
     pub fn begin_carry(&mut self, slot: u32) -> Option<Carry> {
-        let bytes_max = self.geometry.slot_bytes as usize / 4;
+        let is_meta = |header: &SlotHeader| header.lane == RetentionClass::Meta as u8;
+        let quarters = match self.is_nearly_full() && self.headers.get(&slot).is_some_and(is_meta) {
+            true => 3,
+            false => 1,
+        };
+        let bytes_max = self.geometry.slot_bytes as usize / 4 * quarters;
         let outlines = &mut self.visited.get_mut(&slot)?.outlines;
         let frames = outlines.values().flatten().map(|outline| &outline.header);
         let batches = frames.filter(|header| header.kind.is_batch());
@@ -24,5 +35,13 @@ impl Recovery {
         }
         outlines.retain(|_, group| !group.iter().any(|outline| outline.header.kind.is_batch()));
         Some(Carry { slot, bytes: 0, bytes_max, frames: Some(Vec::new()) })
+    }
+
+    /// Whether this start may take the last free slot. Slots that were freed since the checkpoint
+    /// are not known yet, so they count as used.
+    fn is_nearly_full(&self) -> bool {
+        let known = self.image.iter().flat_map(|image| image.slots.keys());
+        let used: BTreeSet<_> = known.chain(self.visited.keys()).collect();
+        used.len() + 1 >= self.geometry.slots as usize
     }
 }

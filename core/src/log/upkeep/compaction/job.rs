@@ -91,6 +91,8 @@ pub struct Job {
     out: Vec<Replacement>,
     out_bytes: usize,
     worked: usize,
+    /// The size of the batches that the rewrite pass has left or written, once it has begun.
+    kept_bytes: Option<u64>,
     /// Since the compactor has added them to its own.
     pub stats: CompactionStats,
 }
@@ -130,6 +132,7 @@ impl Job {
             out: Vec::new(),
             out_bytes: 0,
             worked: 0,
+            kept_bytes: None,
             stats: CompactionStats::default(),
         }
     }
@@ -137,6 +140,10 @@ impl Job {
     /// The first offset that is dirty when this is over.
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    pub fn kept_bytes(&self) -> Option<u64> {
+        self.kept_bytes
     }
 
     /// The partition was truncated: the map may refer to truncated records.
@@ -246,6 +253,7 @@ impl Job {
         match self.pass {
             Pass::Fill if self.end > self.dirty => {
                 (self.pass, self.at) = (Pass::Rewrite, Offset::ZERO);
+                self.kept_bytes = Some(0);
             }
             _ => {
                 self.write_hole();
@@ -381,6 +389,7 @@ impl Job {
     fn keep(&mut self, open: Open) {
         let header = open.header;
         self.write_hole();
+        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + open.stored.len() as u64);
         if header.last_offset() < self.copy_until {
             self.push_batch(open.stored);
         }
@@ -390,6 +399,7 @@ impl Job {
     fn replace(&mut self, open: &Open, less: Bytes, partition: &Partition) {
         let header = open.header;
         self.write_hole();
+        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + less.len() as u64);
         match less.len() <= self.batch_bytes_max {
             true => {
                 let left = Header::parse(&less).map_or(0, |less| less.records_count);

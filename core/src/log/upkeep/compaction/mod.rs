@@ -19,7 +19,7 @@ mod job;
 mod map;
 
 use crate::log::api::{FetchError, ReplaceError};
-use crate::log::policy::Compaction;
+use crate::log::policy::{Compaction, RetentionClass};
 use crate::log::stats::CompactionStats;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
@@ -51,6 +51,9 @@ pub enum Urgency {
     Usual,
     /// The log needs room: [`URGENT_RATIO_MIN`] is enough, however small the partition.
     Urgent,
+    /// Internal topics have no room left. Only they are compacted, and only those that are small
+    /// enough for it without a slot to spare, but regardless of how much of them seems to be dirty.
+    Internal,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +64,7 @@ pub struct Compactor {
     /// The job that has come to its end.
     ended: Option<Box<Job>>,
     began: Began,
+    is_internal: bool,
     /// The partition's end when the job began.
     began_end: Offset,
     /// The ends of partitions in which there was nothing to compact: they are skipped until they
@@ -77,6 +81,11 @@ pub struct Compactor {
 impl Compactor {
     pub fn is_idle(&self) -> bool {
         self.job.is_none()
+    }
+
+    /// Whether the running job is one that [`Urgency::Internal`] would begin.
+    pub fn is_internal(&self) -> bool {
+        self.job.is_some() && self.is_internal
     }
 
     pub fn number(&self) -> Option<PartitionNumber> {
@@ -130,11 +139,14 @@ impl Compactor {
         store.partitions().iter().filter_map(move |(&number, partition)| {
             let settings = partition.policy.cleanup.compact?;
             let fruitless = self.fruitless.get(&number) == Some(&partition.final_end());
-            if fruitless && (settings.min_lag_ms == 0 || urgency == Urgency::Urgent) {
+            if fruitless && (settings.min_lag_ms == 0 || urgency != Urgency::Usual) {
+                return None;
+            }
+            if urgency == Urgency::Internal && !is_small_internal(store, partition) {
                 return None;
             }
             let dirt = partition.dirt(&settings, open_ms, urgency)?;
-            let is_urgent = urgency == Urgency::Urgent && dirt.ratio >= URGENT_RATIO_MIN;
+            let is_urgent = urgency != Urgency::Usual && dirt.ratio >= URGENT_RATIO_MIN;
             let is_due = is_urgent || partition.is_due(dirt, &settings, clock);
             is_due.then_some((dirt, number, settings))
         })
@@ -149,7 +161,7 @@ impl Compactor {
         let (clock, open_ms) = (store.clock().date_ms(), store.clock().open_ms);
         let dirtiest = self.candidates(store, urgency).max_by_key(|(dirt, ..)| match urgency {
             Urgency::Usual => dirt.ratio,
-            Urgency::Urgent => dirt.bytes,
+            Urgency::Urgent | Urgency::Internal => dirt.bytes,
         });
         let Some((_, number, settings)) = dirtiest else { return false };
         let partition = &store.partitions()[&number];
@@ -162,6 +174,7 @@ impl Compactor {
         job.batch_bytes_max = job.batch_bytes_max.min(store.geometry().batch_bytes_max());
         job.part_bytes = store.move_bytes_max();
         self.job = Some(Box::new(job));
+        self.is_internal = is_small_internal(store, partition);
         self.began = Began { date_ms: clock, appended_bytes: partition.appended_bytes };
         self.began_end = partition.final_end();
         true
@@ -173,6 +186,9 @@ impl Compactor {
         let Some(partition) = store.partitions().get(&job.number) else { return false };
         let progress = job.end() > partition.cleaned;
         store.note_compacted(job.number, job.end(), self.began);
+        if let Some(bytes) = job.kept_bytes() {
+            store.correct_runs(job.number, job.end(), bytes);
+        }
         match progress {
             true => self.stats.jobs += 1,
             false => drop(self.fruitless.insert(job.number, self.began_end)),
@@ -226,6 +242,11 @@ impl Task for Compactor {
     }
 }
 
+fn is_small_internal(store: &Store, partition: &Partition) -> bool {
+    partition.policy.lane == RetentionClass::Meta
+        && partition.bytes <= 2 * u64::from(store.geometry().slot_bytes)
+}
+
 /// The part of a partition that was never compacted and is old enough for it.
 #[derive(Clone, Copy, Debug)]
 struct Dirt {
@@ -261,9 +282,11 @@ impl Partition {
         }
         // The estimate by offsets is far too low for a run that begins with a large hole, and in a
         // full log no further run follows.
-        if urgency == Urgency::Urgent {
-            dirty_bytes = dirty_bytes.max(dirty_bytes_max.min(self.appended_bytes));
-        }
+        let dirty_bytes = match urgency {
+            Urgency::Usual => dirty_bytes,
+            Urgency::Urgent => dirty_bytes.max(dirty_bytes_max.min(self.appended_bytes)),
+            Urgency::Internal => dirty_bytes_max,
+        };
         let ratio = (dirty_bytes * 1000).checked_div(bytes)?;
         (dirty_bytes > 0).then_some(Dirt { bytes: dirty_bytes, ratio })
     }
