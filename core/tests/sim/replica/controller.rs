@@ -1,9 +1,12 @@
 //! A minimal controller. It runs outside the gateways, never fails, and makes the same decisions
-//! as `metadata`: epochs, the in-sync set, eligible leader replicas and elections. Unlike
-//! `metadata`, it compares the replicas' logs in an election if their storage may lie.
+//! as `metadata`: epochs, the in-sync set, eligible leader replicas and elections.
+//!
+//! Unlike `metadata`, it knows whose storage lies about flushes, and does not elect such a gateway
+//! after a power cut until it is in sync again. So these runs show that replication copes with such
+//! a follower, not that elections do. Comparing logs would not be enough: a lost truncation brings
+//! back records of a newer epoch than the committed ones.
 
 use super::plan::{Bug, Plan};
-use super::site::Report;
 use std::collections::BTreeMap;
 use weir_core::metadata::PartitionState;
 use weir_core::replica::AlterPartition;
@@ -23,7 +26,7 @@ pub struct Controller {
     version: u64,
     brokers: BTreeMap<NodeId, Broker>,
     min_insync: usize,
-    liars: usize,
+    liars: i32,
     session_ms: u64,
     bug: Bug,
 }
@@ -37,7 +40,6 @@ struct Broker {
     fenced: bool,
     /// It has been in sync in this incarnation, so its log is known to have everything committed.
     proven: bool,
-    report: Option<Report>,
 }
 
 impl Controller {
@@ -49,7 +51,7 @@ impl Controller {
             version: 0,
             brokers: BTreeMap::new(),
             min_insync: plan.min_insync.min(plan.replicas as usize),
-            liars: plan.liars as usize,
+            liars: plan.liars,
             session_ms: plan.session_ms,
             bug: plan.bug,
         }
@@ -81,19 +83,17 @@ impl Controller {
         let broker_epoch = self.version as i64;
         // Before the first leader all logs are empty, so nobody has anything to prove.
         let fresh = self.state.leader_epoch == 0;
-        let broker =
-            Broker { broker_epoch, boot, heard: now, fenced: true, proven: fresh, report: None };
+        let broker = Broker { broker_epoch, boot, heard: now, fenced: true, proven: fresh };
         self.brokers.insert(node, broker);
         Some(broker_epoch)
     }
 
-    pub fn heartbeat(&mut self, now: Time, node: NodeId, broker_epoch: i64, report: Report) {
+    pub fn heartbeat(&mut self, now: Time, node: NodeId, broker_epoch: i64) {
         let Some(broker) = self.brokers.get_mut(&node) else { return };
         if broker.broker_epoch != broker_epoch {
             return;
         }
         broker.heard = now;
-        broker.report = broker.report.max(Some(report));
         if broker.fenced {
             broker.fenced = false;
             self.version += 1;
@@ -182,22 +182,10 @@ impl Controller {
         let eligible: Vec<NodeId> = self.state.isr.iter().chain(&self.state.elr).copied().collect();
         let live = |node: &NodeId| self.brokers.get(node).filter(|broker| !broker.fenced);
         let proven = |node: &NodeId| live(node).is_some_and(|broker| broker.proven);
-        let trusted = self.liars == 0 || self.bug == Bug::TrustAfterCut;
-        let sure = |node: &NodeId| if trusted { live(node).is_some() } else { proven(node) };
+        let trusted = |node: &NodeId| node.0 > self.liars || self.bug == Bug::TrustAfterCut;
+        let sure = |node: &NodeId| proven(node) || trusted(node) && live(node).is_some();
         if let Some(node) = eligible.iter().copied().find(sure) {
-            return self.lead(node);
-        }
-        // Nobody is sure to have what it confirmed: the longest log of so many that one of them
-        // does not lie, all of them looked at after the last leader was gone.
-        let epoch = self.state.leader_epoch;
-        let reports = eligible.iter().filter_map(|node| {
-            let report = live(node)?.report.filter(|report| report.leader_epoch == epoch)?;
-            Some((report.last_epoch, report.end, *node))
-        });
-        let reports: Vec<_> = reports.collect();
-        let enough = reports.len() > self.liars || reports.len() == eligible.len();
-        if let Some((_, _, node)) = reports.iter().max().filter(|_| enough) {
-            self.lead(*node);
+            self.lead(node);
         }
     }
 

@@ -7,7 +7,7 @@ use super::checks::{
 };
 use super::controller::Metadata;
 use super::plan::{Bug, Plan};
-use super::site::{Message, Report};
+use super::site::Message;
 use super::store::{Change, Entry, Store};
 use crate::checks::{Verdict, Violation};
 use std::collections::BTreeMap;
@@ -410,16 +410,7 @@ impl Gateway {
         self.heartbeat = now.plus_ms(HEARTBEAT_MS);
         let message = match self.broker_epoch {
             None => Message::Register { boot: self.boot },
-            Some(broker_epoch) => {
-                let log = self.store.state();
-                let epoch = self.metadata.as_ref().map(|metadata| metadata.state.leader_epoch);
-                let report = Report {
-                    leader_epoch: epoch.unwrap_or(-1),
-                    last_epoch: log.last_epoch,
-                    end: log.end,
-                };
-                Message::Heartbeat { broker_epoch, report }
-            }
+            Some(broker_epoch) => Message::Heartbeat { broker_epoch },
         };
         self.out.push((NodeId(0), message));
     }

@@ -10,25 +10,17 @@ use crate::runner::Tally;
 use crate::world::World;
 use std::collections::BTreeSet;
 use weir_core::replica::{AlterPartition, Answer, Fetch};
-use weir_core::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
+use weir_core::types::{LeaderEpoch, Nanos, NodeId, Time};
 
 const CONTROLLER: NodeId = NodeId(0);
 /// How long everything may take to be well again when the faults have ended.
 const HEALING_MS: u64 = 20_000;
 
-/// What a gateway tells the controller of its log, and since which epoch that holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Report {
-    pub leader_epoch: i32,
-    pub last_epoch: Option<LeaderEpoch>,
-    pub end: Offset,
-}
-
 #[derive(Clone, Debug)]
 pub enum Message {
     Register { boot: u64 },
     Registered { boot: u64, broker_epoch: i64 },
-    Heartbeat { broker_epoch: i64, report: Report },
+    Heartbeat { broker_epoch: i64 },
     Metadata(Metadata),
     AlterPartition(AlterPartition),
     Refused { leader_epoch: LeaderEpoch },
@@ -178,8 +170,8 @@ impl Site {
                     self.send(CONTROLLER, from, Message::Registered { boot, broker_epoch });
                 }
             }
-            Message::Heartbeat { broker_epoch, report } => {
-                self.controller.heartbeat(now, from, broker_epoch, report);
+            Message::Heartbeat { broker_epoch } => {
+                self.controller.heartbeat(now, from, broker_epoch);
             }
             Message::AlterPartition(alter_partition)
                 if self.plan.bug != Bug::LoseAlterPartitions =>
