@@ -212,6 +212,11 @@ fn what_was_written_beside_its_place_hides_nothing_else() {
 }
 
 #[test]
+fn a_lost_log_start_brings_back_only_expired_records() {
+    astray(292, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+}
+
+#[test]
 fn a_group_that_counts_at_a_strange_place_is_found() {
     must_find("CountStrays", &["DamageIsNamed"], |seed| astray(seed, Bug::CountStrays));
 }
