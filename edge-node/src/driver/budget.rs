@@ -4,6 +4,9 @@
 //! them finish. So one connection at a time may go beyond it to finish its frame, and the next one
 //! only when finished frames are within the budget again. Memory is bounded by twice the budget
 //! plus one frame, and some connection always makes progress.
+//!
+//! A frame that is larger than the budget needs that turn in any case, so it waits for it early
+//! instead of filling the budget with its first half.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -44,13 +47,20 @@ impl Budget {
         self.used.get() - self.partial.get() >= self.bytes_max
     }
 
-    /// Whether `conn` may read on. If not, its task is woken when that may have changed.
-    pub fn may_read(&self, conn: ConnId, has_partial_frame: bool, cx: &Context<'_>) -> bool {
-        if self.used.get() < self.bytes_max {
+    /// Whether connections wait for others to finish their frames.
+    pub fn is_contended(&self) -> bool {
+        (self.is_full() || !self.waiting.borrow().is_empty()) && !self.is_backlogged()
+    }
+
+    /// Whether `conn` may read on, given the declared size of its unfinished frame if it has one.
+    /// If not, its task is woken when that may have changed.
+    pub fn may_read(&self, conn: ConnId, frame_bytes: Option<usize>, cx: &Context<'_>) -> bool {
+        let is_oversized = frame_bytes.is_some_and(|bytes| bytes > self.bytes_max);
+        if self.used.get() < self.bytes_max / if is_oversized { 8 } else { 1 } {
             return true;
         }
         let has_turn = self.overdraft.get().map_or(!self.is_backlogged(), |holder| holder == conn);
-        if has_partial_frame && has_turn {
+        if frame_bytes.is_some() && has_turn {
             self.overdraft.set(Some(conn));
             return true;
         }
@@ -113,14 +123,26 @@ mod tests {
         let cx = Context::from_waker(Waker::noop());
         let budget = Budget::new(100);
         budget.resize_partial(0, 100);
-        assert!(!budget.may_read(ConnId(1), false, &cx));
-        assert!(budget.may_read(ConnId(2), true, &cx));
-        assert!(!budget.may_read(ConnId(3), true, &cx));
-        assert!(budget.may_read(ConnId(2), true, &cx));
+        assert!(!budget.may_read(ConnId(1), None, &cx));
+        assert!(budget.may_read(ConnId(2), Some(50), &cx));
+        assert!(!budget.may_read(ConnId(3), Some(50), &cx));
+        assert!(budget.may_read(ConnId(2), Some(50), &cx));
         budget.end_overdraft(ConnId(2));
-        assert!(budget.may_read(ConnId(3), true, &cx));
+        assert!(budget.may_read(ConnId(3), Some(50), &cx));
         budget.resize_partial(100, 99);
-        assert!(budget.may_read(ConnId(1), false, &cx));
+        assert!(budget.may_read(ConnId(1), None, &cx));
+    }
+
+    #[test]
+    fn frames_larger_than_the_budget_take_turns_and_leave_it_to_others() {
+        let cx = Context::from_waker(Waker::noop());
+        let budget = Budget::new(100);
+        budget.resize_partial(0, 20);
+        assert!(budget.may_read(ConnId(1), Some(200), &cx) && !budget.is_contended());
+        assert!(!budget.may_read(ConnId(2), Some(200), &cx) && budget.is_contended());
+        assert!(budget.may_read(ConnId(3), Some(50), &cx));
+        budget.end_overdraft(ConnId(1));
+        assert!(budget.may_read(ConnId(2), Some(200), &cx));
     }
 
     #[test]
@@ -129,9 +151,9 @@ mod tests {
         let budget = Budget::new(100);
         budget.resize_partial(0, 100);
         budget.take(200);
-        assert!(!budget.may_read(ConnId(1), true, &cx));
+        assert!(!budget.may_read(ConnId(1), Some(50), &cx));
         budget.release(200);
         assert!(budget.waiting.borrow().is_empty(), "it is woken");
-        assert!(budget.may_read(ConnId(1), true, &cx));
+        assert!(budget.may_read(ConnId(1), Some(50), &cx));
     }
 }

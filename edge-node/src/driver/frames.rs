@@ -25,6 +25,12 @@ impl FrameReader {
         self.partial.len()
     }
 
+    /// The declared size of the unfinished frame, if there is one; 0 until that has arrived.
+    pub fn declared_bytes(&self) -> Option<usize> {
+        let size = self.partial.first_chunk().map_or(0, |size| u32::from_be_bytes(*size));
+        (!self.partial.is_empty()).then_some(size as usize)
+    }
+
     /// Takes the next bytes of the stream; hands each finished frame on, without its size bytes.
     /// `bytes_max`: the largest one that is taken now.
     pub fn feed(

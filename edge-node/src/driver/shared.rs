@@ -97,7 +97,7 @@ impl Shared {
                 self.unsent_bytes_max >> 20
             );
         }
-        self.room() < least || self.budget.is_full() && !self.budget.is_backlogged()
+        self.room() < least || self.budget.is_contended()
     }
 
     /// The room, if the node may know it wrongly: it takes what it has replied for unread.

@@ -269,7 +269,7 @@ impl Socket {
             {
                 return Poll::Pending;
             }
-            if !shared.budget.may_read(self.id, self.has_partial_frame.get(), cx) {
+            if !shared.budget.may_read(self.id, reader.declared_bytes(), cx) {
                 // A client that waits for the node has not stalled.
                 if self.has_partial_frame.get() && shared.budget.is_backlogged() {
                     self.moved_at.set(shared.seconds.get());
