@@ -44,9 +44,9 @@ use weir_core::wire::{ApiKey, Frame, decode_response, produce};
 /// For how long no new session is taken after the node said that its storage is full.
 const FULL_FOR: Duration = Duration::from_secs(1);
 
-/// Bytes of batches in one Produce request; one batch may be larger. A quarter of the largest
-/// frame.
-const REQUEST_BYTES: usize = weir_core::limits::FRAME_BYTES_MAX / 4;
+/// A Produce request takes no further batch once it has this many bytes. Its batches are in memory
+/// twice while it is encoded.
+const REQUEST_BYTES: usize = 2 << 20;
 
 /// How long a leader waits for its followers before it answers. Answers come in order, so what one
 /// partition waits for keeps those of all others that it leads; what is sent again is appended

@@ -169,6 +169,10 @@ impl Partition {
         self.sealed_bytes + open + self.held_bytes
     }
 
+    pub fn batch_sizes(&self) -> impl Iterator<Item = usize> {
+        self.queue.iter().map(|batch| batch.bytes.len()).chain([self.open.len()])
+    }
+
     fn count_sealed(&mut self) {
         self.sealed_bytes = self.queue.iter().map(|batch| batch.bytes.len()).sum();
     }

@@ -30,8 +30,11 @@ const SHARES_BYTES: usize = QUEUED_BYTES_MAX / 2;
 const COMMON_BYTES: usize = QUEUED_BYTES_MAX - SHARES_BYTES;
 
 /// What lazy records may queue for a partition that is keeping up, and for all partitions together.
-const LAZY_PARTITION_BYTES: usize = 128 << 10;
-const LAZY_BYTES: usize = 1 << 20;
+const LAZY_PARTITION_BYTES: usize = 64 << 10;
+const LAZY_BYTES: usize = 512 << 10;
+
+/// The size from which a record takes turns with others like it.
+const LARGE_BYTES: usize = QUEUED_BYTES_MAX / 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Room {
@@ -78,6 +81,14 @@ impl Ingest {
         self.room.queued_bytes >= LAZY_BYTES
             && partition.queued_bytes() >= LAZY_PARTITION_BYTES
             && partition.is_moving()
+    }
+
+    /// Whether a record of this size should wait because it is large, and two large ones are on
+    /// their way already. That keeps the disk busy, and each is copied twice before it gets there.
+    pub fn is_busy_for(&self, bytes: usize) -> bool {
+        let moving = self.partitions.iter().filter(|partition| partition.is_moving());
+        let mut large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);
+        bytes >= LARGE_BYTES && large.nth(1).is_some()
     }
 
     /// Whether those who found no room shall try again. That is so when there is more than a
@@ -250,6 +261,21 @@ mod tests {
         assert!((0..200).any(|seed| run(seed, common).is_err_and(|what| what.contains("no room"))));
         let endless = |_: &Ingest, _| true;
         assert!((0..200).any(|seed| run(seed, endless).is_err_and(|what| what.contains("wait"))));
+    }
+
+    #[test]
+    fn large_records_take_turns_but_do_not_wait_for_a_stalled_partition() {
+        let mut world = World::new(1, Ingest::has_room);
+        let value = vec![0; LARGE_BYTES];
+        let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
+        for _ in 0..2 {
+            assert!(!world.ingest.is_busy_for(LARGE_BYTES));
+            world.ingest.push(world.places[0], &record, Ticket::Nobody, world.now);
+        }
+        assert!(world.ingest.is_busy_for(LARGE_BYTES) && !world.ingest.is_busy_for(100));
+        world.away.fill(true);
+        world.answer();
+        assert!(!world.ingest.is_busy_for(LARGE_BYTES));
     }
 
     #[test]

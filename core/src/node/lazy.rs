@@ -29,7 +29,7 @@ pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
 
 /// The pending bytes up to which batches are appended lazily. Beyond that, a producer waits for the
 /// flush, which slows it down to the speed of the disk.
-pub(super) const LAZY_BYTES_MAX: usize = 512 << 10;
+pub(super) const LAZY_BYTES_MAX: usize = 128 << 10;
 
 /// The client ids of the gateway's mirrors and sinks. They keep asking where partitions end to
 /// measure their lag, which is not worth a flush.

@@ -17,7 +17,7 @@ use weir_core::auth::{MqttAction, Principal};
 
 /// A client that publishes so soon after an answer has waited for that, and is not held up. Others
 /// publish when they have something.
-const AT_ONCE: Duration = Duration::from_millis(1);
+pub(super) const AT_ONCE: Duration = Duration::from_millis(1);
 
 impl Hub {
     /// A PUBLISH of a connection.
@@ -97,7 +97,10 @@ impl Hub {
             Ok(target) if !self.may_divert(key, target) => {
                 return Ok(self.deny(key, version, topic, publish));
             }
-            Ok(Target { place, .. }) if is_lazy && self.ingest.is_saturated(place) => {
+            Ok(Target { place, .. })
+                if is_lazy && self.ingest.is_saturated(place)
+                    || self.ingest.is_busy_for(publish.payload.len()) =>
+            {
                 return Ok(Step::Wait(Blocked::Room(place)));
             }
             Ok(target) => target,

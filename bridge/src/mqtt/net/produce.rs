@@ -72,6 +72,8 @@ impl Net {
 
     fn disconnected(&self, broker: usize) {
         self.hub.borrow_mut().ingest().disconnected(broker, runtime::now());
+        // Publishers that were waiting for this broker's next response will not get it.
+        self.hub.borrow_mut().unblock();
         self.settle();
     }
 
