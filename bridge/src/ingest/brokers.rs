@@ -84,6 +84,15 @@ impl Ingest {
             && self.brokers[broker].listed.iter().any(|number| self.partitions[*number].is_ready())
     }
 
+    /// How long new records can be left unread without delaying any request or response.
+    pub fn read_pause(&self, now: Instant) -> Duration {
+        let pause = |broker: &BrokerQueue| match broker.requests.is_empty() {
+            true => broker.pace.read_pause(now),
+            false => Duration::ZERO,
+        };
+        self.brokers.iter().map(pause).min().unwrap_or_default()
+    }
+
     /// The connection to a broker has ended: everything in flight there is sent again.
     pub fn disconnected(&mut self, broker: usize, now: Instant) {
         self.brokers[broker].requests.clear();

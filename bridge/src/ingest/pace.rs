@@ -14,13 +14,19 @@
 //! acknowledgement. A partition has at most five batches in flight. If they were all used at the
 //! start of a slow flush, later records could not even be sent until it ended, and would then wait
 //! for another flush. So the last ones are spread over the response time.
+//!
+//! At such rates, waking up for a publish costs more than handling it. While a request is waiting
+//! anyway, the sockets are therefore read only every [`READ_PAUSE`].
 
 use std::time::{Duration, Instant};
 
 /// How long a request waits for more records. With a flush it is what a publish takes at most. At
-/// 2,000 publishes a second on 50 connections (2026-12), 15 ms cost 43 µs of the CPU a publish, 10
-/// ms 51, 5 ms 62, and each flush that is saved spares the flash 4 KiB. People do not notice 15 ms.
+/// 2,000 publishes a second, 5 ms would need almost half as much CPU again, and each flush that is
+/// saved spares the flash 4 KiB.
 const GATHER: Duration = Duration::from_millis(15);
+
+/// The longest that sockets go unread, which is also how late a record's timestamp can be.
+const READ_PAUSE: Duration = Duration::from_millis(5);
 
 /// So many records are company enough.
 const MANY: usize = 32;
@@ -55,6 +61,17 @@ impl Pace {
 
     pub fn answered(&mut self, after: Duration) {
         self.answer = after.max(self.answer * 7 / 8);
+    }
+
+    /// How long to leave the sockets unread, if no request is in flight. A pause costs a wake-up
+    /// itself, so there is none unless the records so far suggest that it will collect several.
+    pub fn read_pause(&self, now: Instant) -> Duration {
+        let Some((sent, next)) = self.sent.zip(self.next(0)) else { return Duration::ZERO };
+        let waited = now.saturating_duration_since(sent);
+        match self.records > 1 && waited <= READ_PAUSE / 2 * self.records as u32 {
+            true => next.saturating_duration_since(now).min(READ_PAUSE),
+            false => Duration::ZERO,
+        }
     }
 
     /// When the next request may leave, beside so many in flight. `None`: at once.
@@ -123,6 +140,21 @@ mod tests {
         pace.answered(MS);
         pace.pushed(false);
         assert_eq!(pace.next(0), Some(now + GATHER));
+    }
+
+    #[test]
+    fn reading_pauses_only_while_frequent_records_wait_anyway() {
+        let pause = |records: usize, is_waited_for, after_ms: u32| {
+            let (sent, mut pace) = (Instant::now(), Pace::default());
+            pace.sent(sent, false);
+            (0..records).for_each(|_| pace.pushed(is_waited_for));
+            pace.read_pause(sent + after_ms * MS).as_millis()
+        };
+        assert_eq!(pause(4, false, 2), 5);
+        assert_eq!(pause(24, false, 12), 3, "it ends when the request is due");
+        assert_eq!(pause(4, true, 2), 0, "a client is waiting");
+        assert_eq!(pause(MANY, false, 2), 0, "the request is sent now");
+        assert_eq!([pause(1, false, 1), pause(2, false, 10)], [0, 0], "records are rare");
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub(crate) struct Connections {
     is_input_wanted: bool,
     /// The time of the log's last response.
     answered: Option<Instant>,
+    /// When any socket was last written to.
+    written_at: Option<Instant>,
     /// How often connections of a client have replaced each other, and since when.
     takeovers: HashMap<Rc<str>, (u32, Instant)>,
     /// The client identifier of connections that have not sent CONNECT yet.
@@ -133,6 +135,14 @@ impl Connections {
 
     pub fn set_answered(&mut self, now: Instant) {
         self.answered = Some(now);
+    }
+
+    pub fn note_written(&mut self, now: Instant) {
+        self.written_at = Some(now);
+    }
+
+    pub fn written_at(&self) -> Option<Instant> {
+        self.written_at
     }
 
     /// Notes that a record of a publish is durable. Returns how many publishes that acknowledges.

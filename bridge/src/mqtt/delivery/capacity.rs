@@ -168,6 +168,10 @@ impl Capacity {
         }
     }
 
+    pub fn connected_count(&self) -> usize {
+        self.connected_count
+    }
+
     /// Whether a client may have a filter besides those that it has and those in `granted`. A
     /// client may always subscribe to one of its filters again.
     pub fn grant(

@@ -18,6 +18,10 @@ impl Delivery {
         self.outlet.counts
     }
 
+    pub fn has_connected_subscribers(&self) -> bool {
+        self.outlet.capacity.connected_count() > 0
+    }
+
     pub fn subscribers_count(&self) -> usize {
         self.subscribers.len()
     }

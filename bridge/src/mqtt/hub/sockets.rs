@@ -1,12 +1,13 @@
 //! The hub's side of sockets: accepting, writing, and the lists that the status shows.
 
 use super::Hub;
+use super::publish::AT_ONCE;
 use crate::mqtt::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX, Phase};
 use crate::mqtt::status::ClientStatus;
 use crate::slab::Key;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use weir_core::auth::Principal;
 
 /// Connections beyond the limit that may wait to be told that there are too many.
@@ -30,6 +31,17 @@ impl Hub {
         self.stats.counters().connected.fetch_add(1, Relaxed);
         self.stats.counters().connections.fetch_add(1, Relaxed);
         Some(self.connections.accept(now, count >= self.settings.connections_max))
+    }
+
+    /// How long the sockets may go unread because publishes would only wait in the open batches.
+    /// That is not the case while a subscriber is connected, nor right after a response, to which a
+    /// client may be reacting.
+    pub fn read_pause(&self, now: Instant) -> Duration {
+        let has_responded = self.connections.written_at().is_some_and(|at| now < at + AT_ONCE);
+        match has_responded || self.delivery.has_connected_subscribers() {
+            true => Duration::ZERO,
+            false => self.ingest.read_pause(now),
+        }
     }
 
     pub fn count_received(&mut self, bytes: usize) {
@@ -56,6 +68,7 @@ impl Hub {
                 return self.end(key, now);
             }
         }
+        self.connections.note_written(now);
         self.output_taken(key, written > 0);
     }
 

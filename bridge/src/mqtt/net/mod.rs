@@ -163,6 +163,8 @@ impl Net {
                 broker.notify();
             }
         }
+        let pause = if has_chores { Duration::ZERO } else { hub.read_pause(clock.now) };
+        self.reactor.pause_when_idle(pause);
     }
 
     /// A socket has become ready, or a request has waited long enough for more records.

@@ -70,6 +70,8 @@ pub(crate) struct Reactor {
     alarm: Arc<Alarm>,
     timer: OwnedFd,
     timer_at: Cell<Option<Instant>>,
+    /// How long to sleep before the next wait for sockets.
+    pause: Cell<Duration>,
 }
 
 /// Wakes the thread from wherever.
@@ -116,7 +118,7 @@ impl Reactor {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         epoll::add(&epoll, &timer, EventData::new_u64(TIMER), EventFlags::IN | EventFlags::ET)?;
-        Ok(Reactor { epoll, alarm, timer, timer_at: Cell::new(None) })
+        Ok(Reactor { epoll, alarm, timer, timer_at: Cell::new(None), pause: Cell::default() })
     }
 
     /// Tells [`Ready::Time`] at that moment, or earlier if it was asked to. A timer of `async-io`
@@ -138,6 +140,11 @@ impl Reactor {
             Ok(_) => self.timer_at.set(Some(at)),
             Err(error) => log::error!("mqtt: setting a timer: {error}"),
         }
+    }
+
+    /// Ignores events for this long once the tasks are idle, so that they share one wake-up.
+    pub fn pause_when_idle(&self, pause: Duration) {
+        self.pause.set(pause);
     }
 
     /// The time that [`Reactor::wake_at`] has asked for. In a simulation no kernel timer is set.
@@ -168,6 +175,9 @@ impl Reactor {
             self.alarm.state.store(AWAKE, Ordering::SeqCst);
             if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
                 return value;
+            }
+            if self.alarm.state.load(Ordering::SeqCst) == AWAKE {
+                std::thread::sleep(self.pause.take());
             }
             let sleeps = self.alarm.state.compare_exchange(
                 AWAKE,
