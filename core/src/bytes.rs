@@ -167,16 +167,18 @@ impl<'a> SliceReader<'a> {
 
     read_integers!(u8: u8, i16: i16, i32: i32, u32: u32, i64: i64);
 
-    /// As [`Reader::varlong`]. Nearly all integers in records have one byte, hence the short way.
-    #[inline]
+    /// As [`Reader::varlong`]. Nearly all integers in records have one or two bytes.
+    #[inline(always)]
     pub fn varlong(&mut self) -> Result<i64> {
-        match self.rest.split_first() {
-            Some((&byte, rest)) if byte < 0x80 => {
-                self.rest = rest;
-                Ok(i64::from(byte >> 1) ^ -i64::from(byte & 1))
+        let zigzag;
+        (zigzag, self.rest) = match *self.rest {
+            [low @ ..0x80, ref rest @ ..] => (i64::from(low), rest),
+            [low, high @ ..0x80, ref rest @ ..] => {
+                (i64::from(low & 0x7f) | i64::from(high) << 7, rest)
             }
-            _ => self.long_varlong(),
-        }
+            _ => return self.long_varlong(),
+        };
+        Ok((zigzag >> 1) ^ -(zigzag & 1))
     }
 
     fn long_varlong(&mut self) -> Result<i64> {
@@ -201,9 +203,9 @@ impl<'a> SliceReader<'a> {
     }
 
     /// Bytes behind a varint length, of which -1 means null: a record's key, value or header value.
-    #[inline]
+    #[inline(always)]
     pub fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>> {
-        match self.varint()? {
+        match self.varlong()? {
             -1 => Ok(None),
             len => self.slice(usize::try_from(len).map_err(|_| Malformed)?).map(Some),
         }
@@ -218,8 +220,17 @@ pub fn put_uvarint(out: &mut Vec<u8>, mut value: u32) {
     out.push(value as u8);
 }
 
-#[inline]
+/// Always inlined, like the reading of these integers: builds are optimised for size, and a record
+/// from MQTT has twelve of them.
+#[inline(always)]
 pub fn put_varlong(out: &mut Vec<u8>, value: i64) {
+    match value {
+        0..0x40 => out.push((value as u8) << 1),
+        _ => put_long_varlong(out, value),
+    }
+}
+
+fn put_long_varlong(out: &mut Vec<u8>, value: i64) {
     let mut zigzag = (value << 1) as u64 ^ (value >> 63) as u64;
     while zigzag >= 0x80 {
         out.push(zigzag as u8 | 0x80);

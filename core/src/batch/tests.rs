@@ -426,3 +426,18 @@ fn a_damaged_checkpoint_of_producers_is_malformed_or_something_else_that_is_vali
         }
     }
 }
+
+#[test]
+fn a_header_name_with_an_invalid_byte_at_any_position_is_rejected() {
+    for len in 1..30 {
+        let mut builder = Builder::new();
+        builder.push(0, None, None, &[(&"a".repeat(len), None)]);
+        let (_, section) = builder.into_section();
+        assert!(records(&section, 1).all(|record| record.is_ok()));
+        for at in section.len() - 1 - len..section.len() - 1 {
+            let mut section = section.clone();
+            section[at] = 0xff;
+            assert_eq!(records(&section, 1).next(), Some(Err(BatchError::Records)));
+        }
+    }
+}
