@@ -43,11 +43,7 @@ impl LogRun {
     fn audit(&mut self, number: PartitionNumber) -> Result<Option<Audit>, Violation> {
         let (start, end) = self.bounds(number);
         let mut audit = Audit { log_start: start, high_watermark: end, ..Audit::default() };
-        // A hole is not kept once the log start has passed it. If damage then takes that log start,
-        // the records below it may return as they were before compaction.
-        let history = &self.partitions[&number].history;
-        let kept_from = if self.disk.harm.any() { history.log_start_max } else { i64::MIN };
-        let removed = history.removed.range(kept_from..);
+        let removed = self.partitions[&number].history.removed.iter();
         let gone = removed.filter(|(base, one)| one.gone && !self.disk.harm.is_hit(number, **base));
         audit.gone = gone.map(|(base, _)| *base).collect();
         let mut from = start;

@@ -100,9 +100,7 @@ impl OrderKept {
             }
             end = Some(found.end());
             let sent = &history.sent[&found.id];
-            // A blurred history cannot tell a batch that has expired from one that was dropped.
-            let may_have_expired = history.blurred && offset < history.log_start_max;
-            if history.dropped.contains(&found.id) && !may_have_expired {
+            if history.dropped.contains(&found.id) {
                 return Self::fails(format!("{:?} was dropped and is back at {offset}", found.id));
             }
             let elsewhere = |(base, id): (&i64, &BatchId)| *id == found.id && *base != offset;

@@ -212,7 +212,7 @@ fn what_was_written_beside_its_place_hides_nothing_else() {
 }
 
 #[test]
-fn a_lost_log_start_brings_back_only_expired_records() {
+fn a_checkpoint_counts_although_the_write_that_opened_its_slot_was_lost() {
     astray(292, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
 }
 

@@ -61,7 +61,10 @@ impl Recovery {
 
     pub fn root(&mut self, disk: &mut Disk, bytes: &Bytes, place: SlotPosition) -> Option<Outcome> {
         let room = (self.geometry.slot_bytes - place.at) as usize;
+        // If the write that opened the slot was lost, it still has an earlier segment's header.
+        // Rejecting all its roots would lead back to a checkpoint whose slots have been reused.
         let seg_seq = self.headers.get(&place.slot).map(|header| header.seg_seq);
+        let seg_seq = seg_seq.max(GroupHeader::peek(bytes).map(|group| group.seg_seq));
         let seed = group_seed(&self.geometry.store);
         let found = group::find(bytes, room, place.slot, seg_seq, seed);
         let Found::Group(header, group) = found else {
