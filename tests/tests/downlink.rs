@@ -120,6 +120,12 @@ fn of_several_gateways_one_retains_a_record() {
         site.gateway(number).reconfigure(|text| format!("{text}{DOWNLINK}"));
     }
     let mut site = site.started();
+    // Until the gateways know of each other, the downlink may change hands, and its new owner then
+    // repeats the last retained copies. A SUBACK shows that the others have heard of a gateway.
+    for number in 1..=3 {
+        let line = format!("mosquitto_sub {} -E -t ready/{number}", at(site.gateway(number)));
+        run(&mut command(&line)).success();
+    }
     let records: String = (0..50).map(|number| format!("pump{number}:{number}\n")).collect();
     write(site.gateway(2), "commands", &records);
     wait_for("all are retained", PATIENCE, || {
