@@ -217,6 +217,11 @@ fn a_checkpoint_counts_although_the_write_that_opened_its_slot_was_lost() {
 }
 
 #[test]
+fn a_checkpoint_that_was_not_completed_expires_nothing_early() {
+    astray(783, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+}
+
+#[test]
 fn a_group_that_counts_at_a_strange_place_is_found() {
     must_find("CountStrays", &["DamageIsNamed"], |seed| astray(seed, Bug::CountStrays));
 }

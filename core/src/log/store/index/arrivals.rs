@@ -44,6 +44,14 @@ impl Arrivals {
         self.marks.push(mark);
     }
 
+    /// Adds the marks of a frame that was written at `open_ms`. An interrupted checkpoint repeats
+    /// old marks, which must not be taken for a clock that has restarted.
+    pub fn replay(&mut self, marks: &[Mark], open_ms: i64) {
+        self.not_after(open_ms);
+        let known = self.marks.last().map(|last| last.end);
+        marks.iter().filter(|mark| Some(mark.end) > known).for_each(|mark| self.note(*mark));
+    }
+
     /// Marks cannot lie in the future: the clock restarts when damage destroyed its state.
     pub fn not_after(&mut self, open_ms: i64) {
         let later = self.marks.iter_mut().rev().take_while(|mark| mark.open_ms > open_ms);
@@ -85,5 +93,19 @@ impl Arrivals {
 
     pub fn marks(&self) -> &[Mark] {
         &self.marks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_that_are_replayed_twice_keep_their_times() {
+        let marks = [1, 2, 3].map(|n| Mark { open_ms: n * 1_000, end: Offset(n * 10) });
+        let mut arrivals = Arrivals::default();
+        arrivals.replay(&marks[..2], 2_000);
+        arrivals.replay(&marks, 3_000);
+        assert_eq!([1_000, 2_000, 3_000].map(|ms| arrivals.before(ms).0), [10, 20, 30]);
     }
 }

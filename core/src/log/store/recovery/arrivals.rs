@@ -15,7 +15,7 @@ impl Replay {
         self.clock = clock;
         for (number, marks) in partitions {
             if let Some(partition) = self.partitions.get_mut(&number) {
-                marks.into_iter().for_each(|mark| partition.arrivals.note(mark));
+                partition.arrivals.replay(&marks, self.clock.open_ms);
             }
         }
     }
