@@ -15,8 +15,8 @@
 //! start of a slow flush, later records could not even be sent until it ended, and would then wait
 //! for another flush. So the last ones are spread over the response time.
 //!
-//! At such rates, waking up for a publish costs more than handling it. While a request is waiting
-//! anyway, the sockets are therefore read only every [`READ_PAUSE`].
+//! Waking up for a single publish costs more than handling it. While a request is waiting anyway,
+//! the sockets are therefore read only every [`READ_PAUSE`].
 
 use std::time::{Duration, Instant};
 

@@ -66,18 +66,10 @@ impl<'a> Headers<'a> {
 #[inline]
 fn check_header(reader: &mut SliceReader<'_>) -> Result<(), Malformed> {
     let key = reader.nullable_bytes()?.ok_or(Malformed)?;
-    if !is_ascii(key) && core::str::from_utf8(key).is_err() {
+    if !key.is_ascii() && core::str::from_utf8(key).is_err() {
         return Err(Malformed);
     }
     reader.nullable_bytes().map(drop)
-}
-
-/// As `<[u8]>::is_ascii`, which on x86-64 looks at a short slice one byte at a time.
-#[inline(always)]
-fn is_ascii(bytes: &[u8]) -> bool {
-    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
-    let words = bytes.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-    words.fold(u64::from_le_bytes(*last), |all, word| all | word) & 0x8080_8080_8080_8080 == 0
 }
 
 #[inline]
@@ -165,10 +157,7 @@ pub(super) fn put_record(
 
 #[inline(always)]
 fn nullable_len(bytes: Option<&[u8]>) -> usize {
-    match bytes.map_or(0, <[u8]>::len) {
-        len @ ..0x40 => 1 + len,
-        len => varlong_len(len as i64) + len,
-    }
+    bytes.map_or(1, |bytes| varlong_len(bytes.len() as i64) + bytes.len())
 }
 
 #[inline(always)]

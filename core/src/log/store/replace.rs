@@ -192,7 +192,8 @@ impl Store {
         }
     }
 
-    /// The most that one commit relocates, in bytes, unless a single frame is larger.
+    /// The most that one commit relocates, in bytes, unless a single frame is larger or no slot is
+    /// left.
     pub fn move_bytes_max(&self) -> usize {
         MOVE_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4)
     }

@@ -22,7 +22,7 @@ impl Recovery {
     /// for that.
     pub fn begin_carry(&mut self, slot: u32) -> Option<Carry> {
         let is_meta = |header: &SlotHeader| header.lane == RetentionClass::Meta as u8;
-        let quarters = match self.is_nearly_full() && self.headers.get(&slot).is_some_and(is_meta) {
+        let quarters = match self.headers.get(&slot).is_some_and(is_meta) && self.is_nearly_full() {
             true => 3,
             false => 1,
         };
