@@ -2,6 +2,7 @@
 //! queues, and packets that their sockets have not taken yet.
 
 use super::filters::memory_bytes;
+use super::entry::Origin;
 use super::queue::ITEM_BYTES;
 use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
 use crate::mqtt::connection::Connection;
@@ -93,6 +94,15 @@ impl Capacity {
         let held = subscriber.queue.memory_bytes();
         let is_low = subscriber.online.is_none() || held <= self.share(REFILL_BYTES) / 2;
         is_low && self.admits_read(subscriber, held, subscriber.stalled_bytes as usize)
+    }
+
+    /// The first unacknowledged message that an offline session has only in the log, as after a
+    /// restart, if it may fit into memory. The session's queue cannot be parked without it.
+    pub fn copy_to_restore(&self, subscriber: &Subscriber) -> Option<Origin> {
+        if subscriber.online.is_some() {
+            return None;
+        }
+        subscriber.window.first_only_in_log().filter(|_| self.wants_refill(subscriber)).cloned()
     }
 
     /// Whether a message in flight keeps a copy in memory.

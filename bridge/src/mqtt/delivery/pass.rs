@@ -61,14 +61,19 @@ impl Delivery {
         for key in self.reads.wanting(&source, &offsets) {
             let Some(subscriber) = self.subscribers.get(key) else { continue };
             subscriptions_count += subscriber.subscriptions.len();
+            let restored = self.outlet.capacity.copy_to_restore(subscriber);
             let role = match (subscriber.blocking_read(), subscriber.queue.backlog()) {
                 (Some(_), _) if subscriber.window.first_again().is_some() => Role::Resend,
                 (Some(_), _) => Role::Job(Vec::new(), 0),
+                (None, _) if restored.is_some_and(|it| offsets.contains(&it.offset)) => {
+                    Role::Resend
+                }
                 (None, Some(backlog)) => Role::Backlog {
                     refills: offsets.start <= backlog.offsets.start,
                     counts: offsets.start <= backlog.uncounted.start,
                 },
-                (None, None) => continue,
+                // Other sessions have taken the memory for its copy. The pass withdraws its wish.
+                (None, None) => Role::Backlog { refills: false, counts: false },
             };
             readers.push(Reader { key, role, stopped_at: None, is_active: true, dropped: 0 });
         }

@@ -122,6 +122,9 @@ impl Delivery {
             self.waiting.insert(key);
             return None;
         }
+        if let Some(origin) = capacity.copy_to_restore(subscriber) {
+            return Some((origin, false));
+        }
         let backlog = subscriber.queue.backlog()?;
         if capacity.wants_refill(subscriber) || subscriber.queue.tally().bytes > self.limits.bytes {
             return Some((Origin::in_log(backlog.offsets.start), is_online));

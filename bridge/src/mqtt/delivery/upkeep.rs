@@ -36,6 +36,9 @@ pub(super) struct Upkeep {
     previous_end: i64,
     /// The bytes that had been appended to the log when messages were last parked.
     parked_at_bytes: u64,
+    /// The end of the log at the start. How many bytes follow an older message is not known, so
+    /// it is parked without delay.
+    opened_at: i64,
     /// Offsets that sessions on their way to other gateways need, each until a time.
     handed_over: VecDeque<(Instant, i64)>,
 }
@@ -94,16 +97,20 @@ impl Delivery {
         let durable = self.log.durable();
         let previous_end = std::mem::replace(&mut self.upkeep.previous_end, durable);
         let below = if parks_all { durable } else { previous_end };
-        let (mut parking, mut bytes) = (Vec::new(), 0);
+        let (mut parking, mut bytes, mut oldest) = (Vec::new(), 0, i64::MAX);
         for (key, subscriber) in self.subscribers.iter() {
-            if can_park(subscriber) && subscriber.pin().is_some_and(|pin| pin < below) {
+            if can_park(subscriber)
+                && let Some(pin) = subscriber.pin().filter(|pin| *pin < below)
+            {
+                oldest = oldest.min(pin);
                 bytes += (subscriber.memory().1 + ITEM_BYTES) as u64;
                 parking.push(key);
             }
         }
         let appended = self.log.appended_bytes();
         let delay_bytes = (bytes * PARKING_RATIO).min(PARKING_DELAY_BYTES_MAX);
-        if !parking.is_empty() && appended - self.upkeep.parked_at_bytes >= delay_bytes {
+        let has_grown = appended - self.upkeep.parked_at_bytes >= delay_bytes;
+        if !parking.is_empty() && (has_grown || oldest < self.upkeep.opened_at) {
             self.upkeep.parked_at_bytes = appended;
             for key in parking {
                 self.change(key, |subscriber, outlet| {
@@ -175,7 +182,7 @@ impl Delivery {
         self.log.reset(durable, end);
         self.groups.log_ends_at(durable);
         self.commands = Default::default();
-        self.upkeep.previous_end = durable;
+        (self.upkeep.previous_end, self.upkeep.opened_at) = (durable, durable);
         for key in self.subscribers.iter().map(|(key, _)| key).collect::<Vec<_>>() {
             self.clamp(key);
         }
@@ -238,11 +245,10 @@ impl Delivery {
 
 /// Whether everything that a session needs of the log is in memory, and small.
 fn can_park(subscriber: &Subscriber) -> bool {
-    let mut sent = subscriber.window.unacknowledged();
     subscriber.is_persistent
         && subscriber.queue.backlog().is_none()
         && subscriber.memory().1 <= OFFLINE_BYTES_MAX
-        && sent.all(|sent| sent.copy.is_some() || sent.origin.source != Source::Log)
+        && subscriber.window.first_only_in_log().is_none()
 }
 
 /// Cuts a backlog at `start`, and returns how many messages that loses. The records are gone, so

@@ -10,7 +10,7 @@
 //! | to be sent again | its record is gone | QoS 1: forgotten; QoS 2: released |
 //! | released | the client reconnects | its PUBREL is sent again |
 
-use super::entry::{Entry, Origin};
+use super::entry::{Entry, Origin, Source};
 use super::queue::{ITEM_BYTES, Terms};
 use std::collections::VecDeque;
 
@@ -59,6 +59,12 @@ impl Window {
     /// Messages that the client may not have received yet.
     pub fn unacknowledged(&self) -> impl Iterator<Item = &Sent> {
         self.sent.iter().filter(|sent| sent.state != State::Released)
+    }
+
+    /// The first unacknowledged message of the delivery log that has no copy in memory.
+    pub fn first_only_in_log(&self) -> Option<&Origin> {
+        let uncopied = self.unacknowledged().filter(|sent| sent.copy.is_none());
+        uncopied.map(|sent| &sent.origin).find(|origin| origin.source == Source::Log)
     }
 
     /// The number of messages that count against the client's Receive Maximum.

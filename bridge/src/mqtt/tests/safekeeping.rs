@@ -54,6 +54,45 @@ fn a_small_queue_survives_a_burst() {
     }
 }
 
+#[test]
+fn a_small_queue_survives_a_burst_although_a_restart_found_a_message_in_flight() {
+    with_each_burst(|burst| {
+        let mut world = world();
+        let (stalled, _) = slow(&mut world, "stalled", 1);
+        world.send(stalled, &subscribe(true, 9, "valve", 1));
+        publish_all(&mut world, 2, "valve", &["open", "close"]);
+        // This stores the session, with the offset of the first message but without a copy.
+        world.send(stalled, &subscribe(true, 10, "pump", 1));
+        world.restart();
+        lose_the_log(&mut world, burst);
+        catch_up(&mut world, "stalled") == ["open", "close"]
+    });
+}
+
+#[test]
+fn a_message_in_flight_that_is_too_large_to_park_is_sent_again_after_a_restart() {
+    let mut world = world();
+    let (stalled, _) = slow(&mut world, "stalled", 1);
+    world.send(stalled, &subscribe(true, 9, "valve", 1));
+    publish_all(&mut world, 2, "valve", &padded(0..3, 100_000));
+    world.send(stalled, &subscribe(true, 10, "pump", 1));
+    world.restart();
+    world.passes(120);
+    assert_eq!(catch_up(&mut world, "stalled").len(), 3);
+}
+
+#[test]
+fn a_small_queue_is_parked_although_the_log_grows_little_between_restarts() {
+    let mut world = world();
+    offline(&mut world, "away", "valve", 1);
+    publish_all(&mut world, 2, "valve", &["open", "close"]);
+    world.restart();
+    world.passes(120);
+    world.trim(LOG, 0, 2);
+    world.restart();
+    assert_eq!(catch_up(&mut world, "away"), ["open", "close"]);
+}
+
 /// A gateway whose downlink has copied two commands, but has stored only the first position.
 fn world_with_commands() -> World {
     let mut world = world();
