@@ -222,6 +222,25 @@ fn a_checkpoint_that_was_not_completed_expires_nothing_early() {
 }
 
 #[test]
+fn a_slot_whose_first_write_was_lost_is_not_taken_for_a_free_one() {
+    for seed in [887, 909, 1091, 1196] {
+        astray(seed, Bug::None).unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
+    }
+}
+
+#[test]
+fn a_log_starts_although_lost_writes_left_old_groups_in_a_slot_without_a_header() {
+    for seed in [276, 825] {
+        astray(seed, Bug::None).unwrap_or_else(|violation| panic!("{seed}: {}", violation.what));
+    }
+}
+
+#[test]
+fn a_torn_group_in_front_of_a_misdirected_one_is_not_salvaged() {
+    astray(683, Bug::None).unwrap_or_else(|violation| panic!("{}", violation.what));
+}
+
+#[test]
 fn a_group_that_counts_at_a_strange_place_is_found() {
     must_find("CountStrays", &["DamageIsNamed"], |seed| astray(seed, Bug::CountStrays));
 }

@@ -41,6 +41,23 @@ fn batches_salvaged_behind_the_last_intact_group_are_applied_in_order() {
 }
 
 #[test]
+fn losing_the_first_write_of_the_newest_slot_costs_only_its_records() {
+    let mut world = World::with(u64::MAX, 0);
+    let a = world.add(1, RetentionClass::Short);
+    for value in ["a", "b", "c"] {
+        world.write(a, &[value]);
+    }
+    let second = world.groups_with(Kind::Batch)[1];
+    let at = world.place(second.header.slot, 0);
+    world.flash[at..at + second.at as usize].fill(0);
+    for start in 0..2 {
+        world.restart();
+        assert_eq!(read_all(&mut world, a).1, [(0, 1)], "start {start}");
+        assert_eq!(world.values(a, 1), ["b", "c"], "start {start}");
+    }
+}
+
+#[test]
 fn a_footer_takes_precedence_over_a_damaged_group_header() {
     let (mut world, a) = filled(u64::MAX);
     let groups = world.groups_with(Kind::Batch);

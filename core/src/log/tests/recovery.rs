@@ -297,10 +297,11 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
     let stale = SlotHeader { lane: 0, slot: 1, boot_epoch: 1, seg_seq: 0, prev_seg_seq: 0 };
     world.keep(world.place(1, 0) as u64, &stale.encode(&STORE));
     let b = PartitionNumber(2);
-    // Of the first write to it only the group is kept, and of the second only the header.
-    for (value, kept) in [("dropped", BLOCK..2 * BLOCK), ("later", 0..BLOCK)] {
+    // Of the first write to it only half of the group is kept, and of the second only the rest.
+    let (value, mut segments) = ("v".repeat(BLOCK as usize), Vec::new());
+    for kept in [&[1][..], &[0, 2]] {
         world.add(b.0, RetentionClass::Long);
-        world.append(b, &[value]).unwrap();
+        world.append(b, &[&value]).unwrap();
         loop {
             match world.log.poll_io(world.now) {
                 Some(Io::Flush { .. }) => break,
@@ -308,12 +309,17 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
                 None => world.now = world.now.max(world.log.deadline().unwrap()),
             }
         }
-        let at = world.place(1, 0) as u64 + u64::from(kept.start);
-        world.keep(at, &world.read(at, kept.len() as u32));
+        let header = world.read(world.place(1, 0) as u64, BLOCK);
+        segments.push(SlotHeader::parse(&header, &STORE, 1).unwrap().seg_seq);
+        for block in kept {
+            let at = world.place(1, block * BLOCK) as u64;
+            world.keep(at, &world.read(at, BLOCK));
+        }
         world.restart();
         world.add(b.0, RetentionClass::Long);
-        assert_eq!(world.end(b), Offset(0), "after {value}");
+        assert_eq!(world.end(b), Offset(0), "after blocks {kept:?}");
     }
+    assert!(segments[0] < segments[1], "{segments:?}");
 }
 
 /// Reads of recovery that end in something else.

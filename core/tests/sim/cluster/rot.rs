@@ -326,7 +326,7 @@ fn what_changing_gateways_have_lost_comes_back_from_all_others_together() {
 #[test]
 fn what_was_lost_comes_back_though_gateways_start_anew_meanwhile() {
     let restarted = |seed| restarted(seed, |_| {});
-    let total = seeds("what_was_lost_comes_back_though_gateways", 2, restarted);
+    let total = seeds("what_was_lost_comes_back_though_gateways", 4, restarted);
     assert!(total.harms > 0, "no damage was ever met, so nothing is proved");
 }
 

@@ -65,7 +65,9 @@ impl Recovery {
                 index.last_seq = next - 1;
             }
             for region in regions {
-                if !visited.outlines.contains_key(&region.from) {
+                // In a slot without a header, a gap may begin at an earlier segment's group.
+                let is_gap = matches!(region.content, Content::Gap { .. });
+                if is_gap || !visited.outlines.contains_key(&region.from) {
                     let end = applying.ends.entry(slot).or_default();
                     *end = region.until.max(*end);
                 }

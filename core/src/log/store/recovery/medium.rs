@@ -9,7 +9,7 @@ use crate::log::store::recovery::Recovery;
 use crate::log::store::recovery::steps::Outcome;
 
 impl Recovery {
-    /// If the header of a slot is older than the checkpoint, the newer header is lost to a
+    /// If the header of a slot is blank or older than the checkpoint, the newer header is lost to a
     /// misdirected write. The records of the newer segment are still there.
     pub fn forget_outlived_headers(&mut self) {
         let Some(image) = &self.image else { return };
@@ -18,7 +18,9 @@ impl Recovery {
             if header.is_some_and(|header| header.seg_seq < entry.seg_seq) {
                 self.headers.remove(&slot);
                 self.visited.remove(&slot);
-                self.to_visit.extend((!entry.sealed).then_some(slot));
+            }
+            if !entry.sealed && !self.headers.contains_key(&slot) {
+                self.to_visit.push(slot);
             }
         }
     }

@@ -7,7 +7,7 @@
 //! - Checkpoint: read the root and parts of the newest intact checkpoint.
 //! - Visit: visit every slot that was not sealed at the checkpoint. A visit reads the footer, which
 //!   records where the slot ends, and then the groups. Without a checkpoint, a valid footer is
-//!   enough.
+//!   enough. Then search the next free slot, whose header may have been lost (see `unmarked`).
 //! - Judge: select the valid groups (see `accept`) and apply them (see `apply`).
 //! - Seal: flush, write a footer to each slot that lacks one, and flush again. Nothing is ever
 //!   appended to those slots.
@@ -28,6 +28,7 @@ pub mod replay;
 pub mod resume;
 pub mod salvage;
 pub mod steps;
+mod unmarked;
 pub mod visit;
 
 use crate::log::api::{IoResult, OpenError, Settings, Start};
@@ -278,7 +279,7 @@ impl Recovery {
             return None;
         }
         match aim {
-            Aim::All => self.judge(disk),
+            Aim::All | Aim::Unmarked => self.search_unmarked(disk),
             Aim::Newest => {
                 if self.is_lane_unseen() {
                     return self.next_visit(disk, aim);
@@ -323,6 +324,10 @@ impl Recovery {
                 visit.ask(disk, &self.geometry);
                 self.step = Step::Visit(aim, visit);
                 None
+            }
+            Some(visited) if aim == Aim::Unmarked => {
+                self.searched(visit.slot, visited);
+                self.search_unmarked(disk)
             }
             Some(visited) => {
                 self.outlines_left = visit.outlines_left;

@@ -22,10 +22,18 @@ pub fn damaged_regions(
 ) -> Vec<(u32, u32)> {
     let mut regions = Vec::new();
     let mut end = BLOCK;
+    let mut previous = None;
     for group in accepted {
-        if group.at > end {
+        // A misdirected write can leave a gap between a group and its direct predecessor. Anything
+        // in that gap was written after both, so they do not prove that it was acknowledged.
+        let is_successor = previous == Some(group.header.prev_group_seq);
+        let mut within = visited.damaged.iter().filter(|it| (end..group.at).contains(&it.at));
+        if group.at > end
+            && (!is_successor || within.any(|it| verdict.was_acknowledged(&it.header)))
+        {
             regions.push((end, group.at));
         }
+        previous = Some(group.header.group_seq);
         end = group.at + group.header.padded_bytes() as u32;
     }
     let epoch = accepted.last().map(|group| group.header.boot_epoch);

@@ -55,6 +55,8 @@ pub enum Aim {
     Newest,
     /// Everything that the checkpoint does not cover.
     All,
+    /// A segment in a slot that looks free.
+    Unmarked,
 }
 
 /// How recovery ended: with an error, the medium is refused.
@@ -72,6 +74,7 @@ pub struct Parts {
 /// Slots that are in use but have no readable header.
 #[derive(Debug, Default)]
 pub struct Headerless {
+    /// They are searched for groups of any segment. Slots that look free join them when they are.
     pub slots: Vec<u32>,
     /// Those with the header of another slot, and which.
     pub misplaced: BTreeMap<u32, u32>,
