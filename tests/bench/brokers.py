@@ -112,7 +112,7 @@ class Broker:
 
 class Weir(Broker):
     name = "Weir (sync before ack)"
-    version = (os.environ.get("WEIR_BIN", str(ROOT / "target/release/weir")), "--version")
+    version = (os.environ.get("WEIR_BIN", str(TARGET / "dist/weir")), "--version")
     settings_said = "flash.bytes=4GiB, flash.flushes_per_second=0 (no pause between flushes)"
     flushes_per_second = 0
 

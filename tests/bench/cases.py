@@ -1,6 +1,5 @@
 """The benchmark cases: the workload for each broker, and the figures that it produces."""
 import functools
-import os
 import pathlib
 
 import device
@@ -19,7 +18,7 @@ import sessions
 import station
 import subscribing
 import three
-from brokers import TARGET, Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
+from brokers import Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
 from tools import cost, franz, mqtt_load, spent, topic
 
 
@@ -83,7 +82,7 @@ def deliveries(*options):
 def start(broker):
     row = {"to accepting, ms": broker.ready_s * 1000}
     if isinstance(broker, Weir):
-        binary = pathlib.Path(os.environ.get("WEIR_BIN", TARGET / "release/weir"))
+        binary = pathlib.Path(Weir.version[0])
         row["binary MB"] = binary.stat().st_size / 1e6
     return row
 

@@ -25,7 +25,8 @@ def install():
     if not step("what the tests need", [ROOT / "tests/setup/install"]):
         sys.exit("tests/setup/install failed")
     cargo = ["cargo", "build", "--release", "--quiet"]
-    if not os.environ.get("WEIR_BIN") and not step("Weir's release binary", cargo, cwd=ROOT):
+    packaged = ["cargo", "build", "--profile", "dist", "--quiet"]
+    if not os.environ.get("WEIR_BIN") and not step("Weir as the packages have it", packaged, cwd=ROOT):
         sys.exit("cargo build failed")
     step("the load generators", [*cargo, "-p", "weir-tests", "--example", "weir-load", "--example", "weir-retention"], cwd=ROOT)
     for what, name in [("the sync delay", "delay"), ("the generator of large logs", "sparse")]:

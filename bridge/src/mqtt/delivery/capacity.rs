@@ -1,8 +1,8 @@
 //! The limits on the memory of all subscribers together: their filters, the messages in their
 //! queues, and packets that their sockets have not taken yet.
 
-use super::filters::memory_bytes;
 use super::entry::Origin;
+use super::filters::memory_bytes;
 use super::queue::ITEM_BYTES;
 use super::subscriber::{OFFLINE_BYTES_MAX, Subscriber};
 use crate::mqtt::connection::Connection;
