@@ -1,5 +1,6 @@
 """The benchmark cases: the workload for each broker, and the figures that it produces."""
 import functools
+import json
 import pathlib
 
 import device
@@ -18,8 +19,8 @@ import sessions
 import station
 import subscribing
 import three
-from brokers import Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
-from tools import cost, franz, mqtt_load, spent, topic
+from brokers import CACHE, HERE, Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
+from tools import cost, franz, mqtt_load, output, spent, topic
 
 
 def with_broker(kind, delay_ms=0):
@@ -54,6 +55,13 @@ def e2e(broker):
     franz("e2e", broker, 20_000, 100, 5000)
     got = franz("e2e", broker, 5_000, 100, 1000)
     return {"p50 ms": got["p50_ms"], "p99 ms": got["p99_ms"]}
+
+
+def transactions(broker: Weir | Kafka) -> dict[str, dict[str, float]]:
+    topic(broker, 1, "figures")
+    http = [f"127.0.0.1:{broker.http}"] if isinstance(broker, Weir) else []
+    client = [CACHE / "venv/bin/python", HERE / "transactions.py"]
+    return json.loads(output([*client, f"127.0.0.1:{broker.kafka}", broker.pid, *http]))
 
 
 def mqtt(broker, *options):
@@ -126,6 +134,8 @@ ALL = {
     "growth": ("A new log that grows to 10 GiB, records of 1 KiB", [], subjects(producers.growth, [(producers.WeirLarge, 0)])),
     "consume": ("Kafka consume, 100 B", RATE, subjects(consume, [(Weir, 0), (Kafka, 0)])),
     "e2e": ("End to end, 100 B at 1,000/s", ["p50 ms", "p99 ms"], subjects(e2e, [(Weir, 0), (Weir, 10), (Kafka, 0)])),
+    "transactions": ("Transactions of one record each, librdkafka", ["transactions/s"],
+                     subjects(transactions, [(Weir, 0), (Weir, 10), (Kafka, 0)])),
     "mqtt1": ("MQTT QoS 1, 50 connections, window 100", ["messages/s", "CPU s/M"],
               mqtt_subjects(MQTTS, "--qos", "1")),
     "rate": ("MQTT QoS 1, 2,000/s over 50 connections", ["p99 ms", "CPU s/M"], mqtt_subjects(
@@ -191,6 +201,6 @@ ALL = {
 ALL |= three.ALL
 # Cases that count rather than time, and those that repeat by themselves.
 ONE_ROUND = {"failover", "failover-controller", "retention", "instructions", "sessions", "offline", "idle-sessions",
-             "link", "schemas", "queries", "station"}
+             "link", "schemas", "queries", "station", "transactions"}
 # Cases that need neither the load generators nor the brokers that the benchmark builds.
 NO_TOOLS = {"export", "fleet", "history", "instructions", "mirror", "schemas", "queries", "station"}

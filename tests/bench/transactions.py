@@ -4,8 +4,9 @@
     transactions.py BOOTSTRAP PID [HTTP]
 
 HTTP is a gateway's HTTP address, which is used to count flushes. The topic "figures" must exist and have one
-partition. Needs confluent-kafka.
+partition. Needs confluent-kafka, and prints JSON.
 """
+import json
 import sys
 import threading
 import time
@@ -43,6 +44,7 @@ def transact(name, count, ready, took):
         took.append(time.time() - began)
 
 
+rows = {}
 for producers, count in ((1, 200), (50, 20)):
     ready, took = threading.Barrier(producers + 1), []
     each = [threading.Thread(target=transact, args=(f"{producers}-{at}", count, ready, took)) for at in range(producers)]
@@ -54,6 +56,8 @@ for producers, count in ((1, 200), (50, 20)):
         one.join()
     took.sort()
     total = len(took)
-    print(f"{producers} at a time: {total / (time.time() - began):.0f}/s, {(flushes() - before) / total:.2f} flushes and "
-          f"{(cpu_seconds() - cpu) / total * 1000:.2f} ms of CPU each; commit p50 {took[total // 2] * 1000:.0f} ms, "
-          f"p99 {took[total * 99 // 100] * 1000:.0f} ms")
+    rows[f"{producers} at a time"] = {
+        "transactions/s": total / (time.time() - began), "CPU ms each": (cpu_seconds() - cpu) / total * 1000,
+        "commit p50 ms": took[total // 2] * 1000, "commit p99 ms": took[total * 99 // 100] * 1000,
+    } | ({"flushes each": (flushes() - before) / total} if http else {})
+print(json.dumps(rows))
