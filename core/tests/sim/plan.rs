@@ -278,7 +278,9 @@ impl Plan {
         let visited = 2 * self.checkpoint_bytes.div_ceil(slot) + self.slots_cut_max;
         let visited = visited + failed_writes;
         let fixed = 32 * 4096 + u64::from(self.slots) * 4608 + slot.min(1 << 20);
-        fixed + visited * (2 * slot + slot.min(64 << 10))
+        // Recovery also searches the next free slot: first its footer, then its groups.
+        let searched = slot + slot.min(64 << 10);
+        fixed + searched + visited * (2 * slot + slot.min(64 << 10))
     }
 
     /// The wall clock of the run, right from the start.
