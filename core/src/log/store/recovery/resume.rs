@@ -62,7 +62,7 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     let headers = recovery.headers.iter().map(|(&slot, header)| (header.seg_seq, slot));
     let visited = recovery.visited.iter().filter_map(|(&slot, v)| Some((v.seg_seq?, slot)));
     let newest = headers.chain(visited).max();
-    let next = recovery.image.as_ref().map_or(1, |image| image.next_seg_seq);
+    let next = recovery.first_new_segment();
     // Slots that a power cut tore got an empty footer. Its `seg_seq` is never assigned again, even
     // if the header of the next segment is torn, too.
     let footers = recovery.visited.values().map(|visited| visited.footer_seq).max();

@@ -32,7 +32,7 @@ impl Recovery {
         }
     }
 
-    fn first_new_segment(&self) -> u64 {
+    pub(super) fn first_new_segment(&self) -> u64 {
         self.image.as_ref().map_or(1, |image| image.next_seg_seq)
     }
 
