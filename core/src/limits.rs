@@ -263,7 +263,9 @@ pub const QUORUM_SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
 /// Bytes of a snapshot that go into one message.
 pub const QUORUM_CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// The newest bytes of the MQTT delivery log that a full disk does not delete, or a sixteenth of
-/// the disk budget if that is less. The broker copies small queues into their sessions only as the
-/// delivery log grows, so until then this is their only copy, however fast other topics fill up.
-pub const KEPT_TAIL_BYTES_MAX: u64 = 4 << 20;
+/// The newest bytes of the MQTT delivery log that a full flash log of this size does not delete.
+/// The broker copies small queues into their sessions only as the delivery log grows, so until then
+/// this is their only copy, however fast other topics fill up.
+pub fn kept_tail_bytes(flash_bytes: u64) -> u64 {
+    (flash_bytes / 16).min(4 << 20)
+}

@@ -93,8 +93,8 @@ async fn run(
     logins::watch(&files, &driver)?;
     let access_file = driver.keep_access_copy(&config.node.data, handle.clone());
     let port: Arc<dyn LocalNode> = Arc::new(driver.port.clone());
-    let (guard, rights) = (Guard::new(config), authority.clone());
-    let bridge = Bridge::start(config, guard.websocket(), port.clone(), rights, acceptor.clone())?;
+    let (guard, rights, tls) = (Guard::new(config), authority.clone(), acceptor.clone());
+    let bridge = Bridge::start(config, &store, guard.websocket(), port.clone(), rights, tls)?;
     bridge.with_mqtt(|mqtt| listening.add_mqtt(mqtt));
     let node = Node::new(handle.clone(), &executor);
     let observer = Observer::new(node.clone(), bridge.clone(), &config.node.data);

@@ -129,7 +129,7 @@ pub struct Policy {
     pub retention: Retention,
     pub cleanup: Cleanup,
     /// Whether the newest records stay when the disk budget runs out: see
-    /// [`KEPT_TAIL_BYTES_MAX`](crate::limits::KEPT_TAIL_BYTES_MAX).
+    /// [`kept_tail_bytes`](crate::limits::kept_tail_bytes).
     pub keeps_tail: bool,
 }
 

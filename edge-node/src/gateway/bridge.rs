@@ -2,6 +2,7 @@
 //! collects their status.
 
 use crate::config::Config;
+use crate::storage::Store;
 use async_channel::Sender;
 use log::error;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ pub struct Bridge {
     port: Arc<dyn LocalNode>,
     authority: Arc<Authority>,
     acceptor: Option<Arc<Acceptor>>,
+    flash_bytes: u64,
     /// Whether devices may connect.
     serves: AtomicBool,
     /// Held while the MQTT side ends, for good or to begin with other settings.
@@ -46,6 +48,7 @@ impl Bridge {
     /// `guard` looks at pages that ask for a WebSocket.
     pub fn start(
         config: &Config,
+        store: &Store,
         guard: mqtt::Guard,
         port: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
@@ -69,6 +72,7 @@ impl Bridge {
             port,
             authority,
             acceptor,
+            flash_bytes: store.capacity(),
             serves: AtomicBool::new(false),
             turn: Mutex::default(),
         };
@@ -82,7 +86,8 @@ impl Bridge {
     fn start_mqtt(&self, settings: &settings::Mqtt, guard: mqtt::Guard) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
         let memory = Memory::new(crate::machine::memory::available());
-        let settings = &settings::Mqtt { memory, ..settings.clone() };
+        let settings =
+            &settings::Mqtt { memory, flash_bytes: self.flash_bytes, ..settings.clone() };
         let (acceptor, registry) = (self.acceptor.clone(), self.registry.clone());
         let started = Mqtt::start(settings, guard, port, authority, acceptor, registry);
         started.map_err(|error| error.0)

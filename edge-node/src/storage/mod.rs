@@ -62,6 +62,7 @@ pub struct Store {
     /// The store's UUID, as people read it.
     store: String,
     identified: bool,
+    capacity: u64,
     pub start: Start,
     /// The full size of the log; zeros on a block device.
     pub extent: Extent,
@@ -117,6 +118,7 @@ impl Store {
             node,
             store,
             identified: identity.is_some(),
+            capacity: known.map_or(u64::MAX, |known| known.bytes()),
             start,
             extent,
             bytes,
@@ -129,6 +131,11 @@ impl Store {
     /// Another handle on the log, to read from.
     pub fn reader(&self) -> Result<File, String> {
         self.log.try_clone().map_err(|error| advice(&error, "open", &self.path))
+    }
+
+    /// The full size of the log, in a file or on a block device.
+    pub fn capacity(&self) -> u64 {
+        self.capacity
     }
 
     /// The present path of the log.

@@ -140,7 +140,7 @@ impl Delivery {
             syncs: Syncs::default(),
             converter: Converter::new(downlinks),
             commands: Commands::default(),
-            upkeep: Upkeep::default(),
+            upkeep: Upkeep::new(settings.flash_bytes),
             limits: QueueLimits { bytes: settings.session_queue_bytes, age },
             found: Vec::new(),
             broadcast: Broadcast::default(),

@@ -4,7 +4,7 @@
 //! in the log, and would be lost with them when the disk fills up. So a session with only a few
 //! small messages *parks* them: they are copied into its own record, and it no longer pins the log.
 //! Until then, the node protects them as the newest part of the log
-//! ([`KEPT_TAIL_BYTES_MAX`]).
+//! ([`kept_tail_bytes`]).
 
 use super::entry::{Origin, Source};
 use super::jobs::{Scope, Task};
@@ -15,7 +15,7 @@ use super::{Delivery, Guard, Outputs};
 use crate::slab::Key;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-use weir_core::limits::KEPT_TAIL_BYTES_MAX;
+use weir_core::limits::kept_tail_bytes;
 
 pub(super) const OVER_BYTES: &str = "its queue has reached mqtt.session_queue_bytes";
 const OVER_AGE: &str = "they are older than mqtt.session_queue_seconds";
@@ -28,10 +28,10 @@ const HANDED_OVER_FOR: Duration = Duration::from_secs(60);
 /// Parking waits until the log has grown by this multiple of what it has to write, but no longer
 /// than the node protects the messages.
 const PARKING_RATIO: u64 = 4;
-const PARKING_DELAY_BYTES_MAX: u64 = KEPT_TAIL_BYTES_MAX / 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
+    parking_delay_bytes_max: u64,
     /// The durable end of the log when parking was last considered.
     previous_end: i64,
     /// The bytes that had been appended to the log when messages were last parked.
@@ -41,6 +41,12 @@ pub(super) struct Upkeep {
     opened_at: i64,
     /// Offsets that sessions on their way to other gateways need, each until a time.
     handed_over: VecDeque<(Instant, i64)>,
+}
+
+impl Upkeep {
+    pub fn new(flash_bytes: u64) -> Upkeep {
+        Upkeep { parking_delay_bytes_max: kept_tail_bytes(flash_bytes) / 2, ..Upkeep::default() }
+    }
 }
 
 /// Drops the oldest messages in memory while a queue exceeds its limit. Reads drop the backlog's.
@@ -108,7 +114,7 @@ impl Delivery {
             }
         }
         let appended = self.log.appended_bytes();
-        let delay_bytes = (bytes * PARKING_RATIO).min(PARKING_DELAY_BYTES_MAX);
+        let delay_bytes = (bytes * PARKING_RATIO).min(self.upkeep.parking_delay_bytes_max);
         let has_grown = appended - self.upkeep.parked_at_bytes >= delay_bytes;
         if !parking.is_empty() && (has_grown || oldest < self.upkeep.opened_at) {
             self.upkeep.parked_at_bytes = appended;

@@ -2,7 +2,7 @@
 //!
 //! A restart rebuilds three things from the log: small queues, unreleased QoS 2 publishes, and the
 //! positions of downlinks. A full disk spares only the newest part of the log
-//! ([`weir_core::limits::KEPT_TAIL_BYTES_MAX`]), and a burst can write that much in milliseconds.
+//! ([`kept_tail_bytes`]), and a burst can write that much in milliseconds.
 //! So rounds are driven by the growth of the log, never by a timer. A round runs as soon as the
 //! entry that makes it due is queued, and its records are sent along with that entry.
 //!
@@ -12,13 +12,14 @@
 
 use super::{Action, Hub};
 use crate::mqtt::delivery::Guard;
-
-/// Three steps fit twice into the part that a log of 16 MiB keeps.
-const STEP_BYTES_MIN: u64 = 128 << 10;
+use weir_core::limits::kept_tail_bytes;
 
 /// A round visits every session, so the steps grow with their number.
 const STEP_BYTES_PER_SESSION: u64 = 64;
-const STEP_BYTES_MAX: u64 = 512 << 10;
+const STEP_BYTES_MIN: u64 = 128 << 10;
+
+/// Three steps must fit into half of the kept part, because parking may wait for the other half.
+const STEPS_KEPT_MIN: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Safekeeping {
@@ -39,7 +40,8 @@ impl Hub {
         let appended = self.delivery.appended_bytes();
         let grown = appended - self.rounds.safekeeping().round_bytes;
         let step = self.sessions.persistent_count() as u64 * STEP_BYTES_PER_SESSION;
-        let step = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let step_max = kept_tail_bytes(self.settings.flash_bytes) / STEPS_KEPT_MIN;
+        let step = step.max(STEP_BYTES_MIN).min(step_max);
         if grown < step || !Guard::Safekeeping.holds() {
             return;
         }

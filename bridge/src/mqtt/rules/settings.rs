@@ -43,6 +43,9 @@ pub struct Mqtt {
     /// Determines the limits that scale with the machine.
     #[serde(skip)]
     pub memory: Memory,
+    /// The size of the flash log, which determines how soon a full disk can delete a message.
+    #[serde(skip)]
+    pub flash_bytes: u64,
     /// Topics that rules with captures in `topic` may bring into being. What would be one more
     /// goes to the default topic: a device that invents names cannot fill the gateway with
     /// topics.
@@ -79,6 +82,7 @@ impl Default for Mqtt {
             session_queue_seconds: 7 * 24 * 3_600,
             retained_max: 1_000_000,
             memory: Memory::default(),
+            flash_bytes: u64::MAX,
             topics_max: 100,
             default_topic: "sensors".into(),
             default_partitions: 4,

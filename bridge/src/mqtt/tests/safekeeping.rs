@@ -3,6 +3,7 @@
 use super::backlog::{catch_up, offline, padded, publish_all, slow};
 use super::downlinks::FIND_SECONDS;
 use super::guards::holds_only_with;
+use super::site::numbers;
 use super::subscribing::subscribe;
 use super::wire::{connect, publish, pubrel};
 use super::world::World;
@@ -16,7 +17,8 @@ const BURSTS: [(usize, usize); 3] = [(90, 10_000), (9, 100_000), (1, 900_000)];
 fn world() -> World {
     let (topic, to) = ("commands".into(), "valve".into());
     let downlink = vec![settings::Downlink { topic, to, ..settings::Downlink::default() }];
-    let mut world = World::without_mqtt(1, settings::Mqtt { downlink, ..Default::default() });
+    let settings = settings::Mqtt { downlink, flash_bytes: 16 << 20, ..Default::default() };
+    let mut world = World::without_mqtt(1, settings);
     world.create_topic("commands", 1, &[]);
     world.start_mqtt();
     offline(&mut world, "hoarder", "camera", 1);
@@ -52,6 +54,18 @@ fn a_small_queue_survives_a_burst() {
             ["away", "stalled"].iter().all(|name| catch_up(&mut world, name) == ["open", "close"])
         });
     }
+}
+
+#[test]
+fn many_small_queues_survive_a_burst_although_parking_them_writes_a_lot() {
+    with_each_burst(|burst| {
+        let mut world = world();
+        let names: Vec<_> = (0..10).map(|number| format!("away-{number}")).collect();
+        names.iter().for_each(|name| offline(&mut world, name, "valve", 1));
+        publish_all(&mut world, 2, "valve", &padded(0..2, 25_000));
+        lose_the_log(&mut world, burst);
+        names.iter().all(|name| catch_up(&mut world, name) == numbers(0..2))
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 
-use crate::limits::{KEPT_TAIL_BYTES_MAX, SINK_PRIORITY};
+use crate::limits::{SINK_PRIORITY, kept_tail_bytes};
 use crate::log::policy::Rank;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
@@ -166,8 +166,7 @@ impl Expiry {
 pub(super) fn kept_tail(store: &Store, partition: &Partition) -> usize {
     let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
     let (mut first, mut bytes) = (partition.runs.len(), 0);
-    while partition.policy.keeps_tail && first > 0 && bytes < KEPT_TAIL_BYTES_MAX.min(capacity / 16)
-    {
+    while partition.policy.keeps_tail && first > 0 && bytes < kept_tail_bytes(capacity) {
         first -= 1;
         bytes += u64::from(partition.runs.at(first).bytes);
     }
