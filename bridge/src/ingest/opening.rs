@@ -87,9 +87,9 @@ pub(super) struct Topic {
     unusable_until: Option<Instant>,
     /// That it cannot be used was said already.
     said: bool,
-    /// When it was opened last, and when its partitions were counted.
+    /// When it was opened last, and when its partitions are counted again.
     opened_at: Option<Instant>,
-    counted_at: Option<Instant>,
+    recount_at: Option<Instant>,
     /// Somebody is asked who leads its partitions.
     pub seeking: bool,
 }
@@ -129,7 +129,7 @@ impl Ingest {
             unusable_until: None,
             said: false,
             opened_at: None,
-            counted_at: None,
+            recount_at: None,
             seeking: false,
         });
         self.by_name.insert(name.into(), topic);
@@ -170,9 +170,9 @@ impl Ingest {
         if !self.is_open(topic) {
             return None;
         }
-        let counted_at = self.topics[topic.0].counted_at.get_or_insert(now);
-        if now.saturating_duration_since(*counted_at) > COUNT_EVERY {
-            *counted_at = now;
+        let recount_at = self.topics[topic.0].recount_at.get_or_insert_with(|| now + COUNT_EVERY);
+        if now > *recount_at {
+            *recount_at = now + COUNT_EVERY;
             self.seek(topic);
         }
         Some(topic)
@@ -263,7 +263,7 @@ impl Ingest {
         let topic = &mut self.topics[topic.0];
         (topic.partitions, topic.compacted) = (numbers, found.compacted);
         (topic.state, topic.unusable_until, topic.said) = (State::Open, None, false);
-        (topic.opened_at, topic.counted_at) = (Some(now), Some(now));
+        (topic.opened_at, topic.recount_at) = (Some(now), Some(now + COUNT_EVERY));
         if found.batch_bytes_max.is_some() {
             topic.size_limit.read(found.batch_bytes_max, now);
         }

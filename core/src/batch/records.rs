@@ -66,10 +66,21 @@ impl<'a> Headers<'a> {
 #[inline]
 fn check_header(reader: &mut SliceReader<'_>) -> Result<(), Malformed> {
     let key = reader.nullable_bytes()?.ok_or(Malformed)?;
-    if !key.is_ascii() && core::str::from_utf8(key).is_err() {
+    if !is_ascii(key) && core::str::from_utf8(key).is_err() {
         return Err(Malformed);
     }
     reader.nullable_bytes().map(drop)
+}
+
+/// The standard library checks short slices byte by byte. Most keys fit into two words.
+#[inline(always)]
+fn is_ascii(key: &[u8]) -> bool {
+    match (key.first_chunk(), key.last_chunk()) {
+        (Some(first), Some(last)) if key.len() <= 16 => {
+            (u64::from_le_bytes(*first) | u64::from_le_bytes(*last)) & 0x8080_8080_8080_8080 == 0
+        }
+        _ => key.is_ascii(),
+    }
 }
 
 #[inline]
@@ -197,4 +208,21 @@ pub fn check_produced(header: &Header, batch: &[u8]) -> Result<i64, BatchError> 
             timestamp_max.max(header.base_timestamp.wrapping_add(record.timestamp_delta));
     }
     Ok(timestamp_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_beyond_ascii_is_found_anywhere_in_a_key_of_any_length() {
+        for len in 0..40 {
+            assert!(is_ascii(&[0x7f].repeat(len)));
+            for at in 0..len {
+                let mut key = b"k".repeat(len);
+                key[at] = 0x80;
+                assert!(!is_ascii(&key), "byte {at} of {len}");
+            }
+        }
+    }
 }

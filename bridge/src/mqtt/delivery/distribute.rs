@@ -21,11 +21,15 @@ use crate::slab::Key;
 const QOS_0_BACKLOG_BYTES_MAX: u64 = 8 << 20;
 
 impl Delivery {
+    /// Whether any session, shared subscription or returning client could want a message.
+    pub fn has_audience(&self) -> bool {
+        self.subscribers.len() > 0 || self.groups.has_filters() || self.commands.return_now()
+    }
+
     /// Delivers a message on a standalone gateway. Returns its entry if the log has to keep it; the
     /// caller appends these in order.
     pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Entry> {
-        if self.subscribers.len() == 0 && !self.groups.has_filters() && !self.commands.return_now()
-        {
+        if !self.has_audience() {
             return None;
         }
         let mut arrival = Arrival::new(message, Origin::in_log(self.log.end()), outputs.clock.now);

@@ -72,6 +72,7 @@ impl Hub {
         let copy = copy.filter(|_| Guard::CopyFirst.holds());
         // What another broker says about itself is only stored.
         if missing != Some(Missing::Record)
+            && (self.notices.is_site() || self.delivery.has_audience())
             && publish.left_out.is_none()
             && !is_gateways(message.topic)
         {

@@ -7,6 +7,7 @@ use super::{Refusal, reason};
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 const TOO_SHORT: Refusal = Refusal::malformed("a packet ends in the middle of a field");
+const HAS_NULL: Refusal = Refusal::malformed("a string contains U+0000");
 
 impl<'a> Fields<'a> {
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], Refusal> {
@@ -56,21 +57,22 @@ impl<'a> Fields<'a> {
 
     /// UTF-8 without U+0000 (MQTT-1.5.4-1 and -2).
     pub fn string(&mut self) -> Result<&'a str, Refusal> {
-        let text = std::str::from_utf8(self.binary()?)
-            .map_err(|_| Refusal::malformed("a string is not UTF-8"))?;
-        if text.as_bytes().contains(&0) {
-            return Err(Refusal::malformed("a string contains U+0000"));
-        }
-        Ok(text)
+        let text = self.utf8()?;
+        if text.as_bytes().contains(&0) { Err(HAS_NULL) } else { Ok(text) }
+    }
+
+    fn utf8(&mut self) -> Result<&'a str, Refusal> {
+        std::str::from_utf8(self.binary()?).map_err(|_| Refusal::malformed("a string is not UTF-8"))
     }
 
     /// A name that messages are published to: no wildcards.
     pub fn topic_name(&mut self) -> Result<&'a str, Refusal> {
-        let topic = self.string()?;
-        if topic.bytes().any(|byte| byte == b'+' || byte == b'#') {
-            return Err(Refusal::malformed("a topic name contains a wildcard"));
+        let topic = self.utf8()?;
+        match memchr::memchr3(0, b'+', b'#', topic.as_bytes()) {
+            None => Ok(topic),
+            Some(_) if topic.contains('\0') => Err(HAS_NULL),
+            Some(_) => Err(Refusal::malformed("a topic name contains a wildcard")),
         }
-        Ok(topic)
     }
 
     pub fn packet_identifier(&mut self) -> Result<u16, Refusal> {
