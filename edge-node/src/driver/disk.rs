@@ -8,7 +8,7 @@
 //! retried. A failed flush cannot be retried, because it is unknown which pages reached the flash.
 
 use super::inbox::Inbox;
-use super::page_cache::UnreadWrites;
+use super::page_cache::{UnreadWrites, start_writeback};
 use super::reserve::{Reserve, is_full};
 use crate::storage::Extent;
 use crate::storage::read_up_to;
@@ -154,11 +154,15 @@ impl Writer {
         loop {
             let changed = self.reserve.advance(0);
             self.say(changed);
-            for io in self.jobs.take(self.reserve.is_full()) {
+            let mut jobs = self.jobs.take(self.reserve.is_full());
+            while let Some(io) = jobs.pop_front() {
                 match io {
                     Io::Write { op, at, bytes } => {
                         let end = at + bytes.len() as u64;
-                        let written = self.write(end, |it| it.file.write_all_at(&bytes, at));
+                        let mut written = self.write(end, |it| it.file.write_all_at(&bytes, at));
+                        if matches!(jobs.front(), Some(Io::Write { .. })) {
+                            written = written.and_then(|()| start_writeback(&self.file, at..end));
+                        }
                         done.push(outcome(op, at, "write", written));
                         self.unread.push(at..end);
                     }

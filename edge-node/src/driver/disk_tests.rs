@@ -124,8 +124,8 @@ fn batches_are_packed_and_unpacked_with_every_codec_and_never_beyond_the_bound()
 }
 
 #[test]
-fn a_write_into_a_slot_that_is_being_zeroed_stays() {
-    let body = Bytes::from_static(b"a commit group");
+fn large_writes_into_a_slot_that_is_being_zeroed_stay() {
+    let body = Bytes::from(b"a commit group".repeat(20_000));
     let path = std::env::temp_dir().join(format!("weir-disk-{}-turn", std::process::id()));
     let file = File::options().read(true).write(true).create(true).truncate(true).open(&path);
     let inbox = Arc::new(Inbox::default());
@@ -134,13 +134,14 @@ fn a_write_into_a_slot_that_is_being_zeroed_stays() {
     disk.submit([
         Io::Zero { op: OpId(1), at: 0, len: 4 << 20 },
         Io::Write { op: OpId(2), at, bytes: body.clone() },
-        Io::Flush { op: OpId(3) },
+        Io::Write { op: OpId(3), at: at + body.len() as u64, bytes: body.clone() },
+        Io::Flush { op: OpId(4) },
     ]);
     let mut inputs = Vec::new();
-    while inputs.len() < 3 {
+    while inputs.len() < 4 {
         block_on(poll_fn(|cx| inbox.poll_take(cx, &mut inputs)));
     }
     let content = std::fs::read(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
-    assert_eq!(&content[at as usize..][..body.len()], &body[..]);
+    assert!(content[at as usize..].starts_with(&body.repeat(2)));
 }

@@ -1,4 +1,5 @@
-//! Prevents a fast producer from filling the page cache with records that no consumer reads.
+//! Moves large writes through the page cache quickly, so that a fast producer keeps the disk busy
+//! and does not fill the cache with records that no consumer reads.
 //!
 //! Large groups leave the cache when they are [`CACHED_BYTES_MAX`] behind, so the next ones reuse
 //! their pages, and the files of other programs stay cached. In a virtual machine, where the first
@@ -9,11 +10,31 @@
 //! a consumer that is a moment behind would read from the card.
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 
 /// Three seconds of a memory card at full speed.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
 const LARGE_BYTES: u64 = 128 << 10;
+
+/// Lets the disk start on a large write while the commit's next one is copied into the cache.
+///
+/// Without a `WAIT` flag, sync_file_range(2) neither waits for the pages nor collects their errors,
+/// so the commit's flush still reports those. If the call is unsupported or the disk is full, the
+/// pages are left to the flush as well. Only an I/O error fails the write.
+#[allow(unsafe_code)]
+pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    if range.end - range.start < LARGE_BYTES {
+        return Ok(());
+    }
+    let (fd, at, len) = (file.as_raw_fd(), range.start as i64, (range.end - range.start) as i64);
+    // SAFETY: the call takes an open descriptor and three numbers.
+    let code = unsafe { libc::sync_file_range(fd, at, len, libc::SYNC_FILE_RANGE_WRITE) };
+    let error = io::Error::last_os_error();
+    if code != 0 && error.raw_os_error() == Some(libc::EIO) { Err(error) } else { Ok(()) }
+}
 
 /// The large writes since the last read, as byte ranges of the log's file, oldest first.
 #[derive(Debug, Default)]
