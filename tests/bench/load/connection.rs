@@ -31,14 +31,17 @@ pub struct Connection {
 }
 
 pub fn packet(first: u8, body: &[u8]) -> Vec<u8> {
+    [&fixed_header(first, body.len()), body].concat()
+}
+
+pub fn fixed_header(first: u8, body_bytes: usize) -> Vec<u8> {
     let mut bytes = vec![first];
-    let mut left = body.len();
+    let mut left = body_bytes;
     while left >= 128 {
         bytes.push((left % 128) as u8 | 0x80);
         left /= 128;
     }
     bytes.push(left as u8);
-    bytes.extend_from_slice(body);
     bytes
 }
 

@@ -3,7 +3,7 @@
 //! Each payload starts with the time at which it was due. At full speed, at most one window of
 //! messages is in flight to the slowest subscriber.
 
-use crate::connection::{packet, string};
+use crate::connection::{fixed_header, packet, string};
 use crate::report::Latencies;
 use crate::{Options, register};
 use polling::{Event, Events, Poller};
@@ -48,8 +48,10 @@ impl Peer {
             body.extend_from_slice(&identifier.max(1).to_be_bytes());
         }
         body.extend_from_slice(&due_us.to_be_bytes());
-        body.resize(body.len() + options.payload.saturating_sub(8), b'x');
-        self.out.extend(packet(0x30 | options.qos << 1, &body));
+        let padding = options.payload.saturating_sub(8);
+        self.out.extend(fixed_header(0x30 | options.qos << 1, body.len() + padding));
+        self.out.extend(body);
+        self.out.resize(self.out.len() + padding, b'x');
     }
 
     fn flush(&mut self) -> io::Result<()> {
