@@ -226,7 +226,6 @@ pub fn put_uvarint(out: &mut Vec<u8>, mut value: u32) {
 pub fn put_varlong(out: &mut Vec<u8>, value: i64) {
     match value {
         0..0x40 => out.push((value as u8) << 1),
-        0x40..0x2000 => out.extend([(value as u8) << 1 | 0x80, (value >> 6) as u8]),
         _ => put_long_varlong(out, value),
     }
 }
