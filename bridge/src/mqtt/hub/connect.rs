@@ -158,6 +158,9 @@ impl Hub {
         if self.is_rival(key, client_id, now) {
             return Some(Blocked::Rival);
         }
+        if let Some(session) = self.sessions.find(client_id) {
+            self.expire_if_due(session, now);
+        }
         if !self.is_session_here(client_id) {
             return Some(Blocked::Elsewhere);
         }

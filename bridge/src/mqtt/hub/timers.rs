@@ -5,10 +5,16 @@ use crate::mqtt::clock::{Clock, earlier};
 use crate::mqtt::connection::{Phase, silence_ends};
 use crate::mqtt::history::Cause;
 use crate::mqtt::packet::{Refusal, reason};
-use crate::mqtt::session::WillState;
+use crate::mqtt::session::{Session, WillState};
 use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
+
+/// When an offline session expires. One with a will lasts until that has been published.
+fn expires_at(session: &Session) -> Option<Instant> {
+    let ended = session.ended.filter(|_| session.will.is_none())?;
+    Some(ended + Duration::from_secs(session.expiry.into()))
+}
 
 impl Hub {
     /// Looks at everybody; returns when to look again.
@@ -43,19 +49,12 @@ impl Hub {
                 Some(before) if before <= now => late.push(key),
                 before => next = earlier(next, before),
             }
-            match (session.will.as_ref().map(|will| will.state), session.ended) {
+            match (session.will.as_ref().map(|will| will.state), expires_at(session)) {
                 (Some(WillState::Due(when)), _) if when <= now => due.push(key),
                 (Some(WillState::Due(when)), _) => next = earlier(next, Some(when)),
                 (Some(WillState::Held | WillState::Sent(_)), _) => {}
-                (None, Some(ended)) => {
-                    let end = ended + Duration::from_secs(session.expiry.into());
-                    if end <= now {
-                        over.push(key);
-                    } else {
-                        next = earlier(next, Some(end));
-                    }
-                }
-                (None, None) => {}
+                (None, Some(end)) if end <= now => over.push(key),
+                (None, end) => next = earlier(next, end),
             }
         }
         for key in due {
@@ -68,10 +67,7 @@ impl Hub {
             self.sessions.mark_dirty(Some(key));
         }
         for key in over {
-            log::info!("mqtt: a session has expired");
-            self.stats.traffic().sessions_expired += 1;
-            self.record_session_end(key, Cause::SessionExpired);
-            self.forget(key);
+            self.expire_if_due(key, now);
         }
         self.wills.retry_now();
         self.publish_wills(clock);
@@ -81,6 +77,16 @@ impl Hub {
         self.run_upkeep(clock);
         next = earlier(next, self.upkeep_deadline());
         earlier(earlier(next, self.wills.deadline()), self.tell_all_figures(now))
+    }
+
+    /// Ends a session whose time is up. A tick may be a second late, so CONNECT checks this too.
+    pub(super) fn expire_if_due(&mut self, key: Key, now: Instant) {
+        if self.sessions.get(key).and_then(expires_at).is_some_and(|end| end <= now) {
+            log::info!("mqtt: a session has expired");
+            self.stats.traffic().sessions_expired += 1;
+            self.record_session_end(key, Cause::SessionExpired);
+            self.forget(key);
+        }
     }
 
     fn silent(&mut self, key: Key, now: Instant) {

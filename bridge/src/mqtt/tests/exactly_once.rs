@@ -3,6 +3,7 @@
 use super::wire::{connect, packets, publish, pubrel};
 use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBCOMP, PUBREC};
+use crate::mqtt::rules::settings;
 use crate::mqtt::session::{SessionRecord, exchange, parse_exchange};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -231,6 +232,24 @@ fn a_session_expires_and_a_start_gives_it_its_time_again() {
         let (device, present) = reconnect(&mut world, false);
         assert_eq!(present, is_present, "{before} s, restart {restarts}, {after} s");
         world.close(device);
+    }
+}
+
+#[test]
+fn an_expired_session_is_not_resumed_before_the_next_tick() {
+    for (away_ms, is_present) in [(4_900, true), (5_100, false)] {
+        let settings = settings::Mqtt { session_expiry_max: 5, ..Default::default() };
+        let mut world = World::without_mqtt(1, settings);
+        world.start_mqtt();
+        // This session's expiry causes a tick, and the next one is a second later.
+        let other = world.connection();
+        world.send(other, &connect(false, "other", false));
+        world.close(other);
+        world.passes_ms(300);
+        let (device, _) = reconnect(&mut world, false);
+        world.close(device);
+        world.passes_ms(away_ms);
+        assert_eq!(reconnect(&mut world, false).1, is_present, "after {away_ms} ms");
     }
 }
 
