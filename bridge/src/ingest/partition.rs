@@ -150,9 +150,7 @@ impl Partition {
         }
         if self.open.is_empty() {
             self.since = Some(now);
-            // A larger record would have to move the buffer at once.
-            let fits = record.value.is_none_or(|value| value.len() < self.batch_bytes);
-            self.open = Builder::with_capacity(if fits { self.batch_bytes } else { 0 });
+            self.open = Builder::with_capacity(self.batch_bytes);
         }
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
         self.tickets.push(ticket);
