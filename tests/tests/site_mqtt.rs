@@ -102,10 +102,11 @@ fn publish_surely(site: &mut Site, device: &mut Option<Mqtt>, gateways: &[usize]
     }
 }
 
-/// kcat writes a command for each of so many pumps.
-fn write(site: &Site, numbers: std::ops::Range<usize>) {
+/// Writes one command per pump. If the election of a controller is slow, all gateways disconnect
+/// their clients for a moment, and kcat would exit without `-E`.
+fn write(bootstrap: &str, numbers: std::ops::Range<usize>) {
     let records: String = numbers.map(|number| format!("pump{number}:{number}\n")).collect();
-    let line = format!("kcat -b {} -P -t commands -K :", site.bootstrap());
+    let line = format!("kcat -b {bootstrap} -P -E -t commands -K :");
     run_with_input(&mut command(&line), records.as_bytes()).success();
 }
 
@@ -133,7 +134,7 @@ fn lose_one(seed: u64) {
     let (when, home) = (20 + rng.below(100) as usize, 1 + rng.below(3) as usize);
     println!("seed {seed}: gateway {lost} is lost after {when}; the session is from {home}");
     let mut site = site_with_downlink(&format!("site-mqtt-lost-{seed}"));
-    write(&site, 0..1);
+    write(&site.bootstrap(), 0..1);
     let filters = "-t plant/# -t site/#";
     let session = format!("mosquitto_sub -c -i away -q 1 {filters} -E");
     run(&mut site.mosquitto(home, &session)).success();
@@ -149,9 +150,9 @@ fn lose_one(seed: u64) {
     let mut device = None;
     for number in 0..PUBLISHED {
         if number == when {
-            write(&site, 1..WRITTEN / 2);
+            write(&site.bootstrap(), 1..WRITTEN / 2);
             site.kill(lost);
-            write(&site, WRITTEN / 2..WRITTEN);
+            write(&site.bootstrap(), WRITTEN / 2..WRITTEN);
         }
         publish_surely(&mut site, &mut device, &[lost, left[0], left[1]], number);
     }
@@ -181,7 +182,25 @@ fn lose_one(seed: u64) {
 fn a_downlink_of_a_new_site_starts_while_a_gateway_is_down() {
     let mut site = site_with_downlink("site-mqtt-new");
     site.kill(2);
-    write(&site, 0..1);
+    write(&site.bootstrap(), 0..1);
+    let heard = run(&mut site.mosquitto(1, "mosquitto_sub -t site/# -v -W 60 -C 1")).success();
+    assert_eq!(heard.trim(), "site/pump0/set 0");
+}
+
+#[test]
+fn a_command_that_is_written_without_a_controller_arrives_after_the_election() {
+    let mut site = site_with_downlink("site-mqtt-election");
+    site.kill(2);
+    site.kill(3);
+    wait_for("the last gateway is cut off", Duration::from_secs(60), || {
+        site.gateway(1).log().contains("controller unreachable").then_some(())
+    });
+    let bootstrap = site.bootstrap();
+    let writer = std::thread::spawn(move || write(&bootstrap, 0..1));
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(!writer.is_finished(), "kcat keeps trying");
+    site.gateway(3).start();
+    writer.join().unwrap();
     let heard = run(&mut site.mosquitto(1, "mosquitto_sub -t site/# -v -W 60 -C 1")).success();
     assert_eq!(heard.trim(), "site/pump0/set 0");
 }
