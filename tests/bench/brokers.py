@@ -280,6 +280,23 @@ mqtt {{ listen: "127.0.0.1:{self.mqtt}", max_ack_pending: 32767 }}
         self.spawn([str(CACHE / "peers/bin/nats-server"), "-c", "n.conf"], self.mqtt)
 
 
+class Baseline(Broker):
+    """Not a broker: it shows what receiving, syncing and acknowledging cost on this machine."""
+    name = "Baseline (I/O only, sync before ack)"
+    pause_ms = 0
+
+    def __init__(self, folder: pathlib.Path, delay_ms: int = 0) -> None:
+        super().__init__(folder, delay_ms)
+        self.mqtt = free_port()
+        self.spawn([str(TARGET / "release/examples/weir-load"), "baseline", "--addr", f"127.0.0.1:{self.mqtt}",
+                    "--pause-ms", str(self.pause_ms)], self.mqtt)
+
+
+class PacedBaseline(Baseline):
+    """Syncs as often as Weir does for devices that publish occasionally."""
+    pause_ms = 15
+
+
 def available(broker):
     """Why a peer cannot be measured here; None when it can."""
     needed = {Mosquitto: NEWEST_MOSQUITTO, Rumqttd: "peers/bin/rumqttd", Nats: "peers/bin/nats-server"}.get(broker)

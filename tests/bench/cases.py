@@ -19,7 +19,8 @@ import sessions
 import station
 import subscribing
 import three
-from brokers import CACHE, HERE, Kafka, KafkaSync, Mosquitto, Nats, Rumqttd, Weir, WeirOld, WeirOnCard, available
+from brokers import (CACHE, HERE, Baseline, Kafka, KafkaSync, Mosquitto, Nats, PacedBaseline, Rumqttd, Weir, WeirOld,
+                     WeirOnCard, available)
 from tools import cost, franz, mqtt_load, output, spent, topic
 
 
@@ -115,7 +116,7 @@ def mqtt_subjects(kinds, *options):
 
 
 KAFKAS = [(Weir, 0), (Weir, 10), (WeirOld, 0), (Kafka, 0), (KafkaSync, 0)]
-MQTTS = [(Weir, 0), (Weir, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0)]
+MQTTS = [(Weir, 0), (Weir, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0), (Baseline, 0)]
 RATE = ["records/s", "CPU s/M"]
 # Title, the figures that rows are compared by, and the rows: a figure is given as the first row's by the others'.
 ALL = {
@@ -139,7 +140,8 @@ ALL = {
     "mqtt1": ("MQTT QoS 1, 50 connections, window 100", ["messages/s", "CPU s/M"],
               mqtt_subjects(MQTTS, "--qos", "1")),
     "rate": ("MQTT QoS 1, 2,000/s over 50 connections", ["p99 ms", "CPU s/M"], mqtt_subjects(
-        [(Weir, 0), (Weir, 10), (WeirOnCard, 10), (Mosquitto, 0), (Nats, 0)], "--qos", "1", "--rate", "2000")),
+        [(Weir, 0), (Weir, 10), (WeirOnCard, 10), (Mosquitto, 0), (Nats, 0), (PacedBaseline, 0)],
+        "--qos", "1", "--rate", "2000")),
     "mqtt0": ("MQTT QoS 0, 50 connections", ["messages/s", "CPU s/M"], mqtt_subjects(
         [(Weir, 0), (Mosquitto, 0), (Nats, 0)], "--qos", "0")),
     "fan-out": ("MQTT from 1 to 50, QoS 0, 500/s", ["p99 ms", "CPU s/M"],
@@ -158,7 +160,7 @@ ALL = {
         f"{count:,}": with_broker(Weir)(functools.partial(subscribing.of_one_session, count=count))
         for count in (1_000, 9_990)}),
     "payloads": ("MQTT from 1 to 1, QoS 1, payloads of 1 MiB", ["MB/s", "CPU s/GB"],
-              subjects(gateway.large, gateway.MQTTS)),
+              subjects(gateway.large, [*gateway.MQTTS, (Baseline, 0)])),
     "tls": ("MQTT over TLS from 1 to 1, QoS 1, mosquitto_pub and mosquitto_sub", ["CPU s/GB"], gateway.tls_rows(subjects)),
     "memory": ("Memory: MQTT connections, idle, at 20,000 messages/s, and half a minute later",
                ["idle MiB", "10,000 connections MiB"],

@@ -4,6 +4,7 @@
 //! from the time a message was due (at a fixed rate) or sent (at full speed), so a stall counts
 //! against every message that it delays.
 
+mod baseline;
 mod connection;
 mod deliver;
 mod leave;
@@ -14,8 +15,7 @@ use connection::Connection;
 use polling::{Event, Events, PollMode, Poller};
 use report::Latencies;
 use std::io;
-use std::net::TcpStream;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::{Duration, Instant};
 
 const USAGE: &str = "\
@@ -25,13 +25,15 @@ weir-load deliver --addr HOST:PORT [--publishers 1] [--connections 50] [--stalle
 weir-load idle    --addr HOST:PORT [--connections 1000] [--seconds 2]
 weir-load leave   --addr HOST:PORT [--connections 1000] [--qos 1]
 weir-load reconnect --addr HOST:PORT [--connections 1000]
+weir-load baseline --addr HOST:PORT [--pause-ms 0]
   deliver     from so many publishers to so many subscribers, each of which gets every message
   --stalled   more subscribers, which never read
   leave       makes sessions that last, subscribed to what `publish` sends, and disconnects
   reconnect   all those clients at once: when each is let in
+  baseline    a minimal durable server for QoS 1, which pauses that long after each sync
   --rate      messages a second over all connections; 0 is as fast as the broker acknowledges
   --window    unacknowledged messages of one connection; QoS 0 is paced by a PINGREQ each window
-Prints one JSON object.";
+Every mode except baseline prints one JSON object.";
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -45,6 +47,7 @@ pub struct Options {
     rate: f64,
     seconds: f64,
     warmup: f64,
+    pause_ms: u64,
 }
 
 fn parse() -> Option<(String, Options)> {
@@ -61,6 +64,7 @@ fn parse() -> Option<(String, Options)> {
         rate: 0.0,
         seconds: if mode == "idle" { 2.0 } else { 5.0 },
         warmup: 1.0,
+        pause_ms: 0,
     };
     while let Some(name) = args.next() {
         let value = args.next()?;
@@ -75,6 +79,7 @@ fn parse() -> Option<(String, Options)> {
             "--rate" => options.rate = value.parse().ok()?,
             "--seconds" => options.seconds = value.parse().ok()?,
             "--warmup" => options.warmup = value.parse().ok()?,
+            "--pause-ms" => options.pause_ms = value.parse().ok()?,
             _ => return None,
         }
     }
@@ -89,6 +94,7 @@ fn main() {
     let done = match mode.as_str() {
         "publish" => publish(&options),
         "deliver" => deliver::deliver(&options),
+        "baseline" => baseline::serve(&options),
         "idle" => idle(&options),
         "leave" => leave::leave(&options),
         "reconnect" => reconnect::reconnect(&options),
@@ -201,7 +207,7 @@ fn fill(
 }
 
 #[allow(unsafe_code)]
-fn register(poller: &Poller, stream: &TcpStream, interest: Event) -> io::Result<()> {
+fn register(poller: &Poller, stream: &impl AsRawFd, interest: Event) -> io::Result<()> {
     // Sound: each mode makes its poller after what holds the streams, so it is dropped before them.
     unsafe { poller.add_with_mode(stream, interest, PollMode::Level) }
 }
