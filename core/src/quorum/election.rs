@@ -69,6 +69,11 @@ impl Quorum {
             && !self.lacks_entries()
             && last.rank() >= self.last_position().rank()
             && self.may_be_elected(from, last);
+        // Two voters that ask each other at the same time would both become candidates and split
+        // the vote. The one with the shorter log, or else the higher id, gives way for this round.
+        if granted && (last.rank() > self.last_position().rank() || from < self.me.node) {
+            self.asking = None;
+        }
         log::trace!("node {} requests a vote in term {term}: {granted}", from.0);
         let body = Body::PreVoteReply { round, term: self.term(), granted };
         self.send(from, self.me.directory.into(), body);

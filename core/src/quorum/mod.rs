@@ -130,6 +130,7 @@ pub enum Output {
 /// | forming | see `forming` | follower |
 /// | follower | hears no leader for an election timeout, and is a voter | asking |
 /// | asking | a majority would vote | candidate, in the next term |
+/// | asking | it votes, or gives way to another voter that asks | follower |
 /// | asking, candidate | a leader is heard | follower |
 /// | candidate | a majority votes | leader |
 /// | candidate | an election timeout | asking |

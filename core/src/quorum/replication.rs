@@ -204,6 +204,9 @@ impl Quorum {
         let actions = core::mem::take(self.raft.actions_mut());
         self.note_role(now);
         if actions.save_current_term || actions.save_voted_for {
+            // An election has begun. A late reply to an earlier pre-vote must not start another,
+            // which would depose its winner.
+            self.asking = None;
             self.persist_election_state();
         }
         if let Some(outline) = &actions.append_log_entries {

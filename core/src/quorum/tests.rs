@@ -1,4 +1,4 @@
-//! Tests of a single node, including invalid messages from peers. The simulation in
+//! Tests of one or two nodes, including invalid messages from peers. The simulation in
 //! `core/tests/sim/quorum` covers the rest.
 
 #![allow(clippy::unwrap_used)]
@@ -126,6 +126,54 @@ fn a_vote_leaves_when_it_is_durable() {
     let body = Body::VoteReply { term: 5, granted: true };
     let message = Message { mark: directory(1).into(), body };
     assert_eq!(quorum.poll(), Some(Output::Send { to: NodeId(2), message }));
+}
+
+/// How long two of three voters take to agree on a leader, in milliseconds.
+fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
+    let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
+    let voter = |node: i32| {
+        let election_state = Some(election_state.clone());
+        let found = Found { directory: directory(node), election_state, ..found() };
+        let settings = Settings::new(NodeId(node), Vec::new(), seed * 2 + node as u64);
+        (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
+    };
+    let mut voters = BTreeMap::from([voter(1), voter(2)]);
+    let mut due: BTreeMap<u64, Vec<(NodeId, Output)>> = BTreeMap::new();
+    for ms in 0..60_000 {
+        let now = Time(0).plus_ms(ms);
+        for (from, output) in due.remove(&ms).unwrap_or_default() {
+            match output {
+                Output::Persist { token, .. } => voters.get_mut(&from).unwrap().durable(now, token),
+                Output::Send { to, message } if to != NodeId(3) => {
+                    voters.get_mut(&to).unwrap().handle(now, from, message);
+                }
+                _ => {}
+            }
+        }
+        for (node, voter) in &mut voters {
+            voter.tick(now);
+            while let Some(output) = voter.poll() {
+                let delay = match output {
+                    Output::Leads { .. } => return ms,
+                    Output::Persist { .. } => flush_ms,
+                    _ => network_ms,
+                };
+                due.entry(ms + delay).or_default().push((*node, output));
+            }
+        }
+    }
+    panic!("seed {seed}: no leader after a minute");
+}
+
+#[test]
+fn voters_whose_timeouts_are_close_need_only_one_election() {
+    let timeout_ms = Settings::new(ME, Vec::new(), 0).election_max_ms;
+    let repeated = [(1, 1), (1, 50), (20, 1), (20, 100)].map(|(network_ms, flush_ms)| {
+        // Three round trips. Each voter flushes its vote and the leader's first entry.
+        let limit = timeout_ms + 6 * network_ms + 4 * flush_ms;
+        (0..500).filter(|seed| election_ms(*seed, network_ms, flush_ms) > limit).count()
+    });
+    assert_eq!(repeated, [0; 4]);
 }
 
 #[test]
