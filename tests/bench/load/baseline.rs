@@ -5,6 +5,7 @@
 //! acknowledges it after a sync. It has no checksums, records, sessions, topic matching or limits,
 //! and it expects well-formed packets from `weir-load`.
 
+use crate::connection::frame;
 use crate::{Options, register};
 use polling::{Event, Events, Poller};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
@@ -84,8 +85,9 @@ impl Client {
             count => self.received += count,
         }
         let (mut used, mut acks) = (0, Vec::new());
-        while let Some((packet, body)) = first_packet(&self.input[used..self.received]) {
-            match packet[0] {
+        while let Some((first, begin, end)) = frame(&self.input[used..self.received]) {
+            let body = &self.input[used + begin..used + end];
+            match first {
                 0x10 => stream.write_all(&[0x20, 2, 0, 0])?,
                 0x82 => {
                     subscribers.push(self.stream.clone());
@@ -97,7 +99,7 @@ impl Client {
                 }
                 _ => {}
             }
-            used += packet.len();
+            used += end;
         }
         if !acks.is_empty() {
             let published = &self.input[..used];
@@ -122,13 +124,6 @@ impl Client {
         let owed = batch.acks.entry(self.key).or_insert_with(|| (self.stream.clone(), Vec::new()));
         owed.1.extend_from_slice(acks);
     }
-}
-
-/// The first packet and its body, if it is complete.
-fn first_packet(input: &[u8]) -> Option<(&[u8], &[u8])> {
-    let start = 2 + input.get(1..)?.iter().position(|byte| *byte < 0x80)?;
-    let length = input[1..start].iter().rfold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
-    input.get(..start + length).map(|packet| (packet, &packet[start..]))
 }
 
 fn store(mut file: File, queue: &Queue, pause: Duration) -> io::Result<Infallible> {

@@ -45,6 +45,20 @@ pub fn fixed_header(first: u8, body_bytes: usize) -> Vec<u8> {
     bytes
 }
 
+/// First byte, begin and end of the body of a whole packet.
+pub fn frame(bytes: &[u8]) -> Option<(u8, usize, usize)> {
+    let (mut len, mut at) = (0, 1);
+    loop {
+        let byte = *bytes.get(at)?;
+        len |= usize::from(byte & 0x7f) << (7 * (at - 1));
+        at += 1;
+        if byte < 0x80 {
+            break;
+        }
+    }
+    (bytes.len() >= at + len).then_some((bytes[0], at, at + len))
+}
+
 pub fn string(text: &str) -> Vec<u8> {
     let mut bytes = (text.len() as u16).to_be_bytes().to_vec();
     bytes.extend_from_slice(text.as_bytes());

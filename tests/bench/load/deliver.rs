@@ -3,7 +3,7 @@
 //! Each payload starts with the time at which it was due. At full speed, at most one window of
 //! messages is in flight to the slowest subscriber.
 
-use crate::connection::{fixed_header, packet, string};
+use crate::connection::{fixed_header, frame, packet, string};
 use crate::report::Latencies;
 use crate::{Options, register};
 use polling::{Event, Events, Poller};
@@ -95,20 +95,6 @@ impl Peer {
         self.input.drain(..at);
         self.flush()
     }
-}
-
-/// First byte, begin and end of the body of a whole packet.
-fn frame(bytes: &[u8]) -> Option<(u8, usize, usize)> {
-    let (mut len, mut at) = (0, 1);
-    loop {
-        let byte = *bytes.get(at)?;
-        len |= usize::from(byte & 0x7f) << (7 * (at - 1));
-        at += 1;
-        if byte < 0x80 {
-            break;
-        }
-    }
-    (bytes.len() >= at + len).then_some((bytes[0], at, at + len))
 }
 
 pub fn deliver(options: &Options) -> io::Result<()> {
