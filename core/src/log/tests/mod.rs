@@ -14,6 +14,7 @@ mod gathering;
 mod holds;
 mod large_commits;
 mod malformed;
+mod oldest_first;
 mod probes;
 mod rebuilt_footers;
 mod recovery;

@@ -37,7 +37,7 @@ use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::log::store::layout::{BLOCK, frame_seed};
 use crate::log::store::room::IdleSlot;
 use crate::log::store::writer::pending::Pending;
-use crate::log::upkeep::retention::kept_tail;
+use crate::log::upkeep::age::kept_tail;
 use crate::log::upkeep::rewrite::{Got, Task, Want};
 use crate::types::{Offset, PartitionNumber};
 use alloc::collections::BTreeMap;

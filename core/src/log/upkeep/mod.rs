@@ -5,7 +5,7 @@
 //!
 //! | job | purpose |
 //! |---|---|
-//! | `retention` | expires records by age, by size, and when the disk budget runs out |
+//! | `retention`, `age` | expires records by age, by size, and when the disk budget runs out |
 //! | `cleaner` | frees slots that are mostly dead, by copying their live records |
 //! | `gather` | defragments partitions to keep the index within its limit |
 //! | `compaction` | key compaction |
@@ -19,6 +19,7 @@
 //! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
 //! `relief` decides which job reclaims space.
 
+mod age;
 mod cleaner;
 mod compaction;
 mod gather;

@@ -8,6 +8,7 @@ use crate::log::policy::Rank;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
 use crate::log::store::index::space::SlotState;
+use crate::log::upkeep::age::OldestRun;
 use crate::types::{Offset, PartitionNumber};
 use alloc::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub struct Outlook {
 /// `unsent` has the first unsent offset of each partition, and `rank` is that of their holds.
 pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: Rank) -> Outlook {
     let mut outlook = Outlook::default();
-    let mut oldest_seg_seq = u64::MAX;
+    let mut written_by = u64::MAX;
     for (number, &from) in unsent {
         let Some(partition) = store.partitions().get(number) else { continue };
         let from = from.max(partition.log_start);
@@ -49,9 +50,8 @@ pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: 
         if partition.rank_at(from) == Rank::Unheld {
             let expiry = expires_in_ms(partition, from, waiting_ms);
             outlook.expires_in_ms = outlook.expires_in_ms.into_iter().chain(expiry).min();
-            let slot = partition.run_at(from).map(|index| partition.runs.at(index).slot);
-            let seg_seq = slot.map_or(u64::MAX, |slot| store.space().slot(slot).seg_seq);
-            oldest_seg_seq = oldest_seg_seq.min(seg_seq);
+            let oldest = OldestRun::find(store, partition, from);
+            written_by = written_by.min(oldest.map_or(u64::MAX, |run| run.last_seq));
         }
     }
     let mut kept = alloc::vec![0; store.space().count() as usize];
@@ -63,7 +63,7 @@ pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: 
         };
         for (index, run) in partition.runs.iter().enumerate() {
             // Records without a hold are deleted by age alone.
-            let is_newer = store.space().slot(run.slot).seg_seq >= oldest_seg_seq;
+            let is_newer = store.space().slot(run.slot).last_seq >= written_by;
             let from = if is_newer { partition.log_start } else { from.max(partition.log_start) };
             kept[run.slot as usize] += u64::from(run.live_bytes(partition.run_end(index), from));
         }

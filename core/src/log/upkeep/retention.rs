@@ -9,17 +9,17 @@
 //! sealed.
 //!
 //! Neither limit applies to records with a [hold](crate::log::Hold). When the disk budget runs out,
-//! records expire in the order of their [`Rank`], and within a rank the oldest slot goes first.
-//! Held records and [kept tails](kept_tail) that remain in a slot are moved by the cleaner.
+//! records expire in the order of their [`Rank`], and within a rank the oldest go first (`age`).
+//! Held records and kept tails that remain in a slot are moved by the cleaner.
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 
-use crate::limits::{SINK_PRIORITY, kept_tail_bytes};
+use crate::limits::SINK_PRIORITY;
 use crate::log::policy::Rank;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
-use crate::log::store::index::runs::Run;
 use crate::log::store::index::space::SlotState;
+use crate::log::upkeep::age::{Ages, candidates};
 use crate::types::{Nanos, Offset, PartitionNumber, Time};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -136,75 +136,32 @@ impl Expiry {
         self.last_loss.is_some_and(is_recent) && unsent.iter().any(is_overtaken)
     }
 
-    /// Expires the records of one rank in their oldest slot. Where they share their slots with
-    /// records of a higher rank, it continues until about half a slot has expired, because a commit
-    /// for each small share would not keep up with the producers.
+    /// Expires the oldest records of one rank, a slot at a time. Where they share their slots with
+    /// records that stay, it continues until about half a slot has expired, because a commit for
+    /// each small share would not keep up with the producers.
     fn expire_oldest(&mut self, now: Time, store: &mut Store, rank: Rank) -> bool {
-        let (mut bytes, mut has_expired) = (0, false);
+        let (mut bytes, mut has_expired, mut ages) = (0, false, Ages::default());
         while bytes < u64::from(store.geometry().slot_bytes) / 2 {
             let mut candidates = candidates(store);
             let is_shared = candidates.iter().any(|candidate| candidate.rank != rank);
             candidates.retain(|candidate| candidate.rank == rank);
-            let Some(oldest) = candidates.iter().map(|it| it.seg_seq).min() else { break };
-            for candidate in candidates.iter().filter(|it| it.seg_seq == oldest) {
+            if candidates.is_empty() {
+                break;
+            }
+            let were_moved = ages.retain_oldest(store, &mut candidates);
+            for candidate in candidates {
                 let before = store.partitions()[&candidate.number].log_start;
                 self.expired_early_records += (candidate.end.0 - before.0) as u64;
                 store.expire(now, candidate.number, candidate.end);
                 bytes += u64::from(candidate.bytes);
             }
             has_expired = true;
-            if !is_shared {
+            if !is_shared && !were_moved {
                 break;
             }
         }
         has_expired
     }
-}
-
-/// Returns the index of the first run that belongs to a partition's kept tail, or the number of
-/// runs if its policy keeps none.
-pub(super) fn kept_tail(store: &Store, partition: &Partition) -> usize {
-    let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
-    let (mut first, mut bytes) = (partition.runs.len(), 0);
-    while partition.policy.keeps_tail && first > 0 && bytes < kept_tail_bytes(capacity) {
-        first -= 1;
-        bytes += u64::from(partition.runs.at(first).bytes);
-    }
-    first
-}
-
-/// The records that a partition would lose next if the disk budget runs out.
-struct Candidate {
-    number: PartitionNumber,
-    rank: Rank,
-    /// The sealed slot that they reach into.
-    seg_seq: u64,
-    end: Offset,
-    bytes: u32,
-}
-
-fn candidates(store: &Store) -> Vec<Candidate> {
-    let candidate = |(&number, partition): (&PartitionNumber, &Partition)| {
-        if !partition.policy.retention.yields_to_pressure {
-            return None;
-        }
-        // Copies in a slot that is still open expire with the slot behind them.
-        let is_next = |&(index, run): &(usize, Run)| {
-            store.space().slot(run.slot).state == SlotState::Sealed
-                && partition.run_end(index) > partition.log_start
-        };
-        let (index, run) = partition.runs.iter().enumerate().find(is_next)?;
-        if index >= kept_tail(store, partition) {
-            return None;
-        }
-        let rank = partition.rank_at(partition.log_start);
-        let run_end = partition.run_end(index);
-        let end = run_end.min(partition.held_above(rank));
-        let bytes = run.share(partition.log_start.max(run.base_offset), end, run_end);
-        let seg_seq = store.space().slot(run.slot).seg_seq;
-        (end <= partition.final_end()).then_some(Candidate { number, rank, seg_seq, end, bytes })
-    };
-    store.partitions().iter().filter_map(candidate).collect()
 }
 
 /// The first offset that retention keeps, if that is beyond the log start.

@@ -44,7 +44,8 @@ impl Run {
     pub fn share(&self, from: Offset, until: Offset, end: Offset) -> u32 {
         let all = (end.0 - self.base_offset.0).max(1) as u128;
         let part = (until.0 - from.0).max(0) as u128;
-        (u128::from(self.bytes) * part / all).min(u128::from(self.bytes)) as u32
+        // The cleaner asks this of every run, and most are whole. The division is slow.
+        if part >= all { self.bytes } else { (u128::from(self.bytes) * part / all) as u32 }
     }
 
     /// The bytes that lie at or above the log start, about.
