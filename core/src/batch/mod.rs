@@ -26,6 +26,6 @@ pub use header::{
 };
 pub use marker::Marker;
 pub use producers::{ActiveProducer, Producers, Sequence};
-pub use records::{Headers, Record, check_produced, records};
+pub use records::{Headers, Record, check_produced, check_produced_with, records};
 pub use rewrite::{check_stored, emptied, rewrite};
 pub use transactions::{Aborted, Transactions};

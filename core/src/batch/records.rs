@@ -16,6 +16,10 @@ use super::header::{BatchError, Codec, HEADER_BYTES, Header};
 use crate::bytes::{Malformed, SliceReader, put_varlong, varlong_len};
 use alloc::vec::Vec;
 
+const CHECKED: &str = "headers are checked when they are read";
+
+type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
+
 /// One record, borrowed from its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -44,9 +48,13 @@ impl<'a> Headers<'a> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + use<'a> {
+        self.iter_bytes().map(|(key, value)| (core::str::from_utf8(key).expect(CHECKED), value))
+    }
+
+    /// As [`Headers::iter`], without the cost of validating each key as UTF-8 again.
+    pub fn iter_bytes(&self) -> impl Iterator<Item = RawHeader<'a>> + use<'a> {
         let mut reader = SliceReader::new(self.raw);
-        (0..self.count)
-            .map(move |_| read_header(&mut reader).expect("headers are checked when they are read"))
+        (0..self.count).map(move |_| read_header(&mut reader).expect(CHECKED))
     }
 
     fn read(reader: &mut SliceReader<'a>) -> Result<Headers<'a>, Malformed> {
@@ -62,7 +70,7 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// As [`read_header`], which it makes infallible; most keys are ASCII, which is told faster.
+/// Makes [`Headers::iter`] infallible. Most keys are ASCII, which is faster to check than UTF-8.
 #[inline]
 fn check_header(reader: &mut SliceReader<'_>) -> Result<(), Malformed> {
     let key = reader.nullable_bytes()?.ok_or(Malformed)?;
@@ -84,9 +92,8 @@ fn is_ascii(key: &[u8]) -> bool {
 }
 
 #[inline]
-fn read_header<'a>(reader: &mut SliceReader<'a>) -> Result<(&'a str, Option<&'a [u8]>), Malformed> {
+fn read_header<'a>(reader: &mut SliceReader<'a>) -> Result<RawHeader<'a>, Malformed> {
     let key = reader.nullable_bytes()?.ok_or(Malformed)?;
-    let key = core::str::from_utf8(key).map_err(|_| Malformed)?;
     Ok((key, reader.nullable_bytes()?))
 }
 
@@ -187,6 +194,15 @@ fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 /// corrects the copy that it appends with [`super::stamp_max_timestamp`]. Compressed records are
 /// believed: the core does not decompress.
 pub fn check_produced(header: &Header, batch: &[u8]) -> Result<i64, BatchError> {
+    check_produced_with(header, batch, |_| {})
+}
+
+/// As [`check_produced`], and passes each uncompressed record to `visit`.
+pub fn check_produced_with(
+    header: &Header,
+    batch: &[u8],
+    mut visit: impl FnMut(&Record<'_>),
+) -> Result<i64, BatchError> {
     let whole = header.base_offset.0 == 0
         && header.records_count > 0
         && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1;
@@ -204,6 +220,7 @@ pub fn check_produced(header: &Header, batch: &[u8]) -> Result<i64, BatchError> 
         if record.offset_delta != offset_delta {
             return Err(BatchError::Records);
         }
+        visit(&record);
         timestamp_max =
             timestamp_max.max(header.base_timestamp.wrapping_add(record.timestamp_delta));
     }

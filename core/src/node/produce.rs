@@ -86,6 +86,8 @@ struct Leader<'a> {
     is_transactional: bool,
     /// Whether the request holds publishes that a gateway accepted over MQTT.
     is_for_devices: bool,
+    /// Whether the sender has proved that, so that only the checksums of its batches need a check.
+    is_built_by_gateway: bool,
     judged: Judged,
     /// Whether partitions take a transaction only if its coordinator knows of them.
     asks_coordinators: bool,
@@ -131,6 +133,7 @@ impl Node {
             flush_by,
             is_transactional: request.transactional_id.is_some(),
             is_for_devices,
+            is_built_by_gateway: self.connections.is_for_devices(caller.conn),
             judged,
             asks_coordinators,
             sent_back: &mut self.produces.sent_back,
@@ -244,8 +247,7 @@ impl Leader<'_> {
         let leader_epoch = leader.epoch();
         let high_watermark = leader.high_watermark();
         let first = the_batch(data.records, self.version)?;
-        let checked = self.check(topic, data.index, first)?;
-        let (header, batch) = if self.is_for_devices { checked } else { external::mark(checked)? };
+        let (header, batch) = self.check(topic, data.index, first)?;
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (base_offset, durable_end, log_start) =
             (view.log_end, view.durable_end, view.log_start);
@@ -299,7 +301,7 @@ impl Leader<'_> {
         &self,
         topic: &Topic,
         index: i32,
-        (mut header, batch): (Header, Bytes),
+        (header, batch): (Header, Bytes),
     ) -> Result<(Header, Bytes), Refused> {
         let policy = &topic.policy;
         if batch.len() > policy.max_message_bytes {
@@ -316,11 +318,28 @@ impl Leader<'_> {
         if header.is_transactional() && !self.is_transactional {
             return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into());
         }
-        let max_timestamp = batch::check_produced(&header, &batch).map_err(refused_bytes)?;
+        let (max_timestamp, has_mqtt_headers) = if self.is_built_by_gateway {
+            debug_assert_eq!(batch::check_produced(&header, &batch), Ok(header.max_timestamp));
+            (header.max_timestamp, true)
+        } else {
+            external::check_records(&header, &batch)?
+        };
         if policy.is_compacted() && header.codec() == Some(Codec::None) {
             check_keys(&topic.name, index, &header, &batch)?;
         }
-        let wall_ms = self.clock.wall_ms(self.now);
+        let (header, batch) = self.check_times(topic, (header, batch), max_timestamp)?;
+        let is_external = has_mqtt_headers && !self.is_for_devices;
+        if is_external { external::mark(batch) } else { Ok((header, batch)) }
+    }
+
+    /// Applies a topic's rules for timestamps. `max_timestamp` is the largest among the records.
+    fn check_times(
+        &self,
+        topic: &Topic,
+        (mut header, batch): (Header, Bytes),
+        max_timestamp: i64,
+    ) -> Result<(Header, Bytes), Refused> {
+        let (policy, wall_ms) = (&topic.policy, self.clock.wall_ms(self.now));
         if policy.log_append_time {
             let mut stamped = BytesMut::from(&batch[..]);
             batch::stamp_append_time(&mut stamped, wall_ms);

@@ -6,12 +6,12 @@
 use super::super::Node;
 use super::super::connections::Caller;
 use super::super::site::ACCESS_LEVEL;
-use super::{Refused, reparsed};
-use crate::batch::{self, Codec, HEADER_BYTES, Header};
+use super::{Refused, refused_bytes, reparsed};
+use crate::batch::{self, Codec, Header};
 use bytes::{Bytes, BytesMut};
 
 /// The prefix of the headers that a gateway gives the records of MQTT publishes.
-const MQTT_HEADERS: &str = "mqtt.";
+const MQTT_HEADERS: &[u8] = b"mqtt.";
 
 impl Node {
     /// Whether a request holds publishes that a gateway accepted over MQTT. A gateway of the first
@@ -23,22 +23,20 @@ impl Node {
     }
 }
 
-/// Returns a client's batch as it is to be stored. See [`Header::is_external`].
-pub(super) fn mark((header, batch): (Header, Bytes)) -> Result<(Header, Bytes), Refused> {
-    if !may_have_mqtt_headers(&header, &batch) {
-        return Ok((header, batch));
-    }
+/// Validates a client's records. Returns their largest timestamp, and whether they may have MQTT
+/// headers. The node does not decompress, so a compressed batch may hold anything.
+pub(super) fn check_records(header: &Header, batch: &[u8]) -> Result<(i64, bool), Refused> {
+    let mut has_headers = header.codec() != Some(Codec::None);
+    let max_timestamp = batch::check_produced_with(header, batch, |record| {
+        has_headers = has_headers
+            || record.headers.iter_bytes().any(|(name, _)| name.starts_with(MQTT_HEADERS));
+    });
+    Ok((max_timestamp.map_err(refused_bytes)?, has_headers))
+}
+
+/// See [`Header::is_external`].
+pub(super) fn mark(batch: Bytes) -> Result<(Header, Bytes), Refused> {
     let mut marked = BytesMut::from(batch);
     batch::stamp_external(&mut marked);
     reparsed(marked.freeze())
-}
-
-/// The node does not decompress, so a compressed batch may hold anything.
-fn may_have_mqtt_headers(header: &Header, batch: &[u8]) -> bool {
-    if header.codec() != Some(Codec::None) {
-        return true;
-    }
-    let section = batch.get(HEADER_BYTES..).unwrap_or_default();
-    let mut records = batch::records(section, header.records_count).flatten();
-    records.any(|record| record.headers.iter().any(|(name, _)| name.starts_with(MQTT_HEADERS)))
 }
