@@ -298,7 +298,7 @@ impl Leader {
         if now < due || !self.needs_alter_partition(now) {
             return None;
         }
-        let isr = self.wanted(now);
+        let isr: Vec<IsrMember> = self.wanted(now).collect();
         for member in &isr {
             if !self.requested.contains(&member.node) {
                 self.requested.push(member.node);
@@ -385,16 +385,15 @@ impl Leader {
 
     /// Whether the set should change, or a replica counts that was requested and is not wanted.
     fn needs_alter_partition(&self, now: Time) -> bool {
-        let wanted = self.wanted(now);
-        let same = wanted.len() == self.isr.len()
-            && wanted.iter().all(|member| self.isr.contains(&member.node));
+        let same = self.wanted(now).count() == self.isr.len()
+            && self.wanted(now).all(|member| self.isr.contains(&member.node));
         !same || self.requested.iter().any(|node| !self.isr.contains(node))
     }
 
     /// The in-sync set as it should be.
-    fn wanted(&self, now: Time) -> Vec<IsrMember> {
+    fn wanted(&self, now: Time) -> impl Iterator<Item = IsrMember> {
         let me = IsrMember { node: self.node, broker_epoch: self.broker_epoch };
-        let remotes = self.remotes.iter().filter(|remote| {
+        let remotes = self.remotes.iter().filter(move |remote| {
             if self.isr.contains(&remote.node) {
                 remote.owes.is_none() && !remote.lags(now, self.log.end, self.settings.lag)
             } else {
@@ -406,7 +405,7 @@ impl Leader {
         });
         let others = remotes
             .map(|remote| IsrMember { node: remote.node, broker_epoch: remote.incarnation() });
-        core::iter::once(me).chain(others).collect()
+        core::iter::once(me).chain(others)
     }
 }
 
