@@ -1,8 +1,6 @@
 //! Writes CSV cells (RFC 4180) that are safe to open in a spreadsheet.
 
-use super::escape::{
-    OTHER, QUOTE, SEPARATOR, SPACING, classes, is_unprintable, put_escape, put_prefixed,
-};
+use super::escape::{CSV, OTHER, QUOTE, SEPARATOR, SPACING, classes, is_unprintable, put_escape};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 /// Quotes a CSV cell, and prefixes a formula with an apostrophe.
@@ -34,7 +32,7 @@ pub(super) fn put_cell(out: &mut Vec<u8>, bytes: &[u8]) {
     }
     match text {
         Some(text) => put_printable(out, text),
-        None if is_quoted => put_prefixed(out, bytes, b'"', QUOTE),
+        None if is_quoted => CSV.put(out, bytes),
         None => out.extend_from_slice(bytes),
     }
     if is_quoted {
@@ -46,12 +44,12 @@ fn put_printable(out: &mut Vec<u8>, text: &str) {
     let (bytes, mut copied) = (text.as_bytes(), 0);
     for (at, c) in text.char_indices() {
         if is_unprintable(c) && !matches!(bytes[at..], [b'\t' | b'\n', ..] | [b'\r', b'\n', ..]) {
-            put_prefixed(out, &bytes[copied..at], b'"', QUOTE);
+            CSV.put(out, &bytes[copied..at]);
             put_escape(out, c);
             copied = at + c.len_utf8();
         }
     }
-    put_prefixed(out, &bytes[copied..], b'"', QUOTE);
+    CSV.put(out, &bytes[copied..]);
 }
 
 /// Whether a spreadsheet may run the text (OWASP, "CSV injection"). Some trim it first.

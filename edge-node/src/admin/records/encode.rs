@@ -2,7 +2,7 @@
 //! act on.
 
 use super::csv::put_cell;
-use super::escape::{BACKSLASH, OTHER, QUOTE, classes, is_unprintable, put_escape, put_prefixed};
+use super::escape::{BACKSLASH, JSON, OTHER, QUOTE, classes, is_unprintable, put_escape};
 use super::{Fields, Record};
 use crate::text::moment::format_time;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -12,7 +12,7 @@ use weir_core::batch::Headers;
 
 const DAY_MS: u64 = 86_400_000;
 
-type Header<'a> = (&'a str, Option<&'a [u8]>);
+type Header<'a> = (&'a [u8], Option<&'a [u8]>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
@@ -142,7 +142,7 @@ fn put_headers(out: &mut Vec<u8>, headers: Headers<'_>) {
         many.resize(headers.len(), Header::default());
         &mut many[..]
     });
-    list.iter_mut().zip(headers.iter()).for_each(|(slot, header)| *slot = header);
+    list.iter_mut().zip(headers.iter_bytes()).for_each(|(slot, header)| *slot = header);
     list.sort_by_key(|(name, _)| *name);
     let groups = || list.chunk_by(|a, b| a.0 == b.0);
     let mut is_exact = true;
@@ -172,7 +172,7 @@ fn put_groups<'a>(
         if index > 0 {
             out.push(b',');
         }
-        put_text(out, Some(group[0].0.as_bytes()));
+        put_text(out, Some(group[0].0));
         out.push(b':');
         if let [(_, value)] = group {
             put_value(out, *value);
@@ -197,7 +197,7 @@ fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) -> bool {
     out.push(b'"');
     match classes(bytes) & (QUOTE | BACKSLASH | OTHER) {
         0 => out.extend_from_slice(bytes),
-        1..OTHER => put_prefixed(out, bytes, b'\\', QUOTE | BACKSLASH),
+        1..OTHER => JSON.put(out, bytes),
         _ => {
             let text = String::from_utf8_lossy(bytes);
             is_exact = matches!(text, Cow::Borrowed(_));
@@ -212,7 +212,7 @@ fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) -> bool {
 fn put_printable(out: &mut Vec<u8>, text: &str) {
     let (bytes, mut copied) = (text.as_bytes(), 0);
     for (at, c) in text.char_indices().filter(|(_, c)| is_unprintable(*c)) {
-        put_prefixed(out, &bytes[copied..at], b'\\', QUOTE | BACKSLASH);
+        JSON.put(out, &bytes[copied..at]);
         match c {
             '\n' => out.extend_from_slice(b"\\n"),
             '\r' => out.extend_from_slice(b"\\r"),
@@ -221,7 +221,7 @@ fn put_printable(out: &mut Vec<u8>, text: &str) {
         }
         copied = at + c.len_utf8();
     }
-    put_prefixed(out, &bytes[copied..], b'\\', QUOTE | BACKSLASH);
+    JSON.put(out, &bytes[copied..]);
 }
 
 fn put_number(out: &mut Vec<u8>, number: i64) {

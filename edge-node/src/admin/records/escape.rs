@@ -46,29 +46,47 @@ pub fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Appends bytes, with `prefix` before each one of these classes.
-pub fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8], prefix: u8, classes: u8) {
-    let mut end = out.len();
-    out.resize(end + 2 * bytes.len(), prefix);
-    let buffer = &mut out[..];
-    // Has no branch, because JSON payloads have a quote every few bytes.
-    let gap = |byte| usize::from(class(byte) & classes != 0);
-    let (chunks, rest) = bytes.as_chunks();
-    for &[a, b, c, d] in chunks {
-        let window = &mut buffer[end..end + 8];
-        let first = gap(a);
-        let second = first + 1 + gap(b);
-        let third = second + 1 + gap(c);
-        let fourth = third + 1 + gap(d);
-        (window[first], window[second], window[third], window[fourth]) = (a, b, c, d);
-        end += fourth + 1;
+/// Puts a prefix before each byte of some classes.
+pub struct Escaper {
+    prefix: u8,
+    /// The length of each byte in the output, 1 or 2.
+    widths: [u8; 256],
+}
+
+pub static JSON: Escaper = Escaper::new(b'\\', QUOTE | BACKSLASH);
+pub static CSV: Escaper = Escaper::new(b'"', QUOTE);
+
+impl Escaper {
+    const fn new(prefix: u8, classes: u8) -> Escaper {
+        let mut widths = [1; 256];
+        let mut byte = 0;
+        while byte < 256 {
+            widths[byte] += (CLASSES[byte] & classes != 0) as u8;
+            byte += 1;
+        }
+        Escaper { prefix, widths }
     }
-    for &byte in rest {
-        end += gap(byte);
-        buffer[end] = byte;
-        end += 1;
+
+    /// Has no branch per byte, because JSON payloads have a quote every few bytes. Each piece is so
+    /// short that a `u8` can index its output, which then needs no bounds checks.
+    pub fn put(&self, out: &mut Vec<u8>, bytes: &[u8]) {
+        for piece in bytes.chunks(124) {
+            let (mut buffer, mut last) = ([self.prefix; 256], 0u8);
+            let mut put = |byte: u8| {
+                last = last.wrapping_add(self.widths[usize::from(byte)]);
+                buffer[usize::from(last)] = byte;
+            };
+            let (chunks, rest) = piece.as_chunks();
+            for &[a, b, c, d] in chunks {
+                put(a);
+                put(b);
+                put(c);
+                put(d);
+            }
+            rest.iter().copied().for_each(put);
+            out.extend_from_slice(&buffer[1..=usize::from(last)]);
+        }
     }
-    out.truncate(end);
 }
 
 /// Appends a character as JSON escapes it, such as `\u001b`.
@@ -84,9 +102,11 @@ mod tests {
     fn quotes_are_found_and_escaped_at_every_position() {
         for (len, quotes) in (0..10).flat_map(|len| (0..1 << len).map(move |it| (len, it))) {
             let text: String = (0..len).map(|at| ['a', '"'][(quotes >> at) & 1]).collect();
-            let mut out = b"<".to_vec();
-            put_prefixed(&mut out, text.as_bytes(), b'\\', QUOTE);
-            assert_eq!(out, format!("<{}", text.replace('"', "\\\"")).into_bytes());
+            for text in [text.clone(), text.repeat(125)] {
+                let mut out = b"<".to_vec();
+                JSON.put(&mut out, text.as_bytes());
+                assert_eq!(out, format!("<{}", text.replace('"', "\\\"")).into_bytes());
+            }
             assert_eq!(classes(text.as_bytes()), if quotes == 0 { 0 } else { QUOTE });
         }
     }

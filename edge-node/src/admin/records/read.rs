@@ -67,7 +67,7 @@ impl<'a> Record<'a> {
     }
 
     pub fn mqtt_topic(&self) -> Option<&'a [u8]> {
-        self.stored.headers.iter().find(|(name, _)| *name == "mqtt.topic")?.1
+        self.stored.headers.iter_bytes().find(|(name, _)| *name == b"mqtt.topic")?.1
     }
 
     /// The name of the record's sensor.
