@@ -151,6 +151,21 @@ pub(crate) enum Diverted {
     Unusable,
 }
 
+/// A counter that changes with every message. Only the MQTT thread adds to it, so it can do without
+/// an atomic addition, which would wait for the message's bytes to reach the cache.
+#[derive(Debug, Default)]
+pub(crate) struct Tally(AtomicU64);
+
+impl Tally {
+    pub fn add(&self, count: u64) {
+        self.0.store(self.get() + count, Relaxed);
+    }
+
+    pub fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
 /// What the MQTT thread counts.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
@@ -158,8 +173,8 @@ pub(crate) struct Counters {
     pub connected: AtomicU64,
     pub refused: AtomicU64,
     pub sessions: AtomicU64,
-    pub publishes: [AtomicU64; 3],
-    pub acks: AtomicU64,
+    pub publishes: [Tally; 3],
+    pub acks: Tally,
     pub publishes_refused: AtomicU64,
     pub publishes_denied: AtomicU64,
     pub duplicates: AtomicU64,
@@ -200,8 +215,8 @@ impl Counters {
             connected: self.connected.load(Relaxed),
             refused: self.refused.load(Relaxed),
             sessions: self.sessions.load(Relaxed),
-            publishes: self.publishes.each_ref().map(|count| count.load(Relaxed)),
-            acks: self.acks.load(Relaxed),
+            publishes: self.publishes.each_ref().map(Tally::get),
+            acks: self.acks.get(),
             publishes_refused: self.publishes_refused.load(Relaxed),
             publishes_denied: self.publishes_denied.load(Relaxed),
             duplicates: self.duplicates.load(Relaxed),

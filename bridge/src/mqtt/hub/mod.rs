@@ -299,7 +299,7 @@ impl Hub {
             _ => reason::SUCCESS,
         };
         response::write(response::PUBCOMP, packet_identifier, reason, self.output(key));
-        self.stats.counters().acks.fetch_add(1, Relaxed);
+        self.stats.counters().acks.add(1);
     }
 
     fn collect_unwritten(&mut self) {

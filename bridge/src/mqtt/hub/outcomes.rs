@@ -102,7 +102,7 @@ impl Hub {
         if let Some(source) = self.connections.get(key).and_then(|it| it.extras.source) {
             self.stats.counters().source(source, |status| status.acks += answers);
         }
-        self.stats.counters().acks.fetch_add(answers, Relaxed);
+        self.stats.counters().acks.add(answers);
         self.stats.traffic().packets_sent += answers;
     }
 
@@ -166,7 +166,7 @@ impl Hub {
     pub(crate) fn complete(&mut self, key: Key, packet_identifier: u16) {
         let output = self.output(key);
         response::write(response::PUBCOMP, packet_identifier, reason::SUCCESS, output);
-        self.stats.counters().acks.fetch_add(1, Relaxed);
+        self.stats.counters().acks.add(1);
     }
 
     /// A session's record is not taken: the client cannot be served as it was promised.

@@ -113,7 +113,7 @@ impl Hub {
 
     fn count_publish(&mut self, message: &Incoming, target: Target, now: Instant) {
         let publish = message.publish;
-        self.stats.counters().publishes[usize::from(publish.qos)].fetch_add(1, Relaxed);
+        self.stats.counters().publishes[usize::from(publish.qos)].add(1);
         self.stats.traffic().payload_bytes_received += publish.payload.len() as u64;
         if let Some(bytes) = publish.left_out {
             self.stats.left_out(message.topic, bytes, "mqtt.packet_bytes_max", now);

@@ -202,7 +202,7 @@ impl Hub {
 
     /// In the order of [`LOADS`].
     fn sums(&mut self) -> [u64; LOADS.len()] {
-        let published = self.stats.counters().publishes.each_ref().map(|count| count.load(Relaxed));
+        let published = self.stats.counters().publishes.each_ref().map(|count| count.get());
         [
             self.stats.traffic().packets_received,
             self.stats.traffic().packets_sent + self.delivery.counts().delivered,
