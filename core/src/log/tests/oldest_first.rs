@@ -24,11 +24,16 @@ impl Station {
         Station { world, seconds: 0, written: vec![Vec::new(); retention_ms.len()] }
     }
 
+    /// Writes a record that fills its block.
     fn write(&mut self, topic: usize) {
+        self.write_bytes(topic, 3_800);
+    }
+
+    fn write_bytes(&mut self, topic: usize, bytes: usize) {
         self.seconds += 1;
         self.written[topic].push(self.seconds);
         self.world.now = self.world.now.plus_ms(1_000);
-        self.world.write(PartitionNumber(topic as u32 + 1), &[&"r".repeat(3_800)]);
+        self.world.write(PartitionNumber(topic as u32 + 1), &[&"r".repeat(bytes)]);
         self.world.log.expire(self.world.now, None);
         self.world.run();
     }
@@ -115,4 +120,27 @@ fn no_topic_keeps_twice_as_much_history_as_another() {
         }
         assert!((1..4).all(|topic| station.deleted(topic) > 0));
     }
+}
+
+#[test]
+fn a_log_that_deletes_its_oldest_records_does_not_copy_those_that_are_about_to_expire() {
+    let [short, long] = [0, 1];
+    let mut station = Station::new(&[60_000, LANES_MS[2]]);
+    station.write_rounds(1_600, &[short, long]);
+    assert!(station.deleted(long) > 0);
+    let before = station.world.log.stats().cleaned_bytes;
+    station.write_rounds(500, &[short, long]);
+    assert_eq!(station.world.log.stats().cleaned_bytes, before);
+}
+
+#[test]
+fn the_padding_of_short_lived_records_does_not_displace_old_ones() {
+    let [short, long] = [0, 1];
+    let mut station = Station::new(&[HOUR_MS / 4, LANES_MS[2]]);
+    station.write_rounds(1_400, &[long]);
+    let before = station.deleted(long);
+    assert!(before > 0);
+    station.world.now = station.world.now.plus_ms(48 * HOUR_MS as u64);
+    (0..800).for_each(|_| station.write_bytes(short, 10));
+    assert!(station.deleted(long) - before < 200, "{}", station.deleted(long) - before);
 }

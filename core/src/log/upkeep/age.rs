@@ -30,7 +30,7 @@ pub(super) struct Candidate {
     /// The last group in the sealed slot that they reach into.
     last_seq: u64,
     /// The least time since the newest of them arrived.
-    age_ms: i64,
+    pub age_ms: i64,
     may_be_copied: bool,
 }
 

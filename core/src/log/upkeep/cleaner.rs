@@ -21,6 +21,11 @@
 //! free slots are low, a slot whose records will all expire before the free slots run out is
 //! cleaned only if it is nearly empty.
 //!
+//! A log that is deleting its oldest records is always low on slots. It would copy nearly every
+//! short-lived record, and the dead copies would then make it clean the slots that they went to. So
+//! it skips slots that expire within a sixteenth of the history that it holds, as long as their
+//! dead space is at most 3 % of the log.
+//!
 //! # Thresholds
 //!
 //! Cleaning starts at 13 % free, before the first warning, with slots that are at most a quarter
@@ -96,7 +101,30 @@ pub struct Cleaner {
     /// The last choice that found nothing: its `share_max`, the free slots, and the last slot that
     /// was opened. It is not repeated before these change, or retention is applied.
     nothing: Option<(u64, u32, u64)>,
+    wrapping: Option<Wrapping>,
     pub slots_cleaned: u64,
+}
+
+/// The log has recently made room by deleting its oldest records.
+#[derive(Clone, Copy, Debug)]
+struct Wrapping {
+    until_seg_seq: u64,
+    /// Slots that expire within this time are not cleaned.
+    wait_ms: i64,
+}
+
+impl Wrapping {
+    fn applies(&self, store: &Store, slots: &[SlotContents]) -> bool {
+        let (space, slot_bytes) = (store.space(), u64::from(store.geometry().slot_bytes));
+        let until_ms = store.clock().open_ms.saturating_add(self.wait_ms);
+        let waiting = space.iter().zip(slots).filter(|((_, slot), contents)| {
+            slot.state == SlotState::Sealed && slot.runs > 0 && contents.expires < until_ms
+        });
+        let live = waiting.map(|((number, _), contents)| space.framed(number, contents.live));
+        let dead = live.filter(|live| live * 16 <= slot_bytes * HARD).map(|live| slot_bytes - live);
+        space.next_seg_seq < self.until_seg_seq
+            && dead.sum::<u64>() <= u64::from(space.count()) * slot_bytes / 32
+    }
 }
 
 /// The contents of a slot, by the index in memory.
@@ -125,6 +153,12 @@ impl Cleaner {
     /// Records may have expired since the last choice.
     pub fn look_again(&mut self) {
         self.nothing = None;
+    }
+
+    /// Records without a hold have expired early, at this age.
+    pub fn note_wrapping(&mut self, store: &Store, age_ms: i64) {
+        let until_seg_seq = store.space().next_seg_seq + u64::from(store.space().count() / 4);
+        self.wrapping = Some(Wrapping { until_seg_seq, wait_ms: age_ms / 16 });
     }
 
     pub fn abort(&mut self) {
@@ -183,6 +217,7 @@ impl Cleaner {
     fn victim(&self, store: &Store, share_max: u64) -> Option<u32> {
         let slot_bytes = u64::from(store.geometry().slot_bytes);
         let slots = slot_contents(store);
+        let wrapping = self.wrapping.filter(|it| share_max <= HARD && it.applies(store, &slots));
         let slack = store.space().free().saturating_sub(store.space().reserve());
         let lasts_ms = (u64::from(slack) * slot_bytes * 1000).checked_div(self.rate).unwrap_or(0);
         let room = store.move_room_bytes() as u64;
@@ -203,7 +238,8 @@ impl Cleaner {
             let expires_ms = contents.expires.saturating_sub(store.clock().open_ms);
             let expires_in_time = contents.expires < i64::MAX
                 && expires_ms <= i64::try_from(lasts_ms).unwrap_or(i64::MAX);
-            if expires_in_time && share_max <= SOFT && live * 16 > slot_bytes * SPARSE {
+            let can_wait = share_max <= SOFT && live * 16 > slot_bytes * SPARSE;
+            if expires_in_time && can_wait || wrapping.is_some_and(|it| expires_ms < it.wait_ms) {
                 continue;
             }
             let age = (store.space().next_seg_seq - slot.seg_seq).min(1 << 30);

@@ -58,8 +58,10 @@ impl Jobs {
             return;
         }
         let has_time = !starved.any() && store.space().available() > store.space().reserve();
-        if self.retention.expire_unheld(now, store)
-            || has_time && self.clean(now, store, Some(cleaner::LAST))
+        if let Some(age_ms) = self.retention.expire_unheld(now, store) {
+            return self.cleaner.task.note_wrapping(store, age_ms);
+        }
+        if has_time && self.clean(now, store, Some(cleaner::LAST))
             || self.retention.expire_held(now, store)
             || self.clean(now, store, Some(cleaner::LAST))
             || !starved.any()

@@ -80,8 +80,8 @@ impl Expiry {
         }
     }
 
-    /// Expires the oldest records that have no hold. Returns whether there were any.
-    pub fn expire_unheld(&mut self, now: Time, store: &mut Store) -> bool {
+    /// Expires the oldest records that have no hold. Returns their age in milliseconds, if any.
+    pub fn expire_unheld(&mut self, now: Time, store: &mut Store) -> Option<i64> {
         self.expire_oldest(now, store, Rank::Unheld)
     }
 
@@ -139,8 +139,8 @@ impl Expiry {
     /// Expires the oldest records of one rank, a slot at a time. Where they share their slots with
     /// records that stay, it continues until about half a slot has expired, because a commit for
     /// each small share would not keep up with the producers.
-    fn expire_oldest(&mut self, now: Time, store: &mut Store, rank: Rank) -> bool {
-        let (mut bytes, mut has_expired, mut ages) = (0, false, Ages::default());
+    fn expire_oldest(&mut self, now: Time, store: &mut Store, rank: Rank) -> Option<i64> {
+        let (mut bytes, mut age_ms, mut ages) = (0, None, Ages::default());
         while bytes < u64::from(store.geometry().slot_bytes) / 2 {
             let mut candidates = candidates(store);
             let is_shared = candidates.iter().any(|candidate| candidate.rank != rank);
@@ -154,13 +154,13 @@ impl Expiry {
                 self.expired_early_records += (candidate.end.0 - before.0) as u64;
                 store.expire(now, candidate.number, candidate.end);
                 bytes += u64::from(candidate.bytes);
+                age_ms = Some(candidate.age_ms);
             }
-            has_expired = true;
             if !is_shared && !were_moved {
                 break;
             }
         }
-        has_expired
+        age_ms
     }
 }
 
