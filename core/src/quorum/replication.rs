@@ -63,6 +63,8 @@ pub(super) struct Follower {
     pub confirmed: u64,
     /// Since when it says that it has less.
     pub short_since: Option<Time>,
+    /// The log end from which it was last sent the entries that it lacks, and when.
+    resent: Option<(u64, Time)>,
 }
 
 impl Quorum {
@@ -153,7 +155,9 @@ impl Quorum {
         let short_since = before.and_then(|follower| follower.short_since);
         let short_since = is_short.then(|| short_since.unwrap_or(now));
         let confirmed = confirmed.max(last.index);
-        self.followers.insert(from, Follower { heard: now, caught_up, confirmed, short_since });
+        let resent = before.and_then(|follower| follower.resent);
+        let follower = Follower { heard: now, caught_up, confirmed, short_since, resent };
+        self.followers.insert(from, follower);
         if short_since.is_some_and(|since| since.plus_ms(self.settings.election_max_ms) <= now) {
             // The algorithm sends nothing again that was confirmed in its term.
             log::error!(
@@ -219,7 +223,9 @@ impl Quorum {
             }
         }
         for (to, message) in actions.send_messages {
-            self.send_raft(node(to), message);
+            if self.admit_resend(now, node(to), &message) {
+                self.send_raft(node(to), message);
+            }
         }
         for to in actions.install_snapshots {
             self.start_sending(now, node(to));
@@ -227,6 +233,22 @@ impl Quorum {
         if actions.set_election_timeout && self.leading.is_none() {
             self.wake_later(now);
         }
+    }
+
+    /// Lets the same missing entries go to a follower only once per heartbeat. The algorithm sends
+    /// them after every reply that lags, and each copy brings another reply. Every heartbeat and
+    /// proposal would thus add one more stream of copies, until the follower has caught up.
+    fn admit_resend(&mut self, now: Time, to: NodeId, message: &noraft::Message) -> bool {
+        let noraft::Message::AppendEntriesCall { entries, .. } = message else { return true };
+        let Some(follower) = self.followers.get_mut(&to) else { return true };
+        let from = entries.prev_position().index.get();
+        let recent = follower.resent.filter(|(_, at)| now < at.plus_ms(self.settings.heartbeat_ms));
+        // A call without entries searches backwards for the place where the logs diverge.
+        if recent.is_some_and(|(last, _)| from == last || entries.is_empty() && from > last) {
+            return false;
+        }
+        follower.resent = Some((from, now));
+        true
     }
 
     pub(super) fn ask(&mut self, what: Persist) {

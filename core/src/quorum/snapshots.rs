@@ -18,6 +18,8 @@ pub(super) struct Sending {
     snapshot: Snapshot,
     at: u64,
     sent: Time,
+    /// The transfer does not go back again before this time.
+    rewinds_from: Time,
 }
 
 impl Sending {
@@ -63,7 +65,7 @@ impl Quorum {
             return;
         }
         let snapshot = self.snapshot.clone().expect("a log that begins later has a snapshot");
-        self.sending.insert(to, Sending { snapshot, at: 0, sent: now });
+        self.sending.insert(to, Sending { snapshot, at: 0, sent: now, rewinds_from: now });
         self.send_chunk(now, to);
     }
 
@@ -85,10 +87,19 @@ impl Quorum {
             *heard = now;
         }
         let total = sending.snapshot.payload.len() as u64;
-        if sending.position() == position && received != sending.at && received < total {
-            sending.at = received;
-            self.send_chunk(now, from);
+        if sending.position() != position || received == sending.at || received >= total {
+            return;
         }
+        // The follower has restarted, or the reply is late. If each late reply caused a chunk to be
+        // sent, the replies to those would keep the copies multiplying.
+        if received < sending.at {
+            if now < sending.rewinds_from {
+                return;
+            }
+            sending.rewinds_from = now.plus_ms(self.settings.heartbeat_ms);
+        }
+        sending.at = received;
+        self.send_chunk(now, from);
     }
 
     /// With each heartbeat: what was not answered goes again, to those that are there.

@@ -9,11 +9,15 @@ use crate::checks::{Verdict, Violation};
 use crate::runner::Tally;
 use crate::world::World;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use weir_core::quorum::{Directory, Message, Output, Persist, Quorum, Snapshot};
 use weir_core::types::{NodeId, Time};
 
 /// A message, its payloads and a chunk's bytes have bounds of their own; the rest is small.
 const MESSAGE_BYTES_MAX: usize = (256 << 10) + 2_048;
+
+/// More messages than this between two nodes in one second can only be a feedback loop.
+const MESSAGES_PER_SECOND_MAX: u64 = 5_000;
 
 /// A message is eight bytes of mark, then its kind.
 const PRE_VOTE: u8 = 2;
@@ -69,6 +73,8 @@ pub struct Run {
     pub seen: Seen,
     tally: Tally,
     proposals: u64,
+    /// The number of messages by sender, receiver and second.
+    sent: BTreeMap<(usize, usize, u64), u64>,
 }
 
 impl Run {
@@ -90,6 +96,7 @@ impl Run {
             seen: Seen::default(),
             tally: Tally::default(),
             proposals: 0,
+            sent: BTreeMap::new(),
             plan,
         };
         for node in 0..run.plan.nodes {
@@ -264,6 +271,11 @@ impl Run {
         let bytes = postcard::to_allocvec(message).unwrap();
         if bytes.len() > MESSAGE_BYTES_MAX {
             return Bounded::fails(format!("{from} sends {} bytes", bytes.len()));
+        }
+        let sent = self.sent.entry((from, to, self.world.now.0 / 1_000_000_000)).or_default();
+        *sent += 1;
+        if *sent > MESSAGES_PER_SECOND_MAX {
+            return Bounded::fails(format!("{from} sends {sent} messages to {to} in a second"));
         }
         if self.plan.bug == Bug::NoPreVote {
             self.forge_pre_vote(from, to, &bytes);
