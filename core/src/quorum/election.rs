@@ -65,6 +65,7 @@ impl Quorum {
         term: u64,
         last: Position,
     ) {
+        let last = self.credited(last);
         let granted = !self.follows_a_leader(now)
             && !self.lacks_entries()
             && last.rank() >= self.last_position().rank()
@@ -108,9 +109,23 @@ impl Quorum {
         self.tell_raft(noraft::Message::RequestVoteCall {
             from: id(from),
             term: noraft::Term::new(term),
-            last_position: last.into(),
+            last_position: self.credited(last).into(),
         });
         self.perform(now, Source::None);
+    }
+
+    /// The log end that a candidate is credited with, which is normally its own.
+    ///
+    /// A leader that gives up its vote can be interrupted before anyone else has the entry that ends
+    /// the joint consensus. The others then still need its vote, but have shorter logs, and `noraft`
+    /// does not let it stand itself (as section 4.2.2 of Ongaro's Raft dissertation would). So it
+    /// overlooks the entries that such a candidate lacks. That is safe because the candidate also
+    /// needs a majority of the new voters, without which none of those entries was committed.
+    fn credited(&self, last: Position) -> Position {
+        let is_leaving = !self.members().is_voter(&self.me)
+            && self.journal.term(last.index) == Some(last.term)
+            && self.journal.members_at(last.index).new_voters == self.members().voters;
+        if is_leaving { self.last_position() } else { last }
     }
 
     pub(super) fn on_vote_reply(&mut self, now: Time, from: NodeId, term: u64, granted: bool) {

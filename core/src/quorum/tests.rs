@@ -137,7 +137,16 @@ fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
         let settings = Settings::new(NodeId(node), Vec::new(), seed * 2 + node as u64);
         (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
     };
-    let mut voters = BTreeMap::from([voter(1), voter(2)]);
+    let elected = elect(BTreeMap::from([voter(1), voter(2)]), network_ms, flush_ms);
+    elected.unwrap_or_else(|| panic!("seed {seed}: no leader after a minute")).1
+}
+
+/// The first leader within a minute, and the milliseconds until it leads.
+fn elect(
+    mut voters: BTreeMap<NodeId, Quorum>,
+    network_ms: u64,
+    flush_ms: u64,
+) -> Option<(NodeId, u64)> {
     let mut due: BTreeMap<u64, Vec<(NodeId, Output)>> = BTreeMap::new();
     for ms in 0..60_000 {
         let now = Time(0).plus_ms(ms);
@@ -154,7 +163,7 @@ fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
             voter.tick(now);
             while let Some(output) = voter.poll() {
                 let delay = match output {
-                    Output::Leads { .. } => return ms,
+                    Output::Leads { .. } => return Some((*node, ms)),
                     Output::Persist { .. } => flush_ms,
                     _ => network_ms,
                 };
@@ -162,7 +171,28 @@ fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
             }
         }
     }
-    panic!("seed {seed}: no leader after a minute");
+    None
+}
+
+#[test]
+fn the_last_voter_is_elected_after_a_leader_was_interrupted_in_giving_up_its_vote() {
+    let (both, one) = (formation(&[1, 2]).voters, formation(&[2]).voters);
+    let log = [
+        Content::Leader,
+        Content::Members(Members { voters: both, new_voters: one.clone(), ..Members::default() }),
+        Content::Members(Members { voters: one, ..Members::default() }),
+    ];
+    let log = log.map(|content| Entry { term: 4, content });
+    let voter = |node: i32, entries: &[Entry]| {
+        let state = ElectionState { term: 4, vote: Some(ME), formation: formation(&[1, 2]) };
+        let (election_state, entries) = (Some(state), entries.to_vec());
+        let found = Found { directory: directory(node), election_state, entries, ..found() };
+        let settings = Settings::new(NodeId(node), Vec::new(), node as u64);
+        (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
+    };
+    let leader = |entries| elect([voter(1, &log), voter(2, entries)].into(), 1, 1).map(|it| it.0);
+    assert_eq!(leader(&log[..2]), Some(NodeId(2)));
+    assert_eq!(leader(&log[..1]), None, "it lacks an entry that was committed");
 }
 
 #[test]
