@@ -256,6 +256,11 @@ fn an_old_hole_in_a_rebuilt_footer_hides_nothing() {
 }
 
 #[test]
+fn the_newest_slot_is_not_overwritten_first_if_it_holds_only_a_truncation() {
+    assert_eq!(by_footers(283, Bug::None).err(), None);
+}
+
+#[test]
 fn a_stale_tail_resurrected_by_footers_is_found() {
     let checkers = &["OrderKept", "CommittedStays", "AckedIsDurable"];
     must_find("ResurrectByFooters", checkers, |seed| by_footers(seed, Bug::ResurrectByFooters));

@@ -55,6 +55,9 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     for (&slot, &moved_seq) in &recovery.replay.moved {
         space.slot_mut(slot).moved_seq = moved_seq;
     }
+    // A slot that is freed below must not be the first to be overwritten: until there is a new
+    // checkpoint, it may hold the only record of a truncation.
+    let last_used = last_used(recovery, &space);
     let by_footers = recovery.image.is_none() && recovery.checkpoint.is_some();
     if by_footers {
         space.free_dead();
@@ -73,7 +76,7 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     let hidden = recovery.headerless.hidden.iter();
     let hidden = hidden.filter(|seg_seq| **seg_seq < next + u64::from(geometry.slots)).max();
     space.next_seg_seq = hidden.map_or(next, |seg_seq| next.max(seg_seq + 1));
-    space.resume(last_used(recovery, &space));
+    space.resume(last_used);
     space
 }
 
