@@ -177,11 +177,11 @@ class Ledger:
     def may_be_deleted(self, topic, record):
         return record in self.deleted or topic.uid in self.expiring
 
-    def may_be_compacted(self, topic, record):
+    def may_be_compacted(self, topic, record, keeps_tombstones=False):
         if topic.uid not in self.compacted:
             return False
         later = (other for other in self.records.values() if other.serial > record.serial)
-        return record.value is None or any(
+        return (record.value is None and not keeps_tombstones) or any(
             (other.topic, other.key) == (record.topic, record.key) and self.was_committed(other)
             for other in later
         )

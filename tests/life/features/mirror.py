@@ -302,8 +302,9 @@ def assert_in_order(life, name, arrived):
 
 def assert_complete(life, topic, partition, arrived, markers):
     name = f"{topic.name}-{partition.number}"
+    waits = "retention-first" not in life.features
     for offset, record in life.history.readable(partition):
-        if record in arrived or life.ledger.may_be_compacted(topic, record):
+        if record in arrived or life.ledger.may_be_compacted(topic, record, keeps_tombstones=waits):
             continue
         is_marked = any(marker["from"] <= offset < marker["to"] for marker in markers)
         if not (is_marked and may_be_given_up(life, topic, record)):

@@ -10,8 +10,8 @@
 //! contiguous.
 //!
 //! Compaction keeps the newest record for each key; tombstones until `delete.retention.ms` after
-//! this gateway first saw them; [pinned](verdict::is_pinned) batches, emptied if necessary; and all
-//! records beyond the map.
+//! this gateway first saw them, and until the mirrors have sent them; [pinned](verdict::is_pinned)
+//! batches, emptied if necessary; and all records beyond the map.
 //!
 //! A batch that cannot be read, or has more records than fit in the map, is kept intact. So are all
 //! tombstones after it, because it may contain records that they delete. An interrupted job leaves
@@ -349,7 +349,7 @@ impl Job {
             self.keep(open);
             return None;
         };
-        let verdict = self.select(&header, &plain);
+        let verdict = self.select(&header, &plain, partition);
         if verdict.kept == header.records_count && verdict.horizon.is_none() {
             match verdict.kept == 0 && !is_pinned {
                 true => self.remove(&header, partition),

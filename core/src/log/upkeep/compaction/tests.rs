@@ -298,6 +298,26 @@ fn a_tombstone_is_removed_after_its_retention_and_its_key_stays_deleted() {
 }
 
 #[test]
+fn a_tombstone_stays_until_the_mirrors_have_sent_it() {
+    use crate::log::{Hold, Rank};
+    let mut world = World::new(1);
+    let mut put_and_compact = |key: u8, value: Option<&[u8]>, unsent: i64| {
+        let mut builder = Builder::new();
+        builder.push(world.clock, Some(&[key]), value, &[]);
+        world.put(Bytes::from(builder.build(None)));
+        world.partition.holds = [Hold { from: Offset(unsent), rank: Rank::Unsent(0) }].into();
+        world.compact();
+        world.clock += 2 * RETENTION_MS;
+        world.seen().iter().map(|seen| seen.0.0).collect::<Vec<i64>>()
+    };
+    put_and_compact(1, Some(b"a"), 1);
+    put_and_compact(1, None, 1);
+    put_and_compact(2, Some(b"b"), 1);
+    assert_eq!(put_and_compact(3, Some(b"c"), 1), [1, 2, 3]);
+    assert_eq!(put_and_compact(4, Some(b"d"), 2), [2, 3, 4]);
+}
+
+#[test]
 fn a_tombstone_stays_while_earlier_records_are_unreadable() {
     for damage in [false, true] {
         let mut world = World::new(1);

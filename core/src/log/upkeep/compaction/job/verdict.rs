@@ -3,6 +3,7 @@
 
 use super::{Job, Open};
 use crate::batch::{self, Header};
+use crate::log::policy::Rank;
 use crate::log::store::index::partition::Partition;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -39,9 +40,16 @@ impl Job {
         Horizon { set, latest, is_over: set.is_some_and(past) && old && !self.keeps_tombstones }
     }
 
-    pub(super) fn select(&self, header: &Header, plain: &Bytes) -> Selection {
+    pub(super) fn select(
+        &self,
+        header: &Header,
+        plain: &Bytes,
+        partition: &Partition,
+    ) -> Selection {
         let section = plain.get(batch::HEADER_BYTES..).unwrap_or_default();
         let Horizon { set, latest, is_over } = self.horizon_of(header);
+        // If an unsent tombstone were removed, the centre would keep its key for good.
+        let is_over = is_over && partition.rank_at(header.last_offset()) == Rank::Unheld;
         let mut selection = Selection { keeps: Vec::new(), kept: 0, horizon: None };
         let mut tombstones = false;
         for record in batch::records(section, header.records_count).flatten() {
