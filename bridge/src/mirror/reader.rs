@@ -413,12 +413,18 @@ impl Reader {
     }
 }
 
-/// Whether a topic is or was compacted. A source that does not say is believed to compact, which
-/// avoids false alarms.
+/// A source that does not answer is believed to compact, which avoids false alarms.
 pub(super) async fn may_have_holes(source: &Client, topic: &str) -> bool {
-    let config = async |name| source.topic_config(topic, name).await.ok().flatten();
-    config("cleanup.policy").await.is_none_or(|policy| policy.contains("compact"))
-        || config("weir.was.compacted").await.is_some_and(|value| value == "true")
+    is_or_was_compacted(source, topic).await.unwrap_or(true)
+}
+
+pub(super) async fn is_or_was_compacted(
+    source: &Client,
+    topic: &str,
+) -> crate::client::Result<bool> {
+    let config = async |name| source.topic_config(topic, name).await;
+    Ok(config("cleanup.policy").await?.is_none_or(|policy| policy.contains("compact"))
+        || config("weir.was.compacted").await?.is_some_and(|value| value == "true"))
 }
 
 impl ReadPartition {

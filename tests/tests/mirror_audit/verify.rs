@@ -131,6 +131,33 @@ fn compaction_on_either_side_is_no_difference() {
     }
 }
 
+/// The centre looks as if the mirror had read from a replica that was further in its compaction.
+#[test]
+fn a_superseded_record_without_a_copy_is_missing_only_if_the_topic_is_not_compacted() {
+    let centre = weir_centre("superseded");
+    let station = Station::new("superseded", &centre.bootstrap(), "");
+    let all: Vec<_> = (0..30).map(|n| record(&format!("{}", n % 7), &format!("{n}"))).collect();
+    append(&station.local, TOPIC, &all);
+    station.wait_until_mirrored();
+    station.pause();
+    let mut copies = smol::block_on(records(&station.centre, TARGET, 0));
+    copies.retain(|copy| !(5..24).contains(&copy.offset));
+    recreate(&station.centre, TARGET, &[]);
+    append(&station.centre, TARGET, &copies);
+    let missing = || {
+        let report = &station.verify(&[])["partitions"][0];
+        json!([report["missing"], report["difference"]["offset"]])
+    };
+    assert_eq!(missing(), json!([19, 5]));
+
+    for config in ["min.compaction.lag.ms=3600000", "cleanup.policy=compact"] {
+        station.gateway.weir(&["topic", "alter", TOPIC, "--config", config]).success();
+    }
+    assert_eq!(missing(), json!([1, 23]), "it is the newest record of its key");
+    append(&station.local, TOPIC, &[record("2", "not sent yet")]);
+    assert_eq!(station.agrees(11)["unchecked"], 19);
+}
+
 #[test]
 fn a_time_limit_reads_only_its_part() {
     let centre = weir_centre("limited");

@@ -22,6 +22,7 @@ pub(super) struct Entry {
     pub offset: i64,
     pub content: Content,
     pub kind: Kind,
+    pub has_key: bool,
     /// Whether offsets just before this one were removed, as compaction does.
     pub follows_hole: bool,
     /// Whether its headers say that some other mirror has carried it.
@@ -64,6 +65,10 @@ pub(super) struct Decoder {
 }
 
 impl Content {
+    pub fn key(&self) -> u64 {
+        self.key
+    }
+
     /// One hash of key, value and headers.
     pub fn hash(&self) -> u64 {
         self.key ^ self.value.rotate_left(21) ^ self.headers.rotate_left(42)
@@ -153,6 +158,7 @@ impl Decoder {
                 timestamp: Some(record_timestamp(batch, record.timestamp_delta)),
             },
             kind: Kind::Plain,
+            has_key: record.key.is_some(),
             follows_hole: false,
             is_relayed: headers.iter().any(|(name, _)| *name == HEADER_CLUSTER),
         }

@@ -6,6 +6,7 @@
 //! search      finds a place at the centre by bisection
 //! align       pairs the centre's records with the gateway's
 //! verify      names the first difference in a partition
+//! missing     tells missing records from those that compaction may have removed
 //! translate   finds a group's next record on the other side
 //! ```
 //!
@@ -21,6 +22,7 @@ mod coverage;
 mod cursor;
 mod entry;
 mod group;
+mod missing;
 mod report;
 mod search;
 mod sides;

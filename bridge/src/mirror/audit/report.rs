@@ -26,7 +26,8 @@ pub struct PartitionReport {
     pub verified: u64,
     /// Records that are not at the centre, without an explanation.
     pub missing: u64,
-    /// Records that the centre may have removed, or does not show yet.
+    /// Records that the centre may have removed or does not show yet, or that another replica may
+    /// have compacted away before they were sent.
     pub unchecked: u64,
     /// Records before `to` that newer ones have overtaken, and that are still to be sent.
     pub unsent: u64,

@@ -11,10 +11,12 @@ use super::align::{Aligner, Match};
 use super::coverage::Coverage;
 use super::cursor::Cursor;
 use super::entry::{Entry, Kind};
+use super::missing::Missing;
 use super::report::{Difference, DifferenceKind, GapMarker, PartitionReport};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
 use super::{Result, Verify};
+use crate::mirror::reader::is_or_was_compacted;
 
 const GAPS_LISTED_MAX: usize = 100;
 
@@ -100,7 +102,9 @@ pub(super) async fn compare(
             }
         }
         comparison.find_twins(&mut source).await?;
-        comparison.sweep(&mut source).await?;
+        let is_compacted = is_or_was_compacted(&sides.gateway.client, partition.topic()).await;
+        let is_compacted = is_compacted.map_err(|error| sides.gateway.explain(&error))?;
+        comparison.sweep(&mut source, Missing::new(is_compacted)).await?;
     }
     if source.has_holes {
         comparison.note("compaction or retention has removed records from the gateway".into());
@@ -277,11 +281,12 @@ impl<'a> Comparison<'a> {
     }
 
     /// Accounts for each record on the gateway that has no copy.
-    async fn sweep(&mut self, source: &mut Cursor<'_>) -> Result<()> {
+    async fn sweep(&mut self, source: &mut Cursor<'_>, mut missing: Missing) -> Result<()> {
         let (mut removed, mut hidden) = (0, 0);
         source.seek(self.window.start);
         while let Some(record) = source.next_before(self.report.to).await? {
             let offset = record.offset;
+            missing.supersede(&record);
             if record.kind == Kind::Loop {
                 self.report.loops += 1;
             } else if self.copied.contains(offset) || self.in_gaps.contains(offset) {
@@ -293,25 +298,30 @@ impl<'a> Comparison<'a> {
             } else if offset >= self.hidden_from {
                 hidden += 1;
             } else {
-                self.report.missing += 1;
-                if self.report.missing == 1 {
-                    let difference = self.missing_or_changed(&record);
-                    keep_first(&mut self.report.difference, difference);
-                }
+                missing.add(record);
             }
         }
-        self.report.unchecked = removed + hidden;
-        if removed > 0 {
-            self.note(format!(
-                "{removed} records could not be checked: retention or compaction has removed \
-                 records at the centre"
-            ));
+        while missing.is_undecided()
+            && let Some(record) = source.next().await?
+        {
+            missing.supersede(&record);
         }
-        if hidden > 0 {
-            self.note(format!(
-                "{hidden} records could not be checked: an open transaction at the centre hides \
-                 them"
-            ));
+        self.report.missing = missing.count();
+        if let Some(record) = missing.first() {
+            let difference = self.missing_or_changed(record);
+            keep_first(&mut self.report.difference, difference);
+        }
+        let unchecked = [
+            (removed, "retention or compaction has removed records at the centre"),
+            (hidden, "an open transaction at the centre hides them"),
+            (
+                missing.compactable(),
+                "another replica may have compacted them before they were sent",
+            ),
+        ];
+        for (count, reason) in unchecked.into_iter().filter(|(count, _)| *count > 0) {
+            self.report.unchecked += count;
+            self.note(format!("{count} records could not be checked: {reason}"));
         }
         Ok(())
     }
