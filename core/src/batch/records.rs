@@ -73,11 +73,8 @@ impl<'a> Headers<'a> {
 /// Makes [`Headers::iter`] infallible. Most keys are ASCII, which is faster to check than UTF-8.
 #[inline]
 fn check_header(reader: &mut SliceReader<'_>) -> Result<(), Malformed> {
-    let key = reader.nullable_bytes()?.ok_or(Malformed)?;
-    if !is_ascii(key) && core::str::from_utf8(key).is_err() {
-        return Err(Malformed);
-    }
-    reader.nullable_bytes().map(drop)
+    let (key, _) = read_header(reader)?;
+    if is_ascii(key) || core::str::from_utf8(key).is_ok() { Ok(()) } else { Err(Malformed) }
 }
 
 /// The standard library checks short slices byte by byte. Most keys fit into two words.
@@ -91,7 +88,7 @@ fn is_ascii(key: &[u8]) -> bool {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn read_header<'a>(reader: &mut SliceReader<'a>) -> Result<RawHeader<'a>, Malformed> {
     let key = reader.nullable_bytes()?.ok_or(Malformed)?;
     Ok((key, reader.nullable_bytes()?))

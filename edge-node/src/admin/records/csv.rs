@@ -32,7 +32,7 @@ pub(super) fn put_cell(out: &mut Vec<u8>, bytes: &[u8]) {
     }
     match text {
         Some(text) => put_printable(out, text),
-        None if is_quoted => CSV.put(out, bytes),
+        None if is_quoted => _ = CSV.put(out, bytes),
         None => out.extend_from_slice(bytes),
     }
     if is_quoted {

@@ -2,7 +2,7 @@
 //! act on.
 
 use super::csv::put_cell;
-use super::escape::{BACKSLASH, JSON, OTHER, QUOTE, classes, is_unprintable, put_escape};
+use super::escape::{JSON, is_short_and_plain, is_unprintable, put_escape};
 use super::{Fields, Record};
 use crate::text::moment::format_time;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -195,14 +195,14 @@ fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) -> bool {
     };
     let mut is_exact = true;
     out.push(b'"');
-    match classes(bytes) & (QUOTE | BACKSLASH | OTHER) {
-        0 => out.extend_from_slice(bytes),
-        1..OTHER => JSON.put(out, bytes),
-        _ => {
-            let text = String::from_utf8_lossy(bytes);
-            is_exact = matches!(text, Cow::Borrowed(_));
-            put_printable(out, &text);
-        }
+    let start = out.len();
+    if is_short_and_plain(bytes) {
+        out.extend_from_slice(bytes);
+    } else if !JSON.put(out, bytes) {
+        out.truncate(start);
+        let text = String::from_utf8_lossy(bytes);
+        is_exact = matches!(text, Cow::Borrowed(_));
+        put_printable(out, &text);
     }
     out.push(b'"');
     is_exact

@@ -13,6 +13,9 @@ use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 use weir_bridge::client::Client;
 
+/// Room for the record that crosses a buffer's limit, so that the buffer is seldom reallocated.
+const OVERRUN_BYTES: usize = 4 << 10;
+
 pub struct Export {
     reader: Reader,
     encoder: Encoder,
@@ -97,6 +100,7 @@ impl Export {
             return Ok(false);
         }
         let mut has_time = true;
+        out.reserve(PAGE_BYTES + OVERRUN_BYTES);
         while self.records_left > 0
             && let Some(&Reverse((time, index))) = self.heads.peek()
         {
@@ -158,6 +162,7 @@ impl Export {
     async fn fill(&mut self, client: &Client, index: usize, due: i64) -> Result<()> {
         let Queue { span, lines, bytes, next_time } = &mut self.queues[index];
         *next_time = None;
+        bytes.reserve(self.queue_bytes_max.min(2 * PAGE_BYTES) + OVERRUN_BYTES);
         let mut add = |record: &Record<'_>| {
             let (time, offset, start) =
                 (record.stored.timestamp, record.stored.offset, bytes.len());
