@@ -116,11 +116,11 @@ impl Quorum {
 
     /// The log end that a candidate is credited with, which is normally its own.
     ///
-    /// A leader that gives up its vote can be interrupted before anyone else has the entry that ends
-    /// the joint consensus. The others then still need its vote, but have shorter logs, and `noraft`
-    /// does not let it stand itself (as section 4.2.2 of Ongaro's Raft dissertation would). So it
-    /// overlooks the entries that such a candidate lacks. That is safe because the candidate also
-    /// needs a majority of the new voters, without which none of those entries was committed.
+    /// A leader that gives up its vote can be interrupted before anyone else has the entry that
+    /// ends the joint consensus. The others may then need its vote but have shorter logs, and
+    /// `noraft` does not let it stand itself (unlike section 4.2.2 of Ongaro's Raft dissertation).
+    /// So it overlooks the entries that such a candidate lacks. That is safe because the candidate
+    /// also needs a majority of the new voters, as did each of those entries to be committed.
     fn credited(&self, last: Position) -> Position {
         let is_leaving = !self.members().is_voter(&self.me)
             && self.journal.term(last.index) == Some(last.term)
