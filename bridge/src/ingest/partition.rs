@@ -150,7 +150,9 @@ impl Partition {
         }
         if self.open.is_empty() {
             self.since = Some(now);
-            self.open = Builder::with_capacity(self.batch_bytes);
+            // Growing copies the whole buffer, even the part that is unused.
+            let fits = record.value.map_or(0, <[u8]>::len) < self.batch_bytes;
+            self.open = Builder::with_capacity(if fits { self.batch_bytes } else { 0 });
         }
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
         self.tickets.push(ticket);

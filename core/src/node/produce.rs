@@ -204,6 +204,7 @@ impl Leader<'_> {
                 _ => self.asking.topic_by_id(self.image, data.topic_id, Operation::Write),
             };
             let topic = refused.map_or(topic, Err);
+            self.waits.reserve(data.partition_data.len());
             let mut partition_responses = Vec::with_capacity(data.partition_data.len());
             for (at, partition) in data.partition_data.into_iter().enumerate() {
                 let index = partition.index;
@@ -375,7 +376,7 @@ fn refused_whole(asking: Asking<'_>, request: &ProduceRequest) -> Option<ErrorCo
 
 /// The one batch that a partition's records must be (`ProduceRequest.validateRecords` in Kafka).
 fn the_batch(records: Records, version: i16) -> Result<(Header, Bytes), Refused> {
-    let mut bytes = records.0.and_then(|pieces| pieces.into_iter().next()).unwrap_or_default();
+    let mut bytes = records.into_first().unwrap_or_default();
     let Some(first) = batch::next_batch(&mut bytes) else {
         return refuse(
             ErrorCode::INVALID_RECORD,

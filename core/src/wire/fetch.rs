@@ -1,6 +1,7 @@
 //! Fetch: reads record batches from the leader, with fetch sessions (KIP-227).
 
-use super::schema::{Records, message};
+use super::Records;
+use super::schema::message;
 use crate::error::ErrorCode;
 use crate::types::TopicId;
 use alloc::string::String;

@@ -31,6 +31,7 @@ pub mod produce;
 pub mod producers;
 pub mod quorum;
 pub mod quotas;
+mod records;
 pub mod replicas;
 pub mod sasl;
 pub mod schema;
@@ -47,7 +48,8 @@ pub mod unserved;
 pub mod versions;
 mod writer;
 
-pub use schema::{Message, Records};
+pub use records::Records;
+pub use schema::Message;
 pub use versions::{AnyRequest, AnyResponse, ApiKey, CLIENT, SUPPORTED};
 pub use writer::Writer;
 

@@ -1,6 +1,7 @@
 //! Produce: writes record batches to the leader.
 
-use super::schema::{Records, message};
+use super::Records;
+use super::schema::message;
 use crate::error::ErrorCode;
 use crate::types::TopicId;
 use alloc::string::String;

@@ -75,67 +75,6 @@ pub trait Message: Field + Default + Clone {
     }
 }
 
-/// Record batches inside a message, which pass through as they came: zero or one piece after
-/// decoding, any number when a response is put together. Encoding shares the pieces' buffers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Records(pub Option<Vec<Bytes>>);
-
-impl Records {
-    pub const NULL: Records = Records(None);
-
-    pub fn pieces(&self) -> &[Bytes] {
-        self.0.as_deref().unwrap_or(&[])
-    }
-
-    /// Bytes of all pieces together.
-    pub fn len(&self) -> usize {
-        self.pieces().iter().map(Bytes::len).sum()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn is_null(&self) -> bool {
-        self.0.is_none()
-    }
-}
-
-/// Empty and not null: so do brokers answer a partition without records.
-impl Default for Records {
-    fn default() -> Records {
-        Records(Some(Vec::new()))
-    }
-}
-
-impl From<Bytes> for Records {
-    fn from(bytes: Bytes) -> Records {
-        Records(Some(Vec::from([bytes])))
-    }
-}
-
-impl From<Vec<Bytes>> for Records {
-    fn from(pieces: Vec<Bytes>) -> Records {
-        Records(Some(pieces))
-    }
-}
-
-impl Field for Records {
-    fn read(reader: &mut Reader, version: Version) -> Result<Records> {
-        let bytes = Option::<Bytes>::read(reader, version)?;
-        Ok(Records(
-            bytes.map(|bytes| if bytes.is_empty() { Vec::new() } else { Vec::from([bytes]) }),
-        ))
-    }
-
-    fn write(&self, writer: &mut Writer, version: Version) {
-        write_len(self.0.as_ref().map(|_| self.len()), writer, version);
-        for piece in self.pieces() {
-            writer.share(piece);
-        }
-    }
-}
-
 macro_rules! integers {
     ($($type:ident),*) => {$(
         impl Field for $type {
@@ -295,7 +234,7 @@ fn non_negative(len: i32) -> Result<Option<u32>> {
     if len == -1 { Ok(None) } else { u32::try_from(len).map(Some).map_err(|_| Malformed) }
 }
 
-fn write_len(len: Option<usize>, writer: &mut Writer, version: Version) {
+pub(super) fn write_len(len: Option<usize>, writer: &mut Writer, version: Version) {
     let len = len.map(|len| i32::try_from(len).expect("a frame is far below 2 GiB"));
     match (version.flexible, len) {
         (true, None) => writer.uvarint(0),

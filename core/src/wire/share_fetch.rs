@@ -1,6 +1,7 @@
 //! ShareFetch and ShareAcknowledge: share group members fetch and acknowledge records.
 
-use super::schema::{Records, message};
+use super::Records;
+use super::schema::message;
 use crate::error::ErrorCode;
 use crate::types::TopicId;
 use alloc::string::String;

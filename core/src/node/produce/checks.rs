@@ -200,8 +200,7 @@ fn packed_batches<'a>(
         let compacted = |topic: &&Topic| topic.policy.is_compacted() && !is_internal(&topic.name);
         let Some(topic) = topic.filter(compacted) else { continue };
         for (at, partition) in data.partition_data.iter().enumerate() {
-            let Some(mut bytes) = partition.records.0.as_ref().and_then(|r| r.first().cloned())
-            else {
+            let Some(mut bytes) = partition.records.pieces().first().cloned() else {
                 continue;
             };
             if let Some(Ok((header, batch))) = batch::next_batch(&mut bytes)

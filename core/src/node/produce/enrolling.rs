@@ -83,7 +83,7 @@ impl Node {
                     continue;
                 };
                 let Some(view) = self.log.partition(number) else { continue };
-                let bytes = partition.records.0.as_ref().and_then(|pieces| pieces.first());
+                let bytes = partition.records.pieces().first();
                 let header = bytes.and_then(|bytes| batch::next_batch(&mut bytes.clone()));
                 let Some(Ok((header, _))) = header else { continue };
                 let producer = (header.producer_id, header.producer_epoch);

@@ -125,7 +125,7 @@ pub(super) fn stable(world: &mut World) -> (i64, Vec<String>) {
     let data = world.ask(12, request).responses.remove(0).partitions.remove(0);
     let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
     let (mut dropped, mut values) = (BTreeSet::new(), Vec::new());
-    for piece in data.records.0.iter().flatten() {
+    for piece in data.records.pieces() {
         let mut bytes = piece.clone();
         while let Some(batch) = crate::batch::next_batch(&mut bytes) {
             let (header, batch) = batch.unwrap();

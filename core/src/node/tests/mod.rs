@@ -369,7 +369,7 @@ fn stamped(values: &[&str], stamp: Option<ProducerStamp>) -> Vec<u8> {
 /// The values of all records that a partition's answer holds.
 fn values(data: &wire::fetch::PartitionData) -> Vec<String> {
     let mut values = Vec::new();
-    for piece in data.records.0.iter().flatten() {
+    for piece in data.records.pieces() {
         let mut bytes = piece.clone();
         while let Some(batch) = crate::batch::next_batch(&mut bytes) {
             let (header, batch) = batch.unwrap();

@@ -196,7 +196,7 @@ fn log_append_time_is_the_gateways_time() {
     let said = world.produce("t", batch(&["a"]));
     assert!(said.log_append_time_ms >= 1_000_000);
     let fetched = world.fetch("t", 0);
-    let header = crate::batch::Header::parse(&fetched.records.0.unwrap()[0]).unwrap();
+    let header = crate::batch::Header::parse(&fetched.records.pieces()[0]).unwrap();
     assert_eq!(header.max_timestamp, said.log_append_time_ms);
     assert!(header.is_log_append_time());
 }

@@ -60,7 +60,7 @@ fn committed(from: i64) -> FetchRequest {
 fn consumed(data: &PartitionData) -> Vec<String> {
     let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
     let (mut aborting, mut seen) = (BTreeSet::new(), Vec::new());
-    for piece in data.records.0.iter().flatten() {
+    for piece in data.records.pieces() {
         let mut bytes = piece.clone();
         while let Some(batch) = next_batch(&mut bytes) {
             let (header, batch) = batch.unwrap();

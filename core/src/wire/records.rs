@@ -1,0 +1,109 @@
+//! The field of a message that carries record batches.
+
+use super::Writer;
+use super::schema::{Field, Version, write_len};
+use crate::bytes::{Reader, Result};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::fmt;
+
+/// Record batches inside a message, which pass through as they came: zero or one piece after
+/// decoding, any number when a response is put together. Encoding shares the pieces' buffers.
+#[derive(Clone)]
+pub struct Records(Pieces);
+
+#[derive(Clone)]
+enum Pieces {
+    Null,
+    /// Saves an allocation for each partition of a Produce request.
+    One(Bytes),
+    Many(Vec<Bytes>),
+}
+
+impl Records {
+    pub const NULL: Records = Records(Pieces::Null);
+
+    pub fn pieces(&self) -> &[Bytes] {
+        self.nullable().unwrap_or_default()
+    }
+
+    /// The first piece, which is the only one after decoding.
+    pub fn into_first(self) -> Option<Bytes> {
+        match self.0 {
+            Pieces::Null => None,
+            Pieces::One(bytes) => Some(bytes),
+            Pieces::Many(pieces) => pieces.into_iter().next(),
+        }
+    }
+
+    /// Bytes of all pieces together.
+    pub fn len(&self) -> usize {
+        self.pieces().iter().map(Bytes::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn is_null(&self) -> bool {
+        self.nullable().is_none()
+    }
+
+    fn nullable(&self) -> Option<&[Bytes]> {
+        match &self.0 {
+            Pieces::Null => None,
+            Pieces::One(bytes) => Some(core::slice::from_ref(bytes)),
+            Pieces::Many(pieces) => Some(pieces),
+        }
+    }
+}
+
+impl PartialEq for Records {
+    fn eq(&self, other: &Records) -> bool {
+        self.nullable() == other.nullable()
+    }
+}
+
+impl Eq for Records {}
+
+impl fmt::Debug for Records {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Records").field(&self.nullable()).finish()
+    }
+}
+
+/// Empty but not null, which is how brokers answer for a partition without records.
+impl Default for Records {
+    fn default() -> Records {
+        Records(Pieces::Many(Vec::new()))
+    }
+}
+
+impl From<Bytes> for Records {
+    fn from(bytes: Bytes) -> Records {
+        Records(Pieces::One(bytes))
+    }
+}
+
+impl From<Vec<Bytes>> for Records {
+    fn from(pieces: Vec<Bytes>) -> Records {
+        Records(Pieces::Many(pieces))
+    }
+}
+
+impl Field for Records {
+    fn read(reader: &mut Reader, version: Version) -> Result<Records> {
+        Ok(match Option::<Bytes>::read(reader, version)? {
+            None => Records::NULL,
+            Some(bytes) if bytes.is_empty() => Records::default(),
+            Some(bytes) => bytes.into(),
+        })
+    }
+
+    fn write(&self, writer: &mut Writer, version: Version) {
+        write_len(self.nullable().map(|_| self.len()), writer, version);
+        for piece in self.pieces() {
+            writer.share(piece);
+        }
+    }
+}
