@@ -413,18 +413,28 @@ impl Reader {
     }
 }
 
-/// A source that does not answer is believed to compact, which avoids false alarms.
+/// A source that does not give its cleanup policy is believed to compact, which avoids false
+/// alarms. With any other policy, a hole is a loss unless the source confirms earlier compaction.
 pub(super) async fn may_have_holes(source: &Client, topic: &str) -> bool {
-    is_or_was_compacted(source, topic).await.unwrap_or(true)
+    is_compacted(source, topic).await.unwrap_or(true)
+        || was_compacted(source, topic).await.unwrap_or(false)
 }
 
 pub(super) async fn is_or_was_compacted(
     source: &Client,
     topic: &str,
 ) -> crate::client::Result<bool> {
-    let config = async |name| source.topic_config(topic, name).await;
-    Ok(config("cleanup.policy").await?.is_none_or(|policy| policy.contains("compact"))
-        || config("weir.was.compacted").await?.is_some_and(|value| value == "true"))
+    Ok(is_compacted(source, topic).await? || was_compacted(source, topic).await?)
+}
+
+async fn is_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
+    let policy = source.topic_config(topic, "cleanup.policy").await?;
+    Ok(policy.is_none_or(|policy| policy.contains("compact")))
+}
+
+async fn was_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
+    let value = source.topic_config(topic, "weir.was.compacted").await?;
+    Ok(value.is_some_and(|value| value == "true"))
 }
 
 impl ReadPartition {
