@@ -4,6 +4,19 @@
 //! the CRC feature, so they call a function for every eight bytes. `crc-fast` inlines them, but
 //! needs the cryptography extension, which the Raspberry Pi 3 and 4 lack.
 
+/// Castagnoli's polynomial. As in a checksum, the highest bit stands for x^0.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// x^(8 * 2^n) for each n: what appending 2^n bytes multiplies the previous checksum by.
+const POWERS: [u32; 32] = {
+    let (mut powers, mut n) = ([1 << 23; 32], 1);
+    while n < powers.len() {
+        powers[n] = multiply(powers[n - 1], powers[n - 1]);
+        n += 1;
+    }
+    powers
+};
+
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc32c_append(0, bytes)
 }
@@ -15,6 +28,52 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
         return crc;
     }
     crc32c::crc32c_append(crc, bytes)
+}
+
+/// Bytes that have been appended to one checksum, and can be appended to others without being read
+/// again. That works because a CRC is linear, as in zlib's `crc32_combine`. The `crc32c` crate has
+/// such a function too, but it builds its matrices in every call, which costs most of the gain.
+#[derive(Clone, Copy, Debug)]
+pub struct Summed {
+    before: u32,
+    after: u32,
+    bytes: u32,
+}
+
+impl Summed {
+    /// Reading fewer bytes again is faster than [`Summed::append_to`].
+    pub const WORTHWHILE_BYTES: usize = 16 << 10;
+
+    /// Panics if there are 4 GiB of bytes or more.
+    pub fn new(crc: u32, bytes: &[u8]) -> Summed {
+        let after = crc32c_append(crc, bytes);
+        Summed { before: crc, after, bytes: bytes.len().try_into().expect("less than 4 GiB") }
+    }
+
+    pub fn crc(self) -> u32 {
+        self.after
+    }
+
+    pub fn bytes(self) -> usize {
+        self.bytes as usize
+    }
+
+    /// What [`crc32c_append`] returns for `crc` and these bytes.
+    pub fn append_to(self, crc: u32) -> u32 {
+        let powers = (0..).zip(POWERS).filter(|(n, _)| self.bytes >> n & 1 == 1);
+        self.after ^ powers.fold(self.before ^ crc, |product, (_, power)| multiply(product, power))
+    }
+}
+
+/// The product of two polynomials, modulo [`POLYNOMIAL`].
+const fn multiply(mut a: u32, mut b: u32) -> u32 {
+    let mut product = 0;
+    while a != 0 {
+        product ^= (a >> 31) * b;
+        a <<= 1;
+        b = (b >> 1) ^ ((b & 1) * POLYNOMIAL);
+    }
+    product
 }
 
 #[cfg(target_arch = "aarch64")]
@@ -56,6 +115,19 @@ mod arm64 {
 mod tests {
     use super::*;
     use alloc::vec::Vec;
+
+    #[test]
+    fn summed_bytes_extend_any_checksum_as_if_they_were_read_again() {
+        let mut rng = crate::rng::Rng::new(1);
+        let bytes: Vec<u8> = (0..1 << 21).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        for bits in 0..=24 {
+            for len in [1 << bits, (1 << bits) - 1, rng.below(1 << bits) as usize] {
+                let (first, second) = (rng.next_u64() as u32, rng.next_u64() as u32);
+                let appended = Summed::new(first, &bytes[..len]).append_to(second);
+                assert_eq!(appended, crc32c_append(second, &bytes[..len]), "{len} bytes");
+            }
+        }
+    }
 
     #[test]
     fn every_length_and_alignment_agrees_with_a_table() {

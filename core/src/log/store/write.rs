@@ -9,6 +9,7 @@
 //! If more data is pending and the disk is fast enough, a commit gets additional groups. With only
 //! one, a disk whose flush takes 10 ms would never write more than 100 MB/s.
 
+use crate::checksum::Summed;
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
 use crate::log::store::disk::Purpose;
@@ -140,7 +141,7 @@ impl Store {
         }
         let at = open.at - header_bytes as u32;
         out.resize(header_bytes + GROUP_HEADER_BYTES, 0);
-        self.put_frames(&mut open, &frames, at, &mut out);
+        let summed = self.put_frames(&mut open, &frames, at, &mut out);
         let tail = self.writer.lanes[lane as usize].tail;
         let mut header = GroupHeader {
             lane: lane as u8,
@@ -158,7 +159,7 @@ impl Store {
             epoch_first: self.writer.epoch_first,
             crc: 0,
         };
-        header.finish(&mut out, header_bytes, group_seed(&self.geometry.store));
+        header.finish(&mut out, header_bytes, group_seed(&self.geometry.store), &summed);
         self.writer.next_group_seq += 1;
         let end = at + out.len() as u32;
         open.index.add_group(&header, end);
@@ -188,12 +189,22 @@ impl Store {
     }
 
     /// Writes frames behind what a group holds already and enters them in the indexes. `out` begins
-    /// at `at` in the slot.
-    fn put_frames(&mut self, open: &mut Open, frames: &[Pending], at: u32, out: &mut Vec<u8>) {
+    /// at `at` in the slot. Returns where the large bodies start in `out`, and their checksums.
+    fn put_frames(
+        &mut self,
+        open: &mut Open,
+        frames: &[Pending],
+        at: u32,
+        out: &mut Vec<u8>,
+    ) -> Vec<(usize, Summed)> {
+        let mut summed = Vec::new();
         let seed = frame_seed(&self.geometry.store, open.index.seg_seq);
         for frame in frames {
             let entry = frame.entry(at + out.len() as u32);
-            frame.header.put(seed, &frame.body, out);
+            let body = frame.header.put(seed, &frame.body, out);
+            if body.bytes() >= Summed::WORTHWHILE_BYTES {
+                summed.push((out.len() - body.bytes(), body));
+            }
             let place = SlotPosition { slot: open.slot, at: entry.at };
             if frame.header.kind.is_batch() {
                 let slot = self.space.slot_mut(open.slot);
@@ -232,6 +243,7 @@ impl Store {
                 }
             }
         }
+        summed
     }
 
     /// How many pending frames go into the lane's next group; opens another slot if this one is

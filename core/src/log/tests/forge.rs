@@ -75,7 +75,7 @@ impl World {
             header.put(frame_seed(&STORE, group.header.seg_seq), body, &mut bytes);
         }
         group.header.frames = frames.len() as u32;
-        group.header.finish(&mut bytes, 0, group_seed(&STORE));
+        group.header.finish(&mut bytes, 0, group_seed(&STORE), &[]);
         let at = self.place(group.header.slot, group.at);
         self.keep(at as u64, &bytes);
     }

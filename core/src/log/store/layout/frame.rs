@@ -35,7 +35,7 @@
 
 use super::{Fields, head};
 use crate::batch;
-use crate::checksum;
+use crate::checksum::{self, Summed};
 use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::vec::Vec;
 
@@ -138,7 +138,8 @@ impl FrameHeader {
     }
 
     /// Appends header and body. A batch gets base offset and leader epoch stamped into this copy.
-    pub fn put(&self, seed: u32, body: &[u8], out: &mut Vec<u8>) {
+    /// Returns the checksum of the body, which the group can reuse.
+    pub fn put(&self, seed: u32, body: &[u8], out: &mut Vec<u8>) -> Summed {
         let start = out.len();
         let body_at = start + FRAME_HEADER_BYTES;
         out.extend_from_slice(&[self.kind as u8, u8::from(self.copied)]);
@@ -154,8 +155,9 @@ impl FrameHeader {
             batch::stamp(&mut out[body_at..], self.base_offset, self.leader_epoch.0);
         }
         let crc = checksum::crc32c_append(seed, &out[start..start + 28]);
-        let crc = checksum::crc32c_append(crc, &out[body_at..]);
-        out[start + 28..body_at].copy_from_slice(&crc.to_be_bytes());
+        let summed = Summed::new(crc, &out[body_at..]);
+        out[start + 28..body_at].copy_from_slice(&summed.crc().to_be_bytes());
+        summed
     }
 
     /// Reads the fields without a look at the checksum.

@@ -28,7 +28,7 @@
 //! earlier groups above `epoch_base`, which must not come back.
 
 use super::{BLOCK, Fields, head};
-use crate::checksum;
+use crate::checksum::{Summed, crc32c_append};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -89,7 +89,7 @@ impl GroupHeader {
     /// checksum is right.
     pub fn holds(&self, bytes: &[u8], seed: u32) -> bool {
         let Some(group) = bytes.get(..self.bytes as usize) else { return false };
-        checksum(group, seed) == self.crc
+        checksum(group, 0, seed, &[]) == self.crc
     }
 
     /// Saturates, as an unverified header may contain anything.
@@ -98,8 +98,15 @@ impl GroupHeader {
     }
 
     /// Writes the header over the first bytes of `group`, whose frames are there, and pads it.
-    /// Sets `bytes` and `crc`.
-    pub fn finish(&mut self, group: &mut Vec<u8>, start: usize, seed: u32) {
+    /// Sets `bytes` and `crc`. `summed` lists the parts of `group` that need not be read again, in
+    /// order and each with its start.
+    pub fn finish(
+        &mut self,
+        group: &mut Vec<u8>,
+        start: usize,
+        seed: u32,
+        summed: &[(usize, Summed)],
+    ) {
         self.bytes = u32::try_from(group.len() - start).expect("a group fits a slot");
         let none = SlotPosition { slot: u32::MAX, at: 0 };
         let checkpoint = self.checkpoint.unwrap_or(none);
@@ -119,15 +126,20 @@ impl GroupHeader {
         out[64..68].copy_from_slice(&checkpoint.at.to_be_bytes());
         out[72..80].copy_from_slice(&self.epoch_base.to_be_bytes());
         out[80..88].copy_from_slice(&self.epoch_first.to_be_bytes());
-        self.crc = checksum(out, seed);
-        out[92..96].copy_from_slice(&self.crc.to_be_bytes());
+        self.crc = checksum(group, start, seed, summed);
+        group[start..][92..96].copy_from_slice(&self.crc.to_be_bytes());
         group.resize(start + self.padded_bytes(), 0);
     }
 }
 
-fn checksum(group: &[u8], seed: u32) -> u32 {
-    let (header, frames) = group.split_at(GROUP_HEADER_BYTES);
-    checksum::crc32c_append(checksum::crc32c_append(seed, &header[..92]), frames)
+fn checksum(bytes: &[u8], start: usize, seed: u32, summed: &[(usize, Summed)]) -> u32 {
+    let mut crc = crc32c_append(seed, &bytes[start..][..92]);
+    let mut done = start + GROUP_HEADER_BYTES;
+    for &(at, part) in summed {
+        crc = part.append_to(crc32c_append(crc, &bytes[done..at]));
+        done = at + part.bytes();
+    }
+    crc32c_append(crc, &bytes[done..])
 }
 
 /// The contents of a slot at a block.

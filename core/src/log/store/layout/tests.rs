@@ -167,9 +167,10 @@ fn header() -> GroupHeader {
 fn a_group_is_whole_and_of_its_slot_or_nothing() {
     let seed = group_seed(&STORE);
     let mut bytes = vec![0; GROUP_HEADER_BYTES];
-    frame(Kind::Checkpoint, 1, b"a body").put(frame_seed(&STORE, SEG_SEQ), b"a body", &mut bytes);
-    let mut header = header();
-    header.finish(&mut bytes, 0, seed);
+    let frame = frame(Kind::Checkpoint, 1, b"a body");
+    let body = frame.put(frame_seed(&STORE, SEG_SEQ), b"a body", &mut bytes);
+    let (mut header, summed) = (header(), [(bytes.len() - body.bytes(), body)]);
+    header.finish(&mut bytes, 0, seed, &summed);
     let bytes = Bytes::from(bytes);
     let find = |bytes: &Bytes, room: usize, slot: u32, seg_seq: Option<u64>| match group::find(
         bytes, room, slot, seg_seq, seed,
