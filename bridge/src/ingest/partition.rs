@@ -74,7 +74,7 @@ pub(super) struct Partition {
     timestamps_tried: u32,
     /// The topic was asked to take batches of so many bytes.
     asked_bytes: usize,
-    /// What the last batch had, as a guess for the next.
+    /// The size of the largest recent batch, as a guess for the next.
     batch_bytes: usize,
     /// Of the batches in the queue.
     sealed_bytes: usize,
@@ -204,7 +204,7 @@ impl Partition {
     /// Seals the open batch.
     fn close(&mut self) {
         let open = std::mem::take(&mut self.open);
-        self.batch_bytes = open.len().min(BATCH_BYTES + (BATCH_BYTES >> 2));
+        self.batch_bytes = open.len().max(self.batch_bytes / 8 * 7).min(BATCH_BYTES / 4 * 5);
         let stamp = self.next_stamp(open.records_count());
         let bytes: Bytes = open.build(stamp).into();
         self.sealed_bytes += bytes.len();

@@ -219,6 +219,7 @@ pub(super) fn with_headers(
     push: impl FnOnce(&[Header]),
 ) {
     let publish = message.publish;
+    let qos = [b'0' + publish.qos];
     let mut fixed: [Header; 8] = [("", None); 8];
     let left_out = publish.left_out.map(|bytes| bytes.to_string());
     let mut count = 0;
@@ -228,7 +229,7 @@ pub(super) fn with_headers(
     };
     add(headers::TOPIC, message.topic.as_bytes());
     add(headers::CLIENT_ID, message.client_id.as_bytes());
-    add(headers::QOS, [&b"0"[..], b"1", b"2"][usize::from(publish.qos)]);
+    add(headers::QOS, &qos);
     if let Some(user) = message.user {
         add(headers::USER, user.as_bytes());
     }

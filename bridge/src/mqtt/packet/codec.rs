@@ -374,10 +374,9 @@ pub(crate) mod response {
     /// Writes a PUBACK, PUBREC or PUBCOMP. A reason other than 0 has to be for MQTT 5.
     pub fn write(first: u8, packet_identifier: u16, reason: u8, out: &mut Vec<u8>) {
         let [high, low] = packet_identifier.to_be_bytes();
-        if reason == 0 {
-            out.extend_from_slice(&[first, 2, high, low]);
-        } else {
-            out.extend_from_slice(&[first, 3, high, low, reason]);
+        out.extend_from_slice(&[first, 2 + u8::from(reason != 0), high, low]);
+        if reason != 0 {
+            out.push(reason);
         }
     }
 }
