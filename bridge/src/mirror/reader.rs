@@ -420,19 +420,12 @@ pub(super) async fn may_have_holes(source: &Client, topic: &str) -> bool {
         || was_compacted(source, topic).await.unwrap_or(false)
 }
 
-pub(super) async fn is_or_was_compacted(
-    source: &Client,
-    topic: &str,
-) -> crate::client::Result<bool> {
-    Ok(is_compacted(source, topic).await? || was_compacted(source, topic).await?)
-}
-
-async fn is_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
+pub(super) async fn is_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
     let policy = source.topic_config(topic, "cleanup.policy").await?;
     Ok(policy.is_none_or(|policy| policy.contains("compact")))
 }
 
-async fn was_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
+pub(super) async fn was_compacted(source: &Client, topic: &str) -> crate::client::Result<bool> {
     let value = source.topic_config(topic, "weir.was.compacted").await?;
     Ok(value.is_some_and(|value| value == "true"))
 }

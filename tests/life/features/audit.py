@@ -19,6 +19,10 @@ def verify_agrees(life):
     for (topic, _), report in reports.items():
         if not report["difference"] or topic in revived:
             continue
+        # The model's own checker knows which records earlier compaction may have removed.
+        was_compacted = any("used to be compacted" in note for note in report["notes"])
+        if was_compacted and report["difference"]["kind"] == "missing":
+            continue
         # After a restore, the query closes its windows again and writes the same rows.
         is_repeated = topic == thin.TABLE and report["difference"]["kind"] == "duplicated"
         if not (is_repeated and life.restores):

@@ -156,6 +156,11 @@ fn a_superseded_record_without_a_copy_is_missing_only_if_the_topic_is_not_compac
     assert_eq!(missing(), json!([1, 23]), "it is the newest record of its key");
     append(&station.local, TOPIC, &[record("2", "not sent yet")]);
     assert_eq!(station.agrees(11)["unchecked"], 19);
+
+    station.gateway.weir(&["topic", "alter", TOPIC, "--config", "cleanup.policy=delete"]).success();
+    assert_eq!(missing(), json!([19, 5]), "earlier compaction excuses nothing");
+    let notes = station.verify(&[])["partitions"][0]["notes"].to_string();
+    assert!(notes.contains("used to be compacted"), "{notes}");
 }
 
 #[test]

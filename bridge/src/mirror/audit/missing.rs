@@ -1,8 +1,7 @@
-//! Counts the records that have no copy at the centre.
+//! Counts the records that have no copy at the centre, and those that compaction would keep.
 //!
-//! Each replica compacts a topic at its own pace, so this gateway may still have a record that
-//! another one had removed before the mirror read it there. A record that compaction may remove is
-//! therefore not missing.
+//! Each replica compacts a topic at its own pace, and a restore undoes compaction. So this gateway
+//! may have a record that was already gone where and when the mirror read the topic.
 
 use std::collections::HashMap;
 
@@ -12,53 +11,60 @@ use super::entry::Entry;
 /// count as missing.
 const KEYS_MAX: usize = 100_000;
 
+#[derive(Clone, Default)]
+pub(super) struct Tally {
+    pub count: u64,
+    /// The record with the lowest offset.
+    pub first: Option<Entry>,
+}
+
 #[derive(Default)]
 pub(super) struct Missing {
-    is_compacted: bool,
-    /// Records that are missing unless a newer one has the same key, by the hash of that key.
+    all: Tally,
+    /// Records that no newer one has superseded so far, by the hash of their key.
     undecided: HashMap<u64, Entry>,
-    certain: u64,
-    first_certain: Option<Entry>,
-    compactable: u64,
+    /// Records for whose keys there was no room.
+    untracked: Tally,
+}
+
+impl Tally {
+    fn add(&mut self, record: &Entry) {
+        self.count += 1;
+        if self.first.as_ref().is_none_or(|first| record.offset < first.offset) {
+            self.first = Some(record.clone());
+        }
+    }
 }
 
 impl Missing {
-    pub fn new(is_compacted: bool) -> Missing {
-        Missing { is_compacted, ..Missing::default() }
-    }
-
     /// Must be called for every record in offset order, whether it has a copy or not.
     pub fn supersede(&mut self, newer: &Entry) {
-        if self.is_undecided() && self.undecided.remove(&newer.content.key()).is_some() {
-            self.compactable += 1;
+        if self.is_undecided() {
+            self.undecided.remove(&newer.content.key());
         }
     }
 
     pub fn add(&mut self, record: Entry) {
-        if self.is_compacted && !record.has_key {
-            self.compactable += 1;
-        } else if self.is_compacted && self.undecided.len() < KEYS_MAX {
+        self.all.add(&record);
+        if record.has_key && self.undecided.len() < KEYS_MAX {
             self.undecided.insert(record.content.key(), record);
-        } else {
-            self.certain += 1;
-            self.first_certain.get_or_insert(record);
+        } else if record.has_key {
+            self.untracked.add(&record);
         }
     }
 
-    /// Whether later records can still change the counts.
+    /// Whether later records can still change what compaction would keep.
     pub fn is_undecided(&self) -> bool {
         !self.undecided.is_empty()
     }
 
-    pub fn count(&self) -> u64 {
-        self.certain + self.undecided.len() as u64
+    pub fn all(&self) -> Tally {
+        self.all.clone()
     }
 
-    pub fn compactable(&self) -> u64 {
-        self.compactable
-    }
-
-    pub fn first(&self) -> Option<&Entry> {
-        self.undecided.values().chain(&self.first_certain).min_by_key(|record| record.offset)
+    /// Leaves out superseded records and those without a key.
+    pub fn kept_by_compaction(mut self) -> Tally {
+        self.undecided.values().for_each(|record| self.untracked.add(record));
+        self.untracked
     }
 }

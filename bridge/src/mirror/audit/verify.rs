@@ -16,7 +16,7 @@ use super::report::{Difference, DifferenceKind, GapMarker, PartitionReport};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
 use super::{Result, Verify};
-use crate::mirror::reader::is_or_was_compacted;
+use crate::mirror::reader::{is_compacted, was_compacted};
 
 const GAPS_LISTED_MAX: usize = 100;
 
@@ -102,9 +102,8 @@ pub(super) async fn compare(
             }
         }
         comparison.find_twins(&mut source).await?;
-        let is_compacted = is_or_was_compacted(&sides.gateway.client, partition.topic()).await;
-        let is_compacted = is_compacted.map_err(|error| sides.gateway.explain(&error))?;
-        comparison.sweep(&mut source, Missing::new(is_compacted)).await?;
+        let missing = comparison.sweep(&mut source).await?;
+        comparison.report_missing(sides, &mut source, missing).await?;
     }
     if source.has_holes {
         comparison.note("compaction or retention has removed records from the gateway".into());
@@ -280,9 +279,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Accounts for each record on the gateway that has no copy.
-    async fn sweep(&mut self, source: &mut Cursor<'_>, mut missing: Missing) -> Result<()> {
-        let (mut removed, mut hidden) = (0, 0);
+    /// Accounts for each record on the gateway that has no copy, and returns the unexplained ones.
+    async fn sweep(&mut self, source: &mut Cursor<'_>) -> Result<Missing> {
+        let (mut removed, mut hidden, mut missing) = (0, 0, Missing::default());
         source.seek(self.window.start);
         while let Some(record) = source.next_before(self.report.to).await? {
             let offset = record.offset;
@@ -301,29 +300,57 @@ impl<'a> Comparison<'a> {
                 missing.add(record);
             }
         }
-        while missing.is_undecided()
-            && let Some(record) = source.next().await?
-        {
-            missing.supersede(&record);
+        self.unchecked(removed, "retention or compaction has removed records at the centre");
+        self.unchecked(hidden, "an open transaction at the centre hides them");
+        Ok(missing)
+    }
+
+    /// `source` must be where the sweep has left it.
+    async fn report_missing(
+        &mut self,
+        sides: &Sides,
+        source: &mut Cursor<'_>,
+        mut missing: Missing,
+    ) -> Result<()> {
+        let mut lost = missing.all();
+        if lost.count == 0 {
+            return Ok(());
         }
-        self.report.missing = missing.count();
-        if let Some(record) = missing.first() {
-            let difference = self.missing_or_changed(record);
+        let (client, topic) = (&sides.gateway.client, self.partition.topic());
+        let explain = |error| sides.gateway.explain(&error);
+        if is_compacted(client, topic).await.map_err(explain)? {
+            while missing.is_undecided()
+                && let Some(record) = source.next().await?
+            {
+                missing.supersede(&record);
+            }
+            let kept = missing.kept_by_compaction();
+            self.unchecked(
+                lost.count - kept.count,
+                "compaction may have removed them before they were sent",
+            );
+            lost = kept;
+        } else if was_compacted(client, topic).await.map_err(explain)? {
+            // Nothing records how far compaction got, so excusing these could hide any later loss.
+            self.note(
+                "the topic used to be compacted, which may explain missing records from that \
+                 time. Use --since to compare only later records"
+                    .into(),
+            );
+        }
+        self.report.missing = lost.count;
+        if let Some(record) = lost.first {
+            let difference = self.missing_or_changed(&record);
             keep_first(&mut self.report.difference, difference);
         }
-        let unchecked = [
-            (removed, "retention or compaction has removed records at the centre"),
-            (hidden, "an open transaction at the centre hides them"),
-            (
-                missing.compactable(),
-                "another replica may have compacted them before they were sent",
-            ),
-        ];
-        for (count, reason) in unchecked.into_iter().filter(|(count, _)| *count > 0) {
+        Ok(())
+    }
+
+    fn unchecked(&mut self, count: u64, reason: &str) {
+        if count > 0 {
             self.report.unchecked += count;
             self.note(format!("{count} records could not be checked: {reason}"));
         }
-        Ok(())
     }
 
     /// A record has changed if an unmatched one in its place names it, or differs in one field.
