@@ -19,6 +19,8 @@ const BOOT_MAX: Duration = Duration::from_secs(600);
 const UNPACKED_MIB_MAX: u64 = 500;
 /// Of the whole system, with an idle Weir.
 const MEMORY_MIB_MAX: u64 = 120;
+/// Of an idle Weir with nothing configured: its anonymous memory, and that plus its program pages.
+const IDLE_KIB_MAX: [(&str, u64); 2] = [("RssAnon:", 2 << 10), ("VmRSS:", 14 << 10)];
 /// Of weir.service, from 0 to 10, as systemd reckons it.
 const EXPOSURE_MAX: f64 = 2.0;
 
@@ -145,6 +147,22 @@ fn assert_little_memory(report: &str) {
     let (_, memory) = report.rsplit_once("at worst; ").unwrap();
     let memory: u64 = memory.split(' ').next().unwrap().parse().unwrap();
     assert!(memory < MEMORY_MIB_MAX, "{memory} MiB are in use");
+}
+
+#[test]
+fn an_idle_gateway_stays_within_its_memory_budget() {
+    let Some(parts) = parts() else { return };
+    let mut guest = parts.guest("idle", parts.plain_image(), "weir.open");
+    guest.power_on().unwrap();
+    guest.wait_for_console("memory in use", BOOT_MAX).unwrap();
+    let status = parts.ask(&guest, "cat /proc/$(systemctl show -P MainPID weir)/status");
+    assert!(status.starts_with("Name:\tweir\n"), "{status}");
+    for (field, kib_max) in IDLE_KIB_MAX {
+        let (_, rest) = status.split_once(field).expect(&status);
+        let kib: u64 = rest.split_whitespace().next().unwrap().parse().unwrap();
+        say(&format!("idle on arm64: {field} {kib} KiB"));
+        assert!(kib <= kib_max, "{status}");
+    }
 }
 
 #[test]
