@@ -284,12 +284,19 @@ class Baseline(Broker):
     """Not a broker: it shows what receiving, syncing and acknowledging cost on this machine."""
     name = "Baseline (I/O only, sync before ack)"
     pause_ms = 0
+    padding = 0
 
     def __init__(self, folder: pathlib.Path, delay_ms: int = 0) -> None:
         super().__init__(folder, delay_ms)
         self.mqtt = free_port()
         self.spawn([str(TARGET / "release/examples/weir-load"), "baseline", "--addr", f"127.0.0.1:{self.mqtt}",
-                    "--pause-ms", str(self.pause_ms)], self.mqtt)
+                    "--pause-ms", str(self.pause_ms), "--padding", str(self.padding)], self.mqtt)
+
+
+class PaddedBaseline(Baseline):
+    """Stores as many bytes as Weir does. Compare the two in the column "bytes written each"."""
+    name = "Baseline, storing as many bytes as Weir"
+    padding = 63
 
 
 class PacedBaseline(Baseline):

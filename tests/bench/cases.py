@@ -19,8 +19,8 @@ import sessions
 import station
 import subscribing
 import three
-from brokers import (CACHE, HERE, Baseline, Kafka, KafkaSync, Mosquitto, Nats, PacedBaseline, Rumqttd, Weir, WeirOld,
-                     WeirOnCard, available)
+from brokers import (CACHE, HERE, Baseline, Kafka, KafkaSync, Mosquitto, Nats, PacedBaseline, PaddedBaseline, Rumqttd,
+                     Weir, WeirOld, WeirOnCard, available)
 from tools import cost, franz, mqtt_load, output, spent, topic
 
 
@@ -116,7 +116,7 @@ def mqtt_subjects(kinds, *options):
 
 
 KAFKAS = [(Weir, 0), (Weir, 10), (WeirOld, 0), (Kafka, 0), (KafkaSync, 0)]
-MQTTS = [(Weir, 0), (Weir, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0), (Baseline, 0)]
+MQTTS = [(Weir, 0), (Weir, 10), (Mosquitto, 0), (Rumqttd, 0), (Nats, 0), (Baseline, 0), (PaddedBaseline, 0)]
 RATE = ["records/s", "CPU s/M"]
 # Title, the figures that rows are compared by, and the rows: a figure is given as the first row's by the others'.
 ALL = {

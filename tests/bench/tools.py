@@ -36,8 +36,9 @@ def topic(broker, partitions, name="bench"):
 
 def spent(broker):
     """The clients are the child processes that have ended, and this one."""
-    flushes, _ = device.disk_counters(broker.folder)
-    return {"CPU s/M": broker.cpu_s(), "client CPU s/M": sum(os.times()[:4]), "flushes/M": flushes}
+    flushes, written = device.disk_counters(broker.folder)
+    return {"CPU s/M": broker.cpu_s(), "client CPU s/M": sum(os.times()[:4]), "flushes/M": flushes,
+            "bytes written each": written and written / 1e6}
 
 
 def cost(broker, before, messages):

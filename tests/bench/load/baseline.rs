@@ -19,6 +19,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 const LISTENER: usize = usize::MAX - 1;
+const PUBACK_BYTES: usize = 4;
 const PACKET_BYTES_MAX: usize = 2 << 20;
 /// Reading stops at this size, so that delivery cannot run ahead of the disk.
 const BATCH_BYTES_MAX: usize = 2 << 20;
@@ -38,6 +39,8 @@ struct Queue {
     batch: Mutex<Batch>,
     filled: Condvar,
     taken: Condvar,
+    /// Bytes that are stored with each packet.
+    padding: usize,
 }
 
 struct Client {
@@ -50,7 +53,7 @@ struct Client {
 pub fn serve(options: &Options) -> io::Result<()> {
     let file = File::create_new("baseline.log")?;
     fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES)?;
-    let queue = Arc::new(Queue::default());
+    let queue = Arc::new(Queue { padding: options.padding, ..Queue::default() });
     let (shared, pause) = (queue.clone(), Duration::from_millis(options.pause_ms));
     std::thread::spawn(move || {
         let Err(error) = store(file, &shared, pause);
@@ -121,6 +124,8 @@ impl Client {
             queue.filled.notify_one();
         }
         batch.packets.extend_from_slice(packets);
+        let padded = batch.packets.len() + acks.len() / PUBACK_BYTES * queue.padding;
+        batch.packets.resize(padded, 0xff);
         let owed = batch.acks.entry(self.key).or_insert_with(|| (self.stream.clone(), Vec::new()));
         owed.1.extend_from_slice(acks);
     }

@@ -25,12 +25,13 @@ weir-load deliver --addr HOST:PORT [--publishers 1] [--connections 50] [--stalle
 weir-load idle    --addr HOST:PORT [--connections 1000] [--seconds 2]
 weir-load leave   --addr HOST:PORT [--connections 1000] [--qos 1]
 weir-load reconnect --addr HOST:PORT [--connections 1000]
-weir-load baseline --addr HOST:PORT [--pause-ms 0]
+weir-load baseline --addr HOST:PORT [--pause-ms 0] [--padding 0]
   deliver     from so many publishers to so many subscribers, each of which gets every message
   --stalled   more subscribers, which never read
   leave       makes sessions that last, subscribed to what `publish` sends, and disconnects
   reconnect   all those clients at once: when each is let in
   baseline    a minimal durable server for QoS 1, which pauses that long after each sync
+  --padding   bytes that the baseline stores with each packet, as a broker's metadata would be
   --rate      messages a second over all connections; 0 is as fast as the broker acknowledges
   --window    unacknowledged messages of one connection; QoS 0 is paced by a PINGREQ each window
 Every mode except baseline prints one JSON object.";
@@ -48,6 +49,7 @@ pub struct Options {
     seconds: f64,
     warmup: f64,
     pause_ms: u64,
+    padding: usize,
 }
 
 fn parse() -> Option<(String, Options)> {
@@ -65,6 +67,7 @@ fn parse() -> Option<(String, Options)> {
         seconds: if mode == "idle" { 2.0 } else { 5.0 },
         warmup: 1.0,
         pause_ms: 0,
+        padding: 0,
     };
     while let Some(name) = args.next() {
         let value = args.next()?;
@@ -79,6 +82,7 @@ fn parse() -> Option<(String, Options)> {
             "--rate" => options.rate = value.parse().ok()?,
             "--seconds" => options.seconds = value.parse().ok()?,
             "--warmup" => options.warmup = value.parse().ok()?,
+            "--padding" => options.padding = value.parse().ok()?,
             "--pause-ms" => options.pause_ms = value.parse().ok()?,
             _ => return None,
         }
