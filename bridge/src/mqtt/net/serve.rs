@@ -10,6 +10,7 @@ use crate::runtime;
 use crate::slab::Key;
 use crate::tls;
 use futures_lite::future;
+use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::net::Shutdown;
 use std::rc::Rc;
@@ -66,6 +67,20 @@ impl Connection {
             Some(socket) => self.tls.read(socket, bytes),
             None => Ok(0),
         }
+    }
+
+    /// Reads the rest of a large packet straight into its buffer, which needs no zeroing and fewer
+    /// system calls. `None` if no memory is reserved for one, or if its bytes have to be decoded.
+    fn read_reserved(&self, kept: &mut Vec<u8>) -> Option<(usize, io::Result<usize>)> {
+        let socket =
+            self.socket.as_ref().filter(|_| !self.tls.is_encrypted() && self.frames.is_none())?;
+        let reserved = self.extras.partial_bytes;
+        if kept.len() >= reserved || kept.capacity() > reserved {
+            return None;
+        }
+        kept.reserve_exact(reserved - kept.len());
+        let space = kept.capacity() - kept.len();
+        Some((space, rustix::io::read(socket, spare_capacity(kept)).map_err(Into::into)))
     }
 
     /// Writes what the socket takes; returns how much that was, and why it was not more. The rest
@@ -178,17 +193,16 @@ impl Net {
             return true;
         }
         let mut buffer = self.read_buffer.borrow_mut();
-        // A large packet gathers in a buffer of its own, which grows with what has really come.
+        // A large packet gathers in a buffer of its own.
         let large = kept.len() > buffer.len() / 2;
         let len = kept.len();
-        let space = if large { READ_BYTES } else { buffer.len() - len };
-        let space = space.min(self.hub.borrow().read_bytes_max(key, len));
-        let result = if large {
-            kept.resize(len + space, 0);
-            self.read_socket(key, &mut kept[len..])
+        let bytes_max = self.hub.borrow().read_bytes_max(key, len);
+        let (space, result) = if large {
+            self.read_large(key, kept, bytes_max)
         } else {
+            let space = bytes_max.min(buffer.len() - len);
             buffer[..len].copy_from_slice(kept);
-            self.read_socket(key, &mut buffer[len..len + space])
+            (space, self.read_socket(key, &mut buffer[len..len + space]))
         };
         let read = match result {
             Ok(0) => return false,
@@ -227,6 +241,22 @@ impl Net {
             kept.extend_from_slice(&bytes[used..]);
         }
         true
+    }
+
+    /// Appends to `kept`, which may end in unused bytes then. Also returns how many were asked for.
+    fn read_large(
+        &self,
+        key: Key,
+        kept: &mut Vec<u8>,
+        bytes_max: usize,
+    ) -> (usize, io::Result<usize>) {
+        let direct =
+            self.hub.borrow_mut().connections().get(key).and_then(|it| it.read_reserved(kept));
+        direct.unwrap_or_else(|| {
+            let (len, space) = (kept.len(), bytes_max.min(READ_BYTES));
+            kept.resize(len + space, 0);
+            (space, self.read_socket(key, &mut kept[len..]))
+        })
     }
 
     /// Reads what has come on a connection. A client that has shown a certificate is known then.
