@@ -155,7 +155,8 @@ fn an_idle_gateway_stays_within_its_memory_budget() {
     let mut guest = parts.guest("idle", parts.plain_image(), "weir.open");
     guest.power_on().unwrap();
     guest.wait_for_console("memory in use", BOOT_MAX).unwrap();
-    let status = parts.ask(&guest, "cat /proc/$(systemctl show -P MainPID weir)/status");
+    // Weir returns the memory that it needed for starting within 20 seconds.
+    let status = parts.ask(&guest, "sleep 30; cat /proc/$(systemctl show -P MainPID weir)/status");
     assert!(status.starts_with("Name:\tweir\n"), "{status}");
     for (field, kib_max) in IDLE_KIB_MAX {
         let (_, rest) = status.split_once(field).expect(&status);
