@@ -86,8 +86,7 @@ struct Leader<'a> {
     is_transactional: bool,
     /// Whether the request holds publishes that a gateway accepted over MQTT.
     is_for_devices: bool,
-    /// Whether the sender has proved that. Its batches are then well-formed, and have come through
-    /// memory or in peer frames, which have their own checksum.
+    /// Whether the sender has proved that, so that only the checksums of its batches need a check.
     is_built_by_gateway: bool,
     judged: Judged,
     /// Whether partitions take a transaction only if its coordinator knows of them.
@@ -247,10 +246,7 @@ impl Leader<'_> {
         }
         let leader_epoch = leader.epoch();
         let high_watermark = leader.high_watermark();
-        let first = match self.is_built_by_gateway {
-            true => own_batch(data.records)?,
-            false => the_batch(data.records, self.version)?,
-        };
+        let first = the_batch(data.records, self.version)?;
         let (header, batch) = self.check(topic, data.index, first)?;
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (base_offset, durable_end, log_start) =
@@ -397,16 +393,6 @@ fn the_batch(records: Records, version: i16) -> Result<(Header, Bytes), Refused>
         let message = "zstd compression requires Produce version 7 or later.";
         return refuse(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message);
     }
-    Ok((header, batch))
-}
-
-/// As [`the_batch`], without reading the records.
-fn own_batch(records: Records) -> Result<(Header, Bytes), Refused> {
-    let (header, batch) = reparsed(records.into_first().unwrap_or_default())?;
-    if batch.len() != header.batch_bytes as usize {
-        return Err(ErrorCode::INVALID_RECORD.into());
-    }
-    debug_assert!(matches!(batch::next_batch(&mut batch.clone()), Some(Ok(_))));
     Ok((header, batch))
 }
 
