@@ -32,7 +32,8 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
 
 /// Bytes that have been appended to one checksum, and can be appended to others without being read
 /// again. That works because a CRC is linear, as in zlib's `crc32_combine`. The `crc32c` crate has
-/// such a function too, but it builds its matrices in every call, which costs most of the gain.
+/// such a function too, but it builds its matrices in every call. On an AMD EPYC, that takes as
+/// long as reading 600 KiB again: 36 µs, compared with 0.3 µs here.
 #[derive(Clone, Copy, Debug)]
 pub struct Summed {
     before: u32,
@@ -41,7 +42,7 @@ pub struct Summed {
 }
 
 impl Summed {
-    /// Reading fewer bytes again is faster than [`Summed::append_to`].
+    /// [`Summed::append_to`] costs as much as reading 4 KiB, so it saves little below this size.
     pub const WORTHWHILE_BYTES: usize = 16 << 10;
 
     /// Panics if there are 4 GiB of bytes or more.
