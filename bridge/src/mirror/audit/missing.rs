@@ -20,6 +20,7 @@ pub(super) struct Tally {
 
 #[derive(Default)]
 pub(super) struct Missing {
+    is_compacted: bool,
     all: Tally,
     /// Records that no newer one has superseded so far, by the hash of their key.
     undecided: HashMap<u64, Entry>,
@@ -37,6 +38,14 @@ impl Tally {
 }
 
 impl Missing {
+    pub fn new(is_compacted: bool) -> Missing {
+        Missing { is_compacted, ..Missing::default() }
+    }
+
+    pub fn is_compacted(&self) -> bool {
+        self.is_compacted
+    }
+
     /// Must be called for every record in offset order, whether it has a copy or not.
     pub fn supersede(&mut self, newer: &Entry) {
         if self.is_undecided() {
@@ -46,9 +55,12 @@ impl Missing {
 
     pub fn add(&mut self, record: Entry) {
         self.all.add(&record);
-        if record.has_key && self.undecided.len() < KEYS_MAX {
+        if !self.is_compacted || !record.has_key {
+            return;
+        }
+        if self.undecided.len() < KEYS_MAX {
             self.undecided.insert(record.content.key(), record);
-        } else if record.has_key {
+        } else {
             self.untracked.add(&record);
         }
     }

@@ -102,8 +102,9 @@ pub(super) async fn compare(
             }
         }
         comparison.find_twins(&mut source).await?;
-        let missing = comparison.sweep(&mut source).await?;
-        comparison.report_missing(sides, &mut source, missing).await?;
+        if let Some(missing) = comparison.sweep(sides, &mut source).await? {
+            comparison.report_missing(sides, &mut source, missing).await?;
+        }
     }
     if source.has_holes {
         comparison.note("compaction or retention has removed records from the gateway".into());
@@ -280,12 +281,14 @@ impl<'a> Comparison<'a> {
     }
 
     /// Accounts for each record on the gateway that has no copy, and returns the unexplained ones.
-    async fn sweep(&mut self, source: &mut Cursor<'_>) -> Result<Missing> {
-        let (mut removed, mut hidden, mut missing) = (0, 0, Missing::default());
+    async fn sweep(&mut self, sides: &Sides, source: &mut Cursor<'_>) -> Result<Option<Missing>> {
+        let (mut removed, mut hidden, mut missing) = (0, 0, None::<Missing>);
         source.seek(self.window.start);
         while let Some(record) = source.next_before(self.report.to).await? {
             let offset = record.offset;
-            missing.supersede(&record);
+            if let Some(missing) = &mut missing {
+                missing.supersede(&record);
+            }
             if record.kind == Kind::Loop {
                 self.report.loops += 1;
             } else if self.copied.contains(offset) || self.in_gaps.contains(offset) {
@@ -296,8 +299,13 @@ impl<'a> Comparison<'a> {
                 removed += 1;
             } else if offset >= self.hidden_from {
                 hidden += 1;
-            } else {
+            } else if let Some(missing) = &mut missing {
                 missing.add(record);
+            } else {
+                let is_compacted = is_compacted(&sides.gateway.client, self.partition.topic())
+                    .await
+                    .map_err(|error| sides.gateway.explain(&error))?;
+                missing.insert(Missing::new(is_compacted)).add(record);
             }
         }
         self.unchecked(removed, "retention or compaction has removed records at the centre");
@@ -313,12 +321,9 @@ impl<'a> Comparison<'a> {
         mut missing: Missing,
     ) -> Result<()> {
         let mut lost = missing.all();
-        if lost.count == 0 {
-            return Ok(());
-        }
         let (client, topic) = (&sides.gateway.client, self.partition.topic());
         let explain = |error| sides.gateway.explain(&error);
-        if is_compacted(client, topic).await.map_err(explain)? {
+        if missing.is_compacted() {
             while missing.is_undecided()
                 && let Some(record) = source.next().await?
             {
