@@ -19,9 +19,7 @@ def verify_agrees(life):
     for (topic, _), report in reports.items():
         if not report["difference"] or topic in revived:
             continue
-        # The model's own checker knows which records earlier compaction may have removed.
-        was_compacted = any("used to be compacted" in note for note in report["notes"])
-        if was_compacted and report["difference"]["kind"] == "missing":
+        if is_due_to_earlier_compaction(life, report):
             continue
         # After a restore, the query closes its windows again and writes the same rows.
         is_repeated = topic == thin.TABLE and report["difference"]["kind"] == "duplicated"
@@ -36,6 +34,17 @@ def verify_agrees(life):
         report = reports.get((JOURNAL, partition.number), {"verified": 0})
         if report["verified"] < count:
             raise NotYet(f"`weir mirror verify` has not compared {count} records: {report}")
+
+
+def is_due_to_earlier_compaction(life, report):
+    """Weir can only suggest this cause, but the model knows whether the record was superseded."""
+    topic, difference = life.history.topics.get(report["topic"]), report["difference"]
+    is_suggested = any("used to be compacted" in note for note in report["notes"])
+    if not (topic and is_suggested and difference["kind"] == "missing"):
+        return False
+    record = topic.partitions[report["partition"]].log.get(difference["offset"])
+    waits = "retention-first" not in life.features
+    return bool(record) and life.ledger.may_be_compacted(topic, record, keeps_tombstones=waits)
 
 
 @action(1.5, needs="mirror")
