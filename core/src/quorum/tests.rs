@@ -128,8 +128,7 @@ fn a_vote_leaves_when_it_is_durable() {
     assert_eq!(quorum.poll(), Some(Output::Send { to: NodeId(2), message }));
 }
 
-/// How long two of three voters take to agree on a leader, in milliseconds.
-fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
+fn two_of_three_voters(seed: u64) -> BTreeMap<NodeId, Quorum> {
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let voter = |node: i32| {
         let election_state = Some(election_state.clone());
@@ -137,13 +136,18 @@ fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
         let settings = Settings::new(NodeId(node), Vec::new(), seed * 2 + node as u64);
         (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
     };
-    let elected = elect(BTreeMap::from([voter(1), voter(2)]), network_ms, flush_ms);
+    BTreeMap::from([voter(1), voter(2)])
+}
+
+/// How long two of three voters take to agree on a leader, in milliseconds.
+fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
+    let elected = elect(&mut two_of_three_voters(seed), network_ms, flush_ms);
     elected.unwrap_or_else(|| panic!("seed {seed}: no leader after a minute")).1
 }
 
 /// The first leader within a minute, and the milliseconds until it leads.
 fn elect(
-    mut voters: BTreeMap<NodeId, Quorum>,
+    voters: &mut BTreeMap<NodeId, Quorum>,
     network_ms: u64,
     flush_ms: u64,
 ) -> Option<(NodeId, u64)> {
@@ -159,7 +163,7 @@ fn elect(
                 _ => {}
             }
         }
-        for (node, voter) in &mut voters {
+        for (node, voter) in &mut *voters {
             voter.tick(now);
             while let Some(output) = voter.poll() {
                 let delay = match output {
@@ -190,9 +194,42 @@ fn the_last_voter_is_elected_after_a_leader_was_interrupted_in_giving_up_its_vot
         let settings = Settings::new(NodeId(node), Vec::new(), node as u64);
         (NodeId(node), Quorum::start(Time(0), settings, found).unwrap())
     };
-    let leader = |entries| elect([voter(1, &log), voter(2, entries)].into(), 1, 1).map(|it| it.0);
+    let leader =
+        |entries| elect(&mut [voter(1, &log), voter(2, entries)].into(), 1, 1).map(|it| it.0);
     assert_eq!(leader(&log[..2]), Some(NodeId(2)));
     assert_eq!(leader(&log[..1]), None, "it lacks an entry that was committed");
+}
+
+#[test]
+fn late_replies_rewind_a_snapshot_transfer_only_once_per_heartbeat() {
+    const CHUNK: u64 = crate::limits::QUORUM_CHUNK_BYTES_MAX as u64;
+    let mut voters = two_of_three_voters(1);
+    let (leader, ms) = elect(&mut voters, 1, 1).unwrap();
+    let (leader, now) = (voters.get_mut(&leader).unwrap(), Time(0).plus_ms(ms));
+    let (term, position) = (leader.term(), leader.last_position());
+    let later = now.plus_ms(leader.settings.heartbeat_ms);
+    assert!(leader.snapshot_taken(position.index, alloc::vec![0; 4 * CHUNK as usize].into()));
+    while let Some(output) = leader.poll() {
+        if let Output::Persist { token, .. } = output {
+            leader.durable(now, token);
+        }
+    }
+    leader.start_sending(now, NodeId(3));
+    let mut chunks_sent = |now: Time, received: &[u64]| {
+        for chunks in received {
+            leader.on_chunk_reply(now, NodeId(3), term, position, chunks * CHUNK);
+        }
+        let number = |output| match output {
+            Output::Send { message: Message { body: Body::Chunk(chunk), .. }, .. } => {
+                Some(chunk.at / CHUNK)
+            }
+            _ => None,
+        };
+        core::iter::from_fn(|| leader.poll()).filter_map(number).collect::<Vec<u64>>()
+    };
+    assert_eq!(chunks_sent(now, &[1, 2]), [0, 1, 2]);
+    assert_eq!(chunks_sent(now, &[1, 2, 1, 2, 1, 2]), [1, 2]);
+    assert_eq!(chunks_sent(later, &[0]), [0], "a follower that has restarted starts over");
 }
 
 #[test]
