@@ -235,3 +235,28 @@ fn an_existing_mosquitto_is_a_source() {
     });
     assert_eq!(got, (0..600).collect::<Vec<_>>());
 }
+
+#[test]
+fn large_packets_are_stored_intact_wherever_the_stream_pauses() {
+    let gateway = Gateway::started("pieces");
+    let (mut client, _) = Mqtt::connect(gateway.mqtt_port, false, "camera", true).unwrap();
+    let digits: String = (0..200_000).map(|number| number.to_string()).collect();
+    let sent = [1_000_000, 300_000, 1, 70_000, 900_000].map(|bytes| &digits[..bytes]);
+    let publish = |(id, payload): (u8, &str)| {
+        packet(0x32, &[&[0, 1, b't', 0, id], payload.as_bytes()].concat())
+    };
+    let packets: Vec<Vec<u8>> = (1..).zip(sent).map(publish).collect();
+    let (stream, first) = (packets.concat(), packets[0].len());
+    // Before, at and after the end of a packet, including within the next one's length.
+    let piece_sizes = [50_001, first - 1, first, first + 2, stream.len()];
+    for bytes in piece_sizes {
+        for piece in stream.chunks(bytes) {
+            client.send(piece).unwrap();
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        (1..=5).for_each(|id| client.expect(PUBACK, id).unwrap());
+    }
+    let stored = payloads(&gateway, "sensors");
+    let sizes: Vec<usize> = stored.iter().map(String::len).collect();
+    assert!(stored == sent.repeat(piece_sizes.len()), "the payloads differ; sizes: {sizes:?}");
+}
