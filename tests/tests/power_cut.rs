@@ -15,6 +15,8 @@ const MISSING: i32 = 3;
 
 /// Minutes that a short campaign may take; alone on a machine it needs one.
 const PATIENCE: u64 = 15;
+/// The same for a long run, which takes over two hours if other tests keep both cores busy.
+const LONG_PATIENCE: u64 = 240;
 
 /// Runs it to its end, and shows its last lines.
 fn power_cut(args: &[&str], minutes: u64) {
@@ -34,7 +36,7 @@ fn power_cut(args: &[&str], minutes: u64) {
 #[test]
 fn a_power_cut_at_any_moment_loses_nothing_that_was_acknowledged() {
     let images = if long() { "1000" } else { "50" };
-    power_cut(&["images", "--images", images], if long() { 60 } else { PATIENCE });
+    power_cut(&["images", "--images", images], if long() { LONG_PATIENCE } else { PATIENCE });
 }
 
 #[test]
@@ -42,7 +44,7 @@ fn a_power_cut_at_each_flush_of_a_short_life_loses_nothing_that_was_acknowledged
     if !long() {
         return skipped("power cuts at each flush of a short life: `tests/run --long` has them");
     }
-    power_cut(&["every"], 60);
+    power_cut(&["every"], LONG_PATIENCE);
 }
 
 #[test]
