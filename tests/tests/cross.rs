@@ -134,9 +134,11 @@ fn the_core_passes_its_tests_on_armv7() {
     tests.arg(ARMV7).args(["cargo", "test", "--locked", "--quiet"]);
     tests.args(["--config", "profile.dev.package.weir-core.opt-level=3"]);
     tests.args(["-p", "weir-core", "--lib", "--"]);
+    // The long version of the fuzzers would take hours in the emulator.
+    tests.env_remove("WEIR_TESTS_LONG");
     if !long() {
         tests.args(OF_PLACES);
-        skipped("the rest of the core's tests on armv7: tests/run --long runs them");
+        skipped("the rest of the core's tests on armv7: tests/run --long --boards");
     }
     let output = run_for(&mut tests, Duration::from_secs(1_200));
     if output.code == Some(3) {
