@@ -22,15 +22,13 @@ impl Output {
     }
 }
 
-const LIMIT: Duration = Duration::from_secs(120);
-
-/// Runs a program to its end, two minutes at most.
+/// Runs a program for at most two minutes, or ten in a long run, where it has more to do.
 pub fn run(command: &mut Command) -> Output {
     run_with_input(command, b"")
 }
 
 pub fn run_with_input(command: &mut Command, input: &[u8]) -> Output {
-    execute(command, input, LIMIT)
+    execute(command, input, Duration::from_secs(if crate::long() { 600 } else { 120 }))
 }
 
 /// The same for a program that may take longer.

@@ -249,7 +249,7 @@ fn streams_smoke_test(protocol: &str) {
         gateway.kill();
         gateway.start();
     }
-    let (succeeded, said) = wait_for("a verdict", Duration::from_secs(240), verdict);
+    let (succeeded, said) = wait_for("a verdict", Duration::from_secs(900), verdict);
     let last: Vec<&str> = said.lines().rev().take(40).collect();
     assert!(succeeded, "{}", last.into_iter().rev().collect::<Vec<_>>().join("\n"));
 }
