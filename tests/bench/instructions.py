@@ -40,7 +40,7 @@ def prepare():
     """The plugin, and a program for ARM64 that drives the node alone."""
     os.environ.setdefault("WEIR_CROSS_CACHE", str(CACHE / "cross"))
     output([ROOT / "cross/with", ARM, "cargo", "build", "--quiet", "--release", "--target", ARM, "--manifest-path",
-            ROOT / "core/Cargo.toml", "--example", "instructions"])
+            ROOT / "core/Cargo.toml", "--example", "instructions"], timeout=None)
     return plugin(), TARGET / ARM / "release/examples/instructions"
 
 

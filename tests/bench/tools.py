@@ -8,8 +8,8 @@ import produce
 from brokers import CACHE, ROOT, TARGET
 
 
-def output(command):
-    done = subprocess.run([str(c) for c in command], capture_output=True, text=True, timeout=600)
+def output(command, timeout=600):
+    done = subprocess.run([str(c) for c in command], capture_output=True, text=True, timeout=timeout)
     if done.returncode:
         raise RuntimeError(f"{command[0]}: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
