@@ -6,7 +6,7 @@ use crate::cut::Replay;
 use crate::device::{Device, Medium, Shared, lock};
 use crate::disk::{Disk, Event, Pages};
 use crate::load::{self, Ledger, Ledgers, Load};
-use crate::query;
+use crate::{query, watchdog};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -294,6 +294,7 @@ fn work(queue: &Mutex<Receiver<Image>>, ledgers: &BTreeMap<String, Ledger>, sum:
         let Ok(image) = next else { return };
         let mut verdict = Verdict::default();
         let result = check_one(&image, ledgers, &mut verdict);
+        watchdog::count_image();
         let mut sum = sum.lock().unwrap();
         sum.images += 1;
         sum.twice += u64::from(image.twice);

@@ -11,6 +11,7 @@
 //! | `campaign` | checks many images from one recording and reports the result |
 //! | `io_errors` | a disk that temporarily rejects writes |
 //! | `read_errors` | a disk with unreadable blocks |
+//! | `watchdog` | reports progress and ends a run that hangs |
 //!
 //! The program re-executes itself in new namespaces. Its gateways, mounts and loop devices
 //! therefore disappear however it exits, and no other process can take its ports. It needs root,
@@ -27,9 +28,9 @@ mod io_errors;
 mod load;
 mod query;
 mod read_errors;
+mod watchdog;
 
 use std::process::{Command, ExitCode};
-use std::time::Duration;
 
 const USAGE: &str = "\
 weir-power-cut images    [--images 100] [--seed 1] [--records 400] [--minutes 15]
@@ -38,6 +39,7 @@ weir-power-cut lies      [--images 20] ...   the disk ignores flushes: losses mu
 weir-power-cut io-errors [--seed 1] ...      the disk takes no writes for a while
 weir-power-cut read-errors                   the disk cannot read some blocks
   --records   of each client, three times: before and after a stop and a kill of the gateway
+  --minutes   how long to wait for the next image, or for the end, before giving up
 WEIR_BIN names the binary; default target/release/weir.";
 
 /// What the test shows where power cuts cannot be tried.
@@ -88,12 +90,7 @@ fn main() -> ExitCode {
         println!("no power cuts on this machine: {why}");
         return ExitCode::from(MISSING);
     }
-    // Nothing here takes long; what does hangs.
-    std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_secs(60 * options.minutes));
-        eprintln!("no end after {} minutes", options.minutes);
-        std::process::exit(1);
-    });
+    watchdog::start(options.minutes);
     let good = match mode.as_str() {
         "images" => campaign::images(options),
         "every" => campaign::every(options),
