@@ -128,6 +128,15 @@ fn a_vote_leaves_when_it_is_durable() {
     assert_eq!(quorum.poll(), Some(Output::Send { to: NodeId(2), message }));
 }
 
+/// Reports every requested write as durable, and discards all other output.
+fn complete_writes(quorum: &mut Quorum, now: Time) {
+    while let Some(output) = quorum.poll() {
+        if let Output::Persist { token, .. } = output {
+            quorum.durable(now, token);
+        }
+    }
+}
+
 fn two_of_three_voters(seed: u64) -> BTreeMap<NodeId, Quorum> {
     let election_state = ElectionState { term: 4, vote: None, formation: formation(&[1, 2, 3]) };
     let voter = |node: i32| {
@@ -209,11 +218,7 @@ fn late_replies_rewind_a_snapshot_transfer_only_once_per_heartbeat() {
     let (term, position) = (leader.term(), leader.last_position());
     let later = now.plus_ms(leader.settings.heartbeat_ms);
     assert!(leader.snapshot_taken(position.index, alloc::vec![0; 4 * CHUNK as usize].into()));
-    while let Some(output) = leader.poll() {
-        if let Output::Persist { token, .. } = output {
-            leader.durable(now, token);
-        }
-    }
+    complete_writes(leader, now);
     leader.start_sending(now, NodeId(3));
     let mut chunks_sent = |now: Time, received: &[u64]| {
         for chunks in received {
@@ -372,11 +377,7 @@ fn no_message_makes_a_node_panic() {
                 quorum.handle(now, from, message);
             }
             quorum.tick(now);
-            while let Some(output) = quorum.poll() {
-                if let Output::Persist { token, .. } = output {
-                    quorum.durable(now, token);
-                }
-            }
+            complete_writes(&mut quorum, now);
         }
     }
 }
