@@ -43,8 +43,7 @@ def is_due_to_earlier_compaction(life, report):
     if not (topic and is_suggested and difference["kind"] == "missing"):
         return False
     record = topic.partitions[report["partition"]].log.get(difference["offset"])
-    waits = "retention-first" not in life.features
-    return bool(record) and life.ledger.may_be_compacted(topic, record, keeps_tombstones=waits)
+    return bool(record) and mirror.may_be_compacted_before_sending(life, topic, record)
 
 
 @action(1.5, needs="mirror")

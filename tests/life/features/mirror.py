@@ -302,9 +302,8 @@ def assert_in_order(life, name, arrived):
 
 def assert_complete(life, topic, partition, arrived, markers):
     name = f"{topic.name}-{partition.number}"
-    waits = "retention-first" not in life.features
     for offset, record in life.history.readable(partition):
-        if record in arrived or life.ledger.may_be_compacted(topic, record, keeps_tombstones=waits):
+        if record in arrived or may_be_compacted_before_sending(life, topic, record):
             continue
         is_marked = any(marker["from"] <= offset < marker["to"] for marker in markers)
         if not (is_marked and may_be_given_up(life, topic, record)):
@@ -314,6 +313,12 @@ def assert_complete(life, topic, partition, arrived, markers):
     reasons = ["restor", "created again"] if life.topic_changes[topic.name] else ["restor"]
     if lost and partition.log and not any(r in m["reason"] for m in markers for r in reasons):
         raise NotYet(f"a restore took {lost[0]} from {name}, but the markers are {markers}")
+
+
+def may_be_compacted_before_sending(life, topic, record):
+    """Compaction keeps tombstones for the mirror, unless the route puts retention first."""
+    waits = "retention-first" not in life.features
+    return life.ledger.may_be_compacted(topic, record, keeps_tombstones=waits)
 
 
 def may_be_given_up(life, topic, record):
