@@ -7,11 +7,42 @@
 //!
 //! A frame that is larger than the budget needs that turn in any case, so it waits for it early
 //! instead of filling the budget with its first half.
+//!
+//! Waiting connections are served in order of arrival, so that busy producers cannot keep the
+//! budget to themselves. A small request does not wait at all if it is its connection's only one.
+//! Heartbeats therefore get through while the flash is slow, at a cost of 1 KiB per connection.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::task::{Context, Waker};
 use weir_core::types::ConnId;
+
+const SMALL_FRAME_BYTES_MAX: usize = 1 << 10;
+
+/// What a connection wants to read next.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    pub conn: ConnId,
+    /// The declared size of the frame, once that has arrived.
+    pub frame_bytes: Option<usize>,
+    pub has_requests_in_flight: bool,
+}
+
+/// How much a connection may read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Allowance {
+    Nothing,
+    /// Only the frame's size, or the rest of the frame if the size is known.
+    Frame,
+    Anything,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    conn: ConnId,
+    frame_bytes: usize,
+    waker: Waker,
+}
 
 #[derive(Debug)]
 pub struct Budget {
@@ -20,7 +51,9 @@ pub struct Budget {
     /// The part of `used` that is in unfinished frames.
     partial: Cell<usize>,
     overdraft: Cell<Option<ConnId>>,
-    waiting: RefCell<BTreeMap<ConnId, Waker>>,
+    /// Keyed by ticket, which is the order of arrival.
+    waiting: RefCell<BTreeMap<u64, Waiter>>,
+    tickets: RefCell<BTreeMap<ConnId, u64>>,
 }
 
 impl Budget {
@@ -31,6 +64,7 @@ impl Budget {
             partial: Cell::new(0),
             overdraft: Cell::new(None),
             waiting: RefCell::default(),
+            tickets: RefCell::default(),
         }
     }
 
@@ -52,25 +86,64 @@ impl Budget {
         (self.is_full() || !self.waiting.borrow().is_empty()) && !self.is_backlogged()
     }
 
-    /// Whether `conn` may read on, given the declared size of its unfinished frame if it has one.
-    /// If not, its task is woken when that may have changed.
-    pub fn may_read(&self, conn: ConnId, frame_bytes: Option<usize>, cx: &Context<'_>) -> bool {
-        let is_oversized = frame_bytes.is_some_and(|bytes| bytes > self.bytes_max);
-        if self.used.get() < self.bytes_max / if is_oversized { 8 } else { 1 } {
-            return true;
+    /// A connection that may read nothing joins the queue. Whenever its task is woken, it must
+    /// either ask again or call [`Budget::stop_waiting`], as others may be waiting behind it.
+    pub fn allow(&self, demand: Demand, cx: &Context<'_>) -> Allowance {
+        let Demand { conn, frame_bytes, has_requests_in_flight } = demand;
+        let is_next = self.next_waiter().is_none_or(|next| next.conn == conn);
+        let allowance = match frame_bytes {
+            _ if is_next && self.has_room(frame_bytes.unwrap_or(0)) => Allowance::Anything,
+            None => Allowance::Frame,
+            Some(..=SMALL_FRAME_BYTES_MAX) if !has_requests_in_flight => Allowance::Frame,
+            Some(_) if self.overdraft.get() == Some(conn) || is_next && self.may_overdraw() => {
+                self.overdraft.set(Some(conn));
+                Allowance::Frame
+            }
+            Some(frame_bytes) => {
+                self.enqueue(Waiter { conn, frame_bytes, waker: cx.waker().clone() });
+                return Allowance::Nothing;
+            }
+        };
+        self.stop_waiting(conn);
+        allowance
+    }
+
+    /// Removes `conn` from the queue, if it is there.
+    pub fn stop_waiting(&self, conn: ConnId) {
+        if let Some(ticket) = self.tickets.borrow_mut().remove(&conn) {
+            self.waiting.borrow_mut().remove(&ticket);
+            self.wake_next();
         }
-        let has_turn = self.overdraft.get().map_or(!self.is_backlogged(), |holder| holder == conn);
-        if frame_bytes.is_some() && has_turn {
-            self.overdraft.set(Some(conn));
-            return true;
-        }
+    }
+
+    /// A connection that is already in the queue keeps its place.
+    fn enqueue(&self, waiter: Waiter) {
         weir_core::limit_reached!(
             "Kafka requests have reached their limit of {} MiB of memory: clients are throttled \
              until earlier requests complete",
             self.bytes_max >> 20
         );
-        self.waiting.borrow_mut().insert(conn, cx.waker().clone());
-        false
+        let last = self.waiting.borrow().last_key_value().map_or(0, |(ticket, _)| *ticket);
+        let ticket = *self.tickets.borrow_mut().entry(waiter.conn).or_insert(last + 1);
+        self.waiting.borrow_mut().insert(ticket, waiter);
+        self.wake_next();
+    }
+
+    fn has_room(&self, frame_bytes: usize) -> bool {
+        self.used.get() < self.bytes_max / if frame_bytes > self.bytes_max { 8 } else { 1 }
+    }
+
+    fn may_overdraw(&self) -> bool {
+        self.overdraft.get().is_none() && !self.is_backlogged()
+    }
+
+    /// The earliest waiter that could read now.
+    fn next_waiter(&self) -> Option<Ref<'_, Waiter>> {
+        if self.is_full() && !self.may_overdraw() {
+            return None;
+        }
+        let could_read = |it: &&Waiter| self.may_overdraw() || self.has_room(it.frame_bytes);
+        Ref::filter_map(self.waiting.borrow(), |waiting| waiting.values().find(could_read)).ok()
     }
 
     /// Counts a connection's unfinished frame, which had `before` bytes and now has `after`.
@@ -107,53 +180,124 @@ impl Budget {
         }
     }
 
+    fn wake_next(&self) {
+        if let Some(next) = self.next_waiter() {
+            next.waker.wake_by_ref();
+        }
+    }
+
+    /// Wakes even those that cannot read yet, which then note that they have not stalled.
     fn wake_all(&self) {
-        for waker in self.waiting.take().into_values() {
-            waker.wake();
+        for waiter in self.waiting.borrow().values() {
+            waiter.waker.wake_by_ref();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Allowance::{Anything, Frame, Nothing};
     use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
+    use weir_core::rng::Rng;
+
+    fn demand(conn: u8, frame_bytes: Option<usize>) -> Demand {
+        Demand { conn: ConnId(conn.into()), frame_bytes, has_requests_in_flight: true }
+    }
+
+    fn ask(budget: &Budget, conn: u8, frame_bytes: usize) -> Allowance {
+        budget.allow(demand(conn, Some(frame_bytes)), &Context::from_waker(Waker::noop()))
+    }
 
     #[test]
     fn a_full_budget_lets_one_unfinished_frame_finish() {
-        let cx = Context::from_waker(Waker::noop());
         let budget = Budget::new(100);
         budget.resize_partial(0, 100);
-        assert!(!budget.may_read(ConnId(1), None, &cx));
-        assert!(budget.may_read(ConnId(2), Some(50), &cx));
-        assert!(!budget.may_read(ConnId(3), Some(50), &cx));
-        assert!(budget.may_read(ConnId(2), Some(50), &cx));
+        assert_eq!([2, 3, 2].map(|conn| ask(&budget, conn, 50)), [Frame, Nothing, Frame]);
         budget.end_overdraft(ConnId(2));
-        assert!(budget.may_read(ConnId(3), Some(50), &cx));
+        assert_eq!([2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Frame]);
         budget.resize_partial(100, 99);
-        assert!(budget.may_read(ConnId(1), None, &cx));
+        assert_eq!(ask(&budget, 2, 50), Anything);
     }
 
     #[test]
     fn frames_larger_than_the_budget_take_turns_and_leave_it_to_others() {
-        let cx = Context::from_waker(Waker::noop());
         let budget = Budget::new(100);
         budget.resize_partial(0, 20);
-        assert!(budget.may_read(ConnId(1), Some(200), &cx) && !budget.is_contended());
-        assert!(!budget.may_read(ConnId(2), Some(200), &cx) && budget.is_contended());
-        assert!(budget.may_read(ConnId(3), Some(50), &cx));
+        assert!(ask(&budget, 1, 200) == Frame && !budget.is_contended());
+        assert!(ask(&budget, 2, 200) == Nothing && budget.is_contended());
+        assert_eq!(ask(&budget, 3, 50), Anything);
         budget.end_overdraft(ConnId(1));
-        assert!(budget.may_read(ConnId(2), Some(200), &cx));
+        assert_eq!(ask(&budget, 2, 200), Frame);
     }
 
     #[test]
-    fn no_frame_exceeds_the_budget_while_finished_ones_fill_it() {
-        let cx = Context::from_waker(Waker::noop());
+    fn connections_wait_in_order_of_arrival_while_finished_frames_fill_the_budget() {
         let budget = Budget::new(100);
-        budget.resize_partial(0, 100);
         budget.take(200);
-        assert!(!budget.may_read(ConnId(1), Some(50), &cx));
+        assert_eq!([3, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing; 3]);
         budget.release(200);
-        assert!(budget.waiting.borrow().is_empty(), "it is woken");
-        assert!(budget.may_read(ConnId(1), Some(50), &cx));
+        assert_eq!([1, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Nothing, Anything]);
+        budget.stop_waiting(ConnId(2));
+        assert_eq!([3, 1].map(|conn| ask(&budget, conn, 50)), [Nothing, Anything]);
+    }
+
+    #[test]
+    fn one_small_request_per_connection_never_waits() {
+        let budget = Budget::new(100);
+        budget.take(200);
+        let alone = |frame_bytes| {
+            let demand = Demand { has_requests_in_flight: false, ..demand(1, frame_bytes) };
+            budget.allow(demand, &Context::from_waker(Waker::noop()))
+        };
+        assert_eq!([None, Some(1_024), Some(1_025)].map(alone), [Frame, Frame, Nothing]);
+        assert_eq!(ask(&budget, 2, 10), Nothing);
+    }
+
+    #[derive(Default)]
+    struct Asleep(AtomicBool);
+
+    impl Wake for Asleep {
+        fn wake(self: Arc<Self>) {
+            self.0.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Connections run in random order, and one that is refused sleeps until it is woken.
+    #[test]
+    fn every_frame_is_read_in_the_end_and_memory_stays_bounded() {
+        for seed in 0..200 {
+            let (budget, mut rng) = (Budget::new(100), Rng::new(seed));
+            let mut sizes = || (0..5).map(|_| 1 + rng.below(150) as usize).collect::<Vec<_>>();
+            let mut conns: Vec<_> =
+                (0..8).map(|_| (sizes(), 0, Arc::<Asleep>::default())).collect();
+            let mut finished = Vec::new();
+            for _ in 0..10_000 {
+                if rng.below(20) == 0 {
+                    budget.release(finished.pop().unwrap_or(0));
+                }
+                let conn = rng.below(8) as u8;
+                let (frames, read, asleep) = &mut conns[usize::from(conn)];
+                let Some(&size) = frames.last() else { continue };
+                let (demand, waker) = (demand(conn, Some(size)), Waker::from(asleep.clone()));
+                if asleep.0.swap(true, Ordering::Relaxed)
+                    || budget.allow(demand, &Context::from_waker(&waker)) == Nothing
+                {
+                    continue;
+                }
+                waker.wake();
+                let after = if *read + 10 < size { *read + 10 } else { 0 };
+                budget.take(if after == 0 { size } else { 0 });
+                budget.resize_partial(std::mem::replace(read, after), after);
+                if after == 0 {
+                    finished.extend(frames.pop());
+                    budget.end_overdraft(demand.conn);
+                }
+                assert!(budget.used() <= 2 * 100 + 150 + 10, "seed {seed}: {budget:?}");
+            }
+            assert!(conns.iter().all(|(frames, ..)| frames.is_empty()), "seed {seed}: {budget:?}");
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-const SIZE_BYTES: usize = 4;
+pub const SIZE_BYTES: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct FrameReader {
@@ -25,10 +25,14 @@ impl FrameReader {
         self.partial.len()
     }
 
-    /// The declared size of the unfinished frame, if there is one; 0 until that has arrived.
+    /// The declared size of the unfinished frame, once that has arrived.
     pub fn declared_bytes(&self) -> Option<usize> {
-        let size = self.partial.first_chunk().map_or(0, |size| u32::from_be_bytes(*size));
-        (!self.partial.is_empty()).then_some(size as usize)
+        self.partial.first_chunk().map(|size| u32::from_be_bytes(*size) as usize)
+    }
+
+    /// The bytes that complete the next size, or the frame if its size is known. Never zero.
+    pub fn missing_bytes(&self) -> usize {
+        SIZE_BYTES + self.declared_bytes().unwrap_or(0) - self.partial.len()
     }
 
     /// Takes the next bytes of the stream; hands each finished frame on, without its size bytes.

@@ -12,7 +12,8 @@
 //! that all connections share, and pending responses are sent in one vectored write.
 
 use super::Shared;
-use super::frames::{BadSize, FrameReader};
+use super::budget::{Allowance, Demand};
+use super::frames::{BadSize, FrameReader, SIZE_BYTES};
 use crate::driver::stream::Stream;
 use bytes::{Buf, Bytes};
 use log::{debug, info, warn};
@@ -175,6 +176,7 @@ impl Socket {
         self.stream.end();
         self.place.take();
         let held: u32 = self.in_flight.take().iter().sum();
+        shared.budget.stop_waiting(self.id);
         shared.budget.release(held as usize);
         shared.budget.resize_partial(reader.partial_bytes(), 0);
         shared.budget.end_overdraft(self.id);
@@ -197,6 +199,7 @@ impl Socket {
             return Poll::Ready(End::Io(error));
         }
         if self.closing.get() {
+            shared.budget.stop_waiting(self.id);
             let written = self.outgoing.borrow().is_empty() && self.stream.poll_sent(cx).is_ready();
             return if written { Poll::Ready(End::Closed) } else { Poll::Pending };
         }
@@ -259,25 +262,9 @@ impl Socket {
     ) -> Poll<End> {
         loop {
             self.open(shared);
-            let awaits_login = self.awaits_login();
-            // Who logs in waits for each answer.
-            let in_flight_max = if awaits_login { 1 } else { REQUESTS_IN_FLIGHT_MAX };
-            if self.muted.get()
-                || self.in_flight.borrow().len() >= in_flight_max
-                || self.unsent_bytes.get() >= UNSENT_BYTES_MAX
-                || self.unsent_bytes.get() > 0 && shared.room() == 0
-            {
-                return Poll::Pending;
-            }
-            if !shared.budget.may_read(self.id, reader.declared_bytes(), cx) {
-                // A client that waits for the node has not stalled.
-                if self.has_partial_frame.get() && shared.budget.is_backlogged() {
-                    self.moved_at.set(shared.seconds.get());
-                }
-                return Poll::Pending;
-            }
+            let allowed = ready!(self.poll_allowed_bytes(cx, shared, reader));
             let mut scratch = shared.scratch.borrow_mut();
-            let room = if awaits_login { BEFORE_LOGIN_BYTES_MAX } else { scratch.len() };
+            let room = allowed.min(scratch.len());
             match self.stream.read(&mut scratch[..room]) {
                 Ok(0) => return Poll::Ready(End::Eof),
                 Ok(read) => {
@@ -300,6 +287,46 @@ impl Socket {
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Poll::Ready(End::Io(error)),
+            }
+        }
+    }
+
+    /// Waits until the connection may read, and returns how many bytes.
+    fn poll_allowed_bytes(
+        &self,
+        cx: &Context<'_>,
+        shared: &Shared,
+        reader: &FrameReader,
+    ) -> Poll<usize> {
+        // A client that is logging in waits for each response.
+        let (in_flight_max, bytes_max) = match self.awaits_login() {
+            true => (1, BEFORE_LOGIN_BYTES_MAX),
+            false => (REQUESTS_IN_FLIGHT_MAX, usize::MAX),
+        };
+        let in_flight = self.in_flight.borrow().len();
+        if self.muted.get()
+            || in_flight >= in_flight_max
+            || self.unsent_bytes.get() >= UNSENT_BYTES_MAX
+            || self.unsent_bytes.get() > 0 && shared.room() == 0
+        {
+            shared.budget.stop_waiting(self.id);
+            return Poll::Pending;
+        }
+        let frame_bytes = reader.declared_bytes();
+        let demand = Demand { conn: self.id, frame_bytes, has_requests_in_flight: in_flight > 0 };
+        let allowance = shared.budget.allow(demand, cx);
+        // A client that is kept waiting after a frame's size holds no memory, so it cannot stall.
+        let exempt_bytes = if allowance == Allowance::Nothing { SIZE_BYTES } else { 0 };
+        self.has_partial_frame.set(reader.partial_bytes() > exempt_bytes);
+        match allowance {
+            Allowance::Anything => Poll::Ready(bytes_max),
+            Allowance::Frame => Poll::Ready(bytes_max.min(reader.missing_bytes())),
+            Allowance::Nothing => {
+                // A client that waits for the node has not stalled.
+                if shared.budget.is_backlogged() {
+                    self.moved_at.set(shared.seconds.get());
+                }
+                Poll::Pending
             }
         }
     }

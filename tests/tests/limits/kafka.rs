@@ -4,6 +4,7 @@ use crate::{PATIENCE, logged};
 use bytes::Bytes;
 use smol::block_on;
 use std::net::TcpStream;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weir_bridge::client::{
     Acks, Bootstrap, Client, CommittedOffset, Consumer, ConsumerSettings, FetchFrom, FetchLimits,
@@ -147,4 +148,25 @@ pub fn producers(gateway: &Gateway) -> Vec<TcpStream> {
     }
     logged(gateway, "limit of 30000 idempotent producers");
     Vec::new()
+}
+
+/// Twelve producers send requests of 4 MB as fast as they can, until 72 have been acknowledged.
+/// Returns the count of each producer.
+pub fn competing_producers(gateway: &Gateway) -> Vec<usize> {
+    create(&client(gateway), "busy", 4);
+    let batch = &Bytes::from(batch(&vec![7; 1_000_000], 1).build(None));
+    let counts = &Mutex::new(vec![0; 12]);
+    std::thread::scope(|scope| {
+        for number in 0..12 {
+            scope.spawn(move || {
+                let client = client(gateway);
+                while counts.lock().unwrap().iter().sum::<usize>() < 72 {
+                    produce(&client, "busy", 4, batch);
+                    counts.lock().unwrap()[number] += 1;
+                }
+            });
+        }
+    });
+    logged(gateway, "Kafka requests have reached their limit of 8 MiB");
+    counts.lock().unwrap().clone()
 }

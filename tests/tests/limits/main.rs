@@ -146,6 +146,14 @@ fn large_kafka_requests_and_fetches_take_turns() {
 }
 
 #[test]
+fn no_kafka_producer_starves_while_the_flash_is_the_bottleneck() {
+    let mut gateway = small_gateway("limits-fairness").set("flash.flushes_per_second=10");
+    gateway.start();
+    let counts = kafka::competing_producers(&gateway);
+    assert!(counts.iter().all(|count| *count >= 3), "{counts:?}");
+}
+
+#[test]
 fn short_lived_producers_stay_within_their_memory() {
     check("limits-producers", &[kafka::producers], 48);
 }
