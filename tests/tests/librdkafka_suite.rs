@@ -22,6 +22,13 @@ const LIST: &str = "librdkafka_suite.txt";
 
 const PASSWORD: &str = "water-21";
 
+/// How test 0102 fails when it loses a race with itself. It resumes one consumer just as that
+/// consumer's session expires, and expects a single rebalance. There are two if the other consumer
+/// rejoins first. This happens in about one run in twenty, with Apache Kafka as well.
+const RACE: &str = "line 361: 0102_static_group_rebalance#consumer-4: \
+                    Expected rebalance event NO_ERROR got _REVOKE_PARTITIONS";
+const RACE_RETRIES: usize = 2;
+
 fn suite() -> Option<PathBuf> {
     let suite = cache().join(SUITE);
     let is_there = suite.join("tests/test-runner").exists();
@@ -88,6 +95,18 @@ impl Setting {
         }
     }
 
+    /// Repeats a test that fails with [`RACE`], but not one that fails in any other way.
+    fn failure_after_retries(&self, test: &(String, String)) -> Option<String> {
+        for _ in 0..RACE_RETRIES {
+            let output = self.failure(test)?;
+            if !output.contains(RACE) {
+                return Some(output);
+            }
+            say(&format!("repeating {} because of its known race", test.0));
+        }
+        self.failure(test)
+    }
+
     /// What a test that fails has said. Behind a colon stands which part of it is run.
     fn failure(&self, (test, what): &(String, String)) -> Option<String> {
         let (name, part) = test.split_once(':').unwrap_or((test, ""));
@@ -123,7 +142,7 @@ fn what_passes_of_librdkafkas_own_tests_still_does() {
     let wanted = |what: &str| what.starts_with("passes") && (long() || !what.contains(", "));
     let tests: Vec<_> = list(LIST).into_iter().filter(|(_, what)| wanted(what)).collect();
     let (count, setting) = (tests.len(), Setting::new(suite));
-    all_pass(tests, LANES, |test| setting.failure(test));
+    all_pass(tests, LANES, |test| setting.failure_after_retries(test));
     say(&format!("{count} of librdkafka's own tests pass"));
 }
 
