@@ -265,6 +265,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn no_frame_exceeds_the_budget_while_finished_ones_fill_it() {
+        let asleep = Arc::new(Asleep(AtomicBool::new(true)));
+        let (budget, waker) = (Budget::new(100), Waker::from(asleep.clone()));
+        budget.resize_partial(0, 100);
+        budget.take(200);
+        assert_eq!(budget.allow(demand(1, Some(50)), &Context::from_waker(&waker)), Nothing);
+        assert!(asleep.0.load(Ordering::Relaxed));
+        budget.release(200);
+        assert!(!asleep.0.load(Ordering::Relaxed), "it is woken");
+        assert_eq!(ask(&budget, 1, 50), Frame);
+    }
+
     /// Connections run in random order, and one that is refused sleeps until it is woken.
     #[test]
     fn every_frame_is_read_in_the_end_and_memory_stays_bounded() {
