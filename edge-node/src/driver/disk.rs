@@ -8,7 +8,7 @@
 //! retried. A failed flush cannot be retried, because it is unknown which pages reached the flash.
 
 use super::inbox::Inbox;
-use super::page_cache::{UnreadWrites, start_writeback};
+use super::page_cache::{DirtyWrites, UnreadWrites, start_writeback};
 use super::reserve::{Reserve, is_full};
 use crate::storage::Extent;
 use crate::storage::read_up_to;
@@ -69,6 +69,7 @@ impl Disk {
             jobs: writer.clone(),
             zeroer: Zeroer::new(path, file.clone()),
             reserve: Reserve::new(file.clone(), log),
+            dirty: DirtyWrites::default(),
             unread: UnreadWrites::default(),
             flush_refused: false,
             file,
@@ -141,6 +142,7 @@ struct Writer {
     jobs: Arc<Jobs>,
     file: Arc<File>,
     zeroer: Zeroer,
+    dirty: DirtyWrites,
     unread: UnreadWrites,
     reserve: Reserve,
     /// The last flush failed because the disk was full: another one would, too.
@@ -158,21 +160,16 @@ impl Writer {
             while let Some(io) = jobs.pop_front() {
                 match io {
                     Io::Write { op, at, bytes } => {
-                        let end = at + bytes.len() as u64;
-                        let mut written = self.write(end, |it| it.file.write_all_at(&bytes, at));
-                        if matches!(jobs.front(), Some(Io::Write { .. })) {
-                            written = written.and_then(|()| start_writeback(&self.file, at..end));
-                        }
+                        let written = self.write_piece(at, &bytes, jobs.front());
                         done.push(outcome(op, at, "write", written));
-                        self.unread.push(at..end);
                     }
                     Io::Flush { op } => {
+                        self.trim_page_cache();
                         let flushed = self.file.sync_data();
                         self.flush_refused = flushed.as_ref().is_err_and(|e| is_full(e.kind()));
                         done.push(outcome(op, 0, "flush", flushed));
                         // Acknowledgements wait for it; later jobs belong to another commit.
                         self.inbox.push_all(done.drain(..));
-                        self.trim_page_cache();
                     }
                     Io::Zero { op, at, len } => {
                         let end = at + u64::from(len);
@@ -190,6 +187,19 @@ impl Writer {
         }
     }
 
+    fn write_piece(&mut self, at: u64, bytes: &[u8], next: Option<&Io>) -> io::Result<()> {
+        let end = at + bytes.len() as u64;
+        self.write(end, |it| it.file.write_all_at(bytes, at))?;
+        let next = match next {
+            Some(Io::Write { at, bytes, .. }) => Some(*at..*at + bytes.len() as u64),
+            _ => None,
+        };
+        let Some(range) = self.dirty.push(at..end, next) else { return Ok(()) };
+        self.unread.push(range.clone());
+        start_writeback(&self.file, range)
+    }
+
+    /// Called before a flush, while the disk is busy with the commit's large writes.
     fn trim_page_cache(&mut self) {
         if self.jobs.has_read.swap(false, Ordering::Relaxed) {
             self.unread = UnreadWrites::default();

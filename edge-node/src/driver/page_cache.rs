@@ -18,6 +18,8 @@ use std::os::fd::AsRawFd;
 /// Three seconds of a memory card at full speed.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
 const LARGE_BYTES: u64 = 128 << 10;
+/// A little less than a full group, and than the batches of 1 MB that many producers send.
+const WRITEBACK_BYTES: u64 = 896 << 10;
 
 /// Lets the disk start on a large write while the commit's next one is copied into the cache.
 ///
@@ -34,6 +36,25 @@ pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
     let code = unsafe { libc::sync_file_range(fd, at, len, libc::SYNC_FILE_RANGE_WRITE) };
     let error = io::Error::last_os_error();
     if code != 0 && error.raw_os_error() == Some(libc::EIO) { Err(error) } else { Ok(()) }
+}
+
+/// Joins the pieces of a group, so that the device still gets about one write per MiB.
+#[derive(Debug, Default)]
+pub struct DirtyWrites {
+    range: Range<u64>,
+}
+
+impl DirtyWrites {
+    /// Returns the range to write back, or `None` if the `next` write should be part of it.
+    pub fn push(&mut self, written: Range<u64>, next: Option<Range<u64>>) -> Option<Range<u64>> {
+        let start = if self.range.end == written.start { self.range.start } else { written.start };
+        self.range = start..written.end;
+        let is_short = written.end - start < WRITEBACK_BYTES;
+        let adjacent = next.filter(|next| next.start == written.end);
+        let continues =
+            adjacent.is_some_and(|next| is_short || next.end - next.start < LARGE_BYTES);
+        (!continues).then(|| std::mem::take(&mut self.range))
+    }
 }
 
 /// The large writes since the last read, as byte ranges of the log's file, oldest first.
@@ -69,6 +90,17 @@ mod tests {
         let mut writes = UnreadWrites::default();
         (0..66 << 20).step_by(bytes as usize).for_each(|at| writes.push(at..at + bytes));
         std::iter::from_fn(|| writes.pop_old()).collect()
+    }
+
+    #[test]
+    fn adjacent_pieces_are_written_back_together() {
+        let kib = |range: Range<u64>| range.start << 10..range.end << 10;
+        let pieces =
+            [0..4, 4..500, 500..504, 504..1000, 1000..1004, 1004..1500, 4000..4004].map(kib);
+        let mut dirty = DirtyWrites::default();
+        let push = |n: usize| dirty.push(pieces[n].clone(), pieces.get(n + 1).cloned());
+        let ranges: Vec<_> = (0..pieces.len()).filter_map(push).collect();
+        assert_eq!(ranges, [0..1004, 1004..1500, 4000..4004].map(kib));
     }
 
     #[test]
