@@ -51,6 +51,13 @@ impl Summed {
         Summed { before: crc, after, bytes: bytes.len().try_into().expect("less than 4 GiB") }
     }
 
+    /// These bytes and `len` more, for which [`crc32c`] returns `crc`.
+    pub fn followed_by(self, crc: u32, len: usize) -> Summed {
+        let bytes = len.try_into().expect("less than 4 GiB");
+        let after = Summed { before: 0, after: crc, bytes }.append_to(self.after);
+        Summed { before: self.before, after, bytes: self.bytes + bytes }
+    }
+
     pub fn crc(self) -> u32 {
         self.after
     }

@@ -27,7 +27,7 @@
 
 use super::marker::Marker;
 use crate::bytes::{Malformed, SliceReader};
-use crate::checksum;
+use crate::checksum::{self, Summed};
 use crate::error::ErrorCode;
 use crate::types::Offset;
 use bytes::Bytes;
@@ -297,6 +297,13 @@ pub fn stamp_external(batch: &mut [u8]) {
 pub fn stamp_max_timestamp(batch: &mut [u8], timestamp: i64) {
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&timestamp.to_be_bytes());
     write_checksum(batch);
+}
+
+/// Appends a batch of `len` bytes to a checksum, given only its header. The batch's own checksum,
+/// which must have been verified, stands in for the bytes that it covers.
+pub fn summed(crc: u32, header: &[u8], len: usize) -> Summed {
+    let own = u32::from_be_bytes(core::array::from_fn(|n| header[CRC_AT + n]));
+    Summed::new(crc, &header[..CHECKED_FROM]).followed_by(own, len - CHECKED_FROM)
 }
 
 fn write_checksum(batch: &mut [u8]) {

@@ -22,7 +22,7 @@ mod transactions;
 pub use builder::{Builder, ProducerStamp, empty, marker_batch, repack, seal};
 pub use header::{
     BatchError, Codec, HEADER_BYTES, Header, next_batch, stamp, stamp_append_time, stamp_external,
-    stamp_max_timestamp,
+    stamp_max_timestamp, summed,
 };
 pub use marker::Marker;
 pub use producers::{ActiveProducer, Producers, Sequence};

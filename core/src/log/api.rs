@@ -122,7 +122,7 @@ pub struct Append {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub header: BatchHeader,
-    /// The whole batch, as it came.
+    /// The whole batch, as it came. Its checksum must be correct, as the log may build on it.
     pub batch: Bytes,
 }
 

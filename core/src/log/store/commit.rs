@@ -55,7 +55,7 @@ impl Store {
         let written = commit.bytes();
         self.writer.note_speed(written, flush);
         for group in commit.groups {
-            let end = group.place.at + group.bytes.len() as u32;
+            let end = group.place.at + group.len as u32;
             if let Some(index) = self.open_index_mut(group.place.slot) {
                 index.flushed_end = index.flushed_end.max(end);
             }
@@ -74,7 +74,9 @@ impl Store {
                     _ => {}
                 }
             }
-            self.tail.push(group.place, group.bytes);
+            if let Some(bytes) = group.bytes {
+                self.tail.push(group.place, bytes);
+            }
         }
         for (slot, index) in commit.sealed {
             self.footers.insert(slot, index.flushed_to(u32::MAX));

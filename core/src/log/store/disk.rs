@@ -144,10 +144,24 @@ impl Disk {
     }
 
     pub fn write(&mut self, purpose: Purpose, at: u64, bytes: Bytes) {
-        self.written_bytes += bytes.len() as u64;
-        self.programmed_bytes += programmed(at, bytes.len() as u64);
-        let op = self.ask(purpose);
-        self.queue.push_back(Io::Write { op, at, bytes });
+        self.write_pieces(purpose, at, [bytes]);
+    }
+
+    /// Writes adjacent pieces, with one operation for each.
+    pub fn write_pieces(
+        &mut self,
+        purpose: Purpose,
+        start: u64,
+        pieces: impl IntoIterator<Item = Bytes>,
+    ) {
+        let mut end = start;
+        for bytes in pieces {
+            let (op, at) = (self.ask(purpose), end);
+            end += bytes.len() as u64;
+            self.queue.push_back(Io::Write { op, at, bytes });
+        }
+        self.written_bytes += end - start;
+        self.programmed_bytes += programmed(start, end - start);
     }
 
     pub fn flush(&mut self, purpose: Purpose) {

@@ -1,15 +1,13 @@
 //! Assembles pending frames into groups and writes them to slots.
 //!
-//! A commit consists of one group for each lane that has frames, each a single write, and one flush
-//! for all. A group collects frames in arrival order, up to [`GROUP_BYTES_MAX`] or the end of the
-//! slot, and then sorts them by partition, so that the frames of a partition are adjacent. Batches
-//! are copied once, from the request's buffer into the group's; base offset and leader epoch are
-//! stamped into that copy.
+//! A commit consists of one group for each lane that has frames, and one flush for all. A group
+//! collects frames in arrival order, up to [`GROUP_BYTES_MAX`] or the end of the slot, and then
+//! sorts them by partition, so that the frames of a partition are adjacent. Batches are copied at
+//! most once, into a [`GroupBuffer`]; base offset and leader epoch are stamped into that copy.
 //!
 //! If more data is pending and the disk is fast enough, a commit gets additional groups. With only
 //! one, a disk whose flush takes 10 ms would never write more than 100 MB/s.
 
-use crate::checksum::Summed;
 use crate::log::policy::RetentionClass;
 use crate::log::store::Store;
 use crate::log::store::disk::Purpose;
@@ -20,7 +18,8 @@ use crate::log::store::layout::footer::SlotIndex;
 use crate::log::store::layout::frame::{Kind, Truncation};
 use crate::log::store::layout::group::{GROUP_HEADER_BYTES, GroupHeader, SlotPosition};
 use crate::log::store::layout::slot::SlotHeader;
-use crate::log::store::layout::{BLOCK, frame_seed, group_seed, pad};
+use crate::log::store::layout::{BLOCK, frame_seed, group_seed};
+use crate::log::store::writer::buffer::GroupBuffer;
 use crate::log::store::writer::checkpoint::PART_BYTES_MAX;
 use crate::log::store::writer::commit::{Commit, Group};
 use crate::log::store::writer::lanes::{GROUP_BYTES_MAX, Open, fitting};
@@ -37,7 +36,15 @@ impl Store {
             return None;
         }
         let since = self.writer.wanted_at()?;
-        Some(self.window.closes_at(since, self.writer.pending_records()))
+        // There is no point in waiting for records that the commit could not take.
+        let full = self.commit_bytes_max().saturating_sub(GROUP_BYTES_MAX).max(GROUP_BYTES_MAX);
+        let is_full = self.writer.lanes.iter().any(|lane| lane.pending_bytes > full);
+        let records = if is_full { usize::MAX } else { self.writer.pending_records() };
+        Some(self.window.closes_at(since, records))
+    }
+
+    fn commit_bytes_max(&self) -> usize {
+        self.writer.commit_bytes_max.min(self.settings.tail_cache_bytes)
     }
 
     /// Closes the open groups and asks for their writes and the flush.
@@ -98,10 +105,9 @@ impl Store {
     /// log that is short of slots: it expires one slot a commit at most, which has to keep up.
     fn takes_another_group(&self, lane: RetentionClass, commit: &Commit) -> bool {
         let next = self.writer.lanes[lane as usize].pending_bytes.min(GROUP_BYTES_MAX);
-        let bytes_max = self.writer.commit_bytes_max.min(self.settings.tail_cache_bytes);
         next > 0
             && lane != RetentionClass::Meta
-            && commit.bytes() + next <= bytes_max
+            && commit.bytes() + next <= self.commit_bytes_max()
             && self.space.free() > self.space.pressure()
             && !commit.moves()
             && !self.has_moves_pending()
@@ -134,14 +140,12 @@ impl Store {
         let bytes: usize = frames.iter().map(|frame| frame.header.frame_bytes()).sum();
         lane_writer.pending_bytes -= bytes;
         lane_writer.pending_records -= frames.iter().map(Pending::records).sum::<usize>();
-        let header_bytes = if open.header.is_some() { BLOCK as usize } else { 0 };
-        let mut out = Vec::with_capacity(header_bytes + pad(GROUP_HEADER_BYTES + bytes));
-        if let Some(header) = open.header.take() {
-            out.extend_from_slice(&header.encode(&self.geometry.store));
-        }
-        let at = open.at - header_bytes as u32;
-        out.resize(header_bytes + GROUP_HEADER_BYTES, 0);
-        let summed = self.put_frames(&mut open, &frames, at, &mut out);
+        let slot_header =
+            open.header.take().map(|header| header.encode(&self.geometry.store).to_vec());
+        let slot_header = slot_header.unwrap_or_default();
+        // The tail cache needs each group in one piece. A first reader is served from the disk.
+        let mut buffer = GroupBuffer::new(&slot_header, &frames, !self.tail.has_readers());
+        self.put_frames(&mut open, &frames, &mut buffer);
         let tail = self.writer.lanes[lane as usize].tail;
         let mut header = GroupHeader {
             lane: lane as u8,
@@ -159,9 +163,10 @@ impl Store {
             epoch_first: self.writer.epoch_first,
             crc: 0,
         };
-        header.finish(&mut out, header_bytes, group_seed(&self.geometry.store), &summed);
+        let pieces = buffer.finish(&mut header, group_seed(&self.geometry.store));
         self.writer.next_group_seq += 1;
-        let end = at + out.len() as u32;
+        let len = header.padded_bytes();
+        let (at, end) = (open.at - slot_header.len() as u32, open.at + len as u32);
         open.index.add_group(&header, end);
         let slot = self.space.slot_mut(open.slot);
         slot.last_seq = header.group_seq;
@@ -176,35 +181,25 @@ impl Store {
         };
         lane_writer.open = Some(open);
 
-        self.checkpointer.written += out.len() as u64;
+        self.checkpointer.written += u64::from(end - at);
         self.stats.groups += 1;
-        self.zero_for(place.slot, end, out.len() as u32);
-        let out = Bytes::from(out);
-        let (seq, bytes) = (header.group_seq, out.slice(header_bytes..));
-        self.disk.write(Purpose::Commit, self.geometry.place(place.slot, at), out);
-        commit.outstanding += 1;
-        commit.last_seq = seq;
-        commit.groups.push(Group { lane, seq, place, bytes, frames });
+        self.zero_for(place.slot, end, end - at);
+        let bytes = (pieces.len() == 1).then(|| pieces[0].slice(slot_header.len()..));
+        commit.outstanding += pieces.len() as u32;
+        self.disk.write_pieces(Purpose::Commit, self.geometry.place(place.slot, at), pieces);
+        commit.last_seq = header.group_seq;
+        commit.groups.push(Group { lane, seq: header.group_seq, place, len, bytes, frames });
         true
     }
 
-    /// Writes frames behind what a group holds already and enters them in the indexes. `out` begins
-    /// at `at` in the slot. Returns where the large bodies start in `out`, and their checksums.
-    fn put_frames(
-        &mut self,
-        open: &mut Open,
-        frames: &[Pending],
-        at: u32,
-        out: &mut Vec<u8>,
-    ) -> Vec<(usize, Summed)> {
-        let mut summed = Vec::new();
+    /// Adds frames to the slot's next group and enters them in the indexes.
+    fn put_frames(&mut self, open: &mut Open, frames: &[Pending], buffer: &mut GroupBuffer) {
+        let mut at = open.at + GROUP_HEADER_BYTES as u32;
         let seed = frame_seed(&self.geometry.store, open.index.seg_seq);
         for frame in frames {
-            let entry = frame.entry(at + out.len() as u32);
-            let body = frame.header.put(seed, &frame.body, out);
-            if body.bytes() >= Summed::WORTHWHILE_BYTES {
-                summed.push((out.len() - body.bytes(), body));
-            }
+            let entry = frame.entry(at);
+            at += frame.header.frame_bytes() as u32;
+            buffer.push(frame, seed);
             let place = SlotPosition { slot: open.slot, at: entry.at };
             if frame.header.kind.is_batch() {
                 let slot = self.space.slot_mut(open.slot);
@@ -243,7 +238,6 @@ impl Store {
                 }
             }
         }
-        summed
     }
 
     /// How many pending frames go into the lane's next group; opens another slot if this one is

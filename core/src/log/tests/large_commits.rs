@@ -23,7 +23,7 @@ fn next_commit(world: &mut World) -> Vec<Io> {
 }
 
 fn groups_of_next_commit(world: &mut World) -> usize {
-    let is_group = |io: &&Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 600_000);
+    let is_group = |io: &&Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 500_000);
     next_commit(world).iter().filter(is_group).count()
 }
 
@@ -40,18 +40,20 @@ fn a_commit_takes_what_the_disk_writes_in_50_ms_and_the_tail_cache_holds() {
 
 #[test]
 fn a_power_cut_leaves_the_groups_of_a_commit_before_the_first_missing_one() {
-    for written in 0..16u32 {
+    // Each group is written in three pieces. Any one or two of them are missing, or none.
+    for (first, second) in (0..=12).flat_map(|first| (first..=12).map(move |it| (first, it))) {
         let (mut world, partition, values) = with_backlog(1, 4 << 20);
         let writes = next_commit(&mut world).into_iter().filter_map(|io| match io {
             Io::Write { at, bytes, .. } => Some((at, bytes)),
             _ => None,
         });
-        for (_, (at, bytes)) in writes.enumerate().filter(|(n, _)| written >> n & 1 == 1) {
+        assert_eq!(writes.clone().count(), 12);
+        for (_, (at, bytes)) in writes.enumerate().filter(|(n, _)| ![first, second].contains(n)) {
             world.keep(at, &bytes);
         }
         world.restart();
-        let left = &values[..=written.trailing_ones() as usize];
-        same(&world.values(partition, 0), left, &alloc::format!("{written:04b}"));
+        let left = &values[..=first / 3];
+        same(&world.values(partition, 0), left, &alloc::format!("without {first} and {second}"));
     }
 }
 
@@ -75,4 +77,36 @@ fn a_log_that_is_short_of_slots_writes_one_group_a_commit() {
     }
     values[..2].iter().for_each(|value| world.append(partition, &[value]).unwrap());
     assert_eq!(groups_of_next_commit(&mut world), 1);
+}
+
+#[test]
+fn large_batches_are_copied_into_the_tail_cache_only_once_there_is_a_reader() {
+    let (mut world, partition, values) = with_backlog(1, 4 << 20);
+    world.run();
+    same(&world.values(partition, 0), &values, "from the disk");
+    world.append(partition, &[&values[0]]).unwrap();
+    let operations = next_commit(&mut world);
+    let is_whole = |io: &Io| matches!(io, Io::Write { bytes, .. } if bytes.len() > 600_000);
+    assert!(operations.iter().any(is_whole));
+    operations.into_iter().for_each(|io| world.perform(io));
+    let reads = world.reads;
+    same(&world.values(partition, 5), &values[..1], "from the cache");
+    assert_eq!(world.reads, reads);
+}
+
+#[test]
+fn a_commit_waits_for_the_rest_of_a_burst_only_until_it_is_full() {
+    let (mut world, partition, values) = with_backlog(1, 2 << 20);
+    world.run();
+    for _ in 0..4 {
+        values[..3].iter().for_each(|value| world.append(partition, &[value]).unwrap());
+        let operations = next_commit(&mut world);
+        world.now = world.now.plus_ms(10);
+        operations.into_iter().for_each(|io| world.perform(io));
+    }
+    for closes in [false, true] {
+        world.append(partition, &[&values[0]]).unwrap();
+        let mut operations = core::iter::from_fn(|| world.log.poll_io(world.now));
+        assert_eq!(operations.any(|io| matches!(io, Io::Flush { .. })), closes);
+    }
 }

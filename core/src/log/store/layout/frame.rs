@@ -38,6 +38,7 @@ use crate::batch;
 use crate::checksum::{self, Summed};
 use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 pub const FRAME_HEADER_BYTES: usize = 32;
 
@@ -140,6 +141,29 @@ impl FrameHeader {
     /// Appends header and body. A batch gets base offset and leader epoch stamped into this copy.
     /// Returns the checksum of the body, which the group can reuse.
     pub fn put(&self, seed: u32, body: &[u8], out: &mut Vec<u8>) -> Summed {
+        self.put_with(seed, [body], Summed::new, out)
+    }
+
+    /// Like [`FrameHeader::put`], but leaves out a part of a batch's records, which the caller
+    /// writes separately. The batch must match its own checksum.
+    pub fn put_batch_without(
+        &self,
+        seed: u32,
+        body: &[u8],
+        omitted: Range<usize>,
+        out: &mut Vec<u8>,
+    ) -> Summed {
+        let ends = [&body[..omitted.start], &body[omitted.end..]];
+        self.put_with(seed, ends, |crc, copied| batch::summed(crc, copied, body.len()), out)
+    }
+
+    fn put_with<const N: usize>(
+        &self,
+        seed: u32,
+        parts: [&[u8]; N],
+        sum: impl FnOnce(u32, &[u8]) -> Summed,
+        out: &mut Vec<u8>,
+    ) -> Summed {
         let start = out.len();
         let body_at = start + FRAME_HEADER_BYTES;
         out.extend_from_slice(&[self.kind as u8, u8::from(self.copied)]);
@@ -150,12 +174,12 @@ impl FrameHeader {
         out.extend_from_slice(&self.leader_epoch.0.to_be_bytes());
         out.extend_from_slice(&self.body_bytes.to_be_bytes());
         out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(body);
-        if self.kind.is_batch() && !body.is_empty() {
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+        if self.kind.is_batch() && out.len() > body_at {
             batch::stamp(&mut out[body_at..], self.base_offset, self.leader_epoch.0);
         }
         let crc = checksum::crc32c_append(seed, &out[start..start + 28]);
-        let summed = Summed::new(crc, &out[body_at..]);
+        let summed = sum(crc, &out[body_at..]);
         out[start + 28..body_at].copy_from_slice(&summed.crc().to_be_bytes());
         summed
     }

@@ -31,6 +31,7 @@ use super::{BLOCK, Fields, head};
 use crate::checksum::{Summed, crc32c_append};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 
 const MAGIC: [u8; 4] = *b"WGRP";
 pub const GROUP_HEADER_BYTES: usize = 96;
@@ -41,7 +42,7 @@ pub struct SlotPosition {
     pub at: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupHeader {
     pub lane: u8,
     pub bytes: u32,
@@ -99,15 +100,16 @@ impl GroupHeader {
 
     /// Writes the header over the first bytes of `group`, whose frames are there, and pads it.
     /// Sets `bytes` and `crc`. `summed` lists the parts of `group` that need not be read again, in
-    /// order and each with its start.
+    /// order. A range that is shorter than its part lacks blocks that the caller writes separately.
     pub fn finish(
         &mut self,
         group: &mut Vec<u8>,
         start: usize,
         seed: u32,
-        summed: &[(usize, Summed)],
+        summed: &[(Range<usize>, Summed)],
     ) {
-        self.bytes = u32::try_from(group.len() - start).expect("a group fits a slot");
+        let omitted: usize = summed.iter().map(|(range, part)| part.bytes() - range.len()).sum();
+        self.bytes = u32::try_from(group.len() - start + omitted).expect("a group fits a slot");
         let none = SlotPosition { slot: u32::MAX, at: 0 };
         let checkpoint = self.checkpoint.unwrap_or(none);
         let out = &mut group[start..];
@@ -128,16 +130,16 @@ impl GroupHeader {
         out[80..88].copy_from_slice(&self.epoch_first.to_be_bytes());
         self.crc = checksum(group, start, seed, summed);
         group[start..][92..96].copy_from_slice(&self.crc.to_be_bytes());
-        group.resize(start + self.padded_bytes(), 0);
+        group.resize(start + self.padded_bytes() - omitted, 0);
     }
 }
 
-fn checksum(bytes: &[u8], start: usize, seed: u32, summed: &[(usize, Summed)]) -> u32 {
+fn checksum(bytes: &[u8], start: usize, seed: u32, summed: &[(Range<usize>, Summed)]) -> u32 {
     let mut crc = crc32c_append(seed, &bytes[start..][..92]);
     let mut done = start + GROUP_HEADER_BYTES;
-    for &(at, part) in summed {
-        crc = part.append_to(crc32c_append(crc, &bytes[done..at]));
-        done = at + part.bytes();
+    for (range, part) in summed {
+        crc = part.append_to(crc32c_append(crc, &bytes[done..range.start]));
+        done = range.end;
     }
     crc32c_append(crc, &bytes[done..])
 }

@@ -169,7 +169,7 @@ fn a_group_is_whole_and_of_its_slot_or_nothing() {
     let mut bytes = vec![0; GROUP_HEADER_BYTES];
     let frame = frame(Kind::Checkpoint, 1, b"a body");
     let body = frame.put(frame_seed(&STORE, SEG_SEQ), b"a body", &mut bytes);
-    let (mut header, summed) = (header(), [(bytes.len() - body.bytes(), body)]);
+    let (mut header, summed) = (header(), [(bytes.len() - body.bytes()..bytes.len(), body)]);
     header.finish(&mut bytes, 0, seed, &summed);
     let bytes = Bytes::from(bytes);
     let find = |bytes: &Bytes, room: usize, slot: u32, seg_seq: Option<u64>| match group::find(

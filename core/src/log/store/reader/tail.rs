@@ -28,9 +28,13 @@ impl Tail {
         Tail { bytes_max, ..Tail::default() }
     }
 
+    pub fn has_readers(&self) -> bool {
+        self.is_read || self.was_read
+    }
+
     /// Keeps a group that is durable; forgets the oldest ones for it.
     pub fn push(&mut self, place: SlotPosition, group: Bytes) {
-        let bytes_max = match self.is_read || self.was_read {
+        let bytes_max = match self.has_readers() {
             true => self.bytes_max,
             // A consumer may have waited long for this group.
             false => self.bytes_max.min(OLD_BYTES_MAX.max(group.len())),

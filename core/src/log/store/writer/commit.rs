@@ -33,7 +33,10 @@ pub struct Group {
     pub lane: RetentionClass,
     pub seq: u64,
     pub place: SlotPosition,
-    pub bytes: Bytes,
+    /// Its size on flash.
+    pub len: usize,
+    /// For the tail cache; `None` if the group is not in one piece.
+    pub bytes: Option<Bytes>,
     pub frames: Vec<Pending>,
 }
 
@@ -54,7 +57,7 @@ impl Commit {
 
     /// Bytes of its groups.
     pub fn bytes(&self) -> usize {
-        self.groups.iter().map(|group| group.bytes.len()).sum()
+        self.groups.iter().map(|group| group.len).sum()
     }
 
     pub fn records_count(&self) -> usize {

@@ -1,5 +1,6 @@
 //! The write path: frames that are not yet durable.
 
+pub mod buffer;
 pub mod checkpoint;
 pub mod commit;
 pub mod lanes;

@@ -84,9 +84,11 @@ impl Pending {
         self.header.end_offset()
     }
 
-    /// Records in it; a frame of any other kind counts as one.
+    /// Its records, as the flush window counts them. A frame without any counts as one. A large
+    /// record counts once for every 64 KiB, so that a stream of them is not mistaken for a trickle.
     pub fn records(&self) -> usize {
-        self.header.last_offset_delta.max(0) as usize + 1
+        let by_size = if self.header.kind == Kind::Batch { self.body.len() >> 16 } else { 0 };
+        by_size.max(self.header.last_offset_delta.max(0) as usize + 1)
     }
 
     /// A batch that replaces everything at its offsets.

@@ -1,0 +1,133 @@
+//! Assembles the bytes of a group, without copying or reading most of a large batch.
+//!
+//! The disk is idle while a commit is assembled, so each pass over a batch costs throughput as well
+//! as CPU time. The whole blocks inside a large batch are therefore written straight from the
+//! request's buffer. Only its two ends are copied, so that every write still consists of whole
+//! blocks. The bytes on flash are the same either way.
+
+use crate::batch::HEADER_BYTES;
+use crate::checksum::Summed;
+use crate::log::store::layout::frame::{FRAME_HEADER_BYTES, Kind};
+use crate::log::store::layout::group::{GROUP_HEADER_BYTES, GroupHeader};
+use crate::log::store::layout::{BLOCK, pad};
+use crate::log::store::writer::pending::Pending;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::Range;
+
+/// Below this size, copying a batch is cheaper than the two additional writes.
+const SHARED_BYTES_MIN: usize = 128 << 10;
+
+#[derive(Debug)]
+pub struct GroupBuffer {
+    copied: Vec<u8>,
+    /// Where the group starts, after the slot's header if there is one.
+    start: usize,
+    may_share: bool,
+    /// The blocks that were not copied, each with the place in `copied` where they belong.
+    shared: Vec<(usize, Bytes)>,
+    summed: Vec<(Range<usize>, Summed)>,
+}
+
+impl GroupBuffer {
+    /// A buffer with space for `frames`. Unless `may_share` is set, the result is a single piece.
+    pub fn new(slot_header: &[u8], frames: &[Pending], may_share: bool) -> GroupBuffer {
+        let copied_bytes = |frame: &Pending| match may_share && is_large_batch(frame) {
+            true => FRAME_HEADER_BYTES + HEADER_BYTES + 2 * BLOCK as usize,
+            false => frame.header.frame_bytes(),
+        };
+        let (start, bytes) = (slot_header.len(), frames.iter().map(copied_bytes).sum::<usize>());
+        let mut copied = Vec::with_capacity(start + pad(GROUP_HEADER_BYTES + bytes));
+        copied.extend_from_slice(slot_header);
+        copied.resize(start + GROUP_HEADER_BYTES, 0);
+        GroupBuffer { copied, start, may_share, shared: Vec::new(), summed: Vec::new() }
+    }
+
+    pub fn push(&mut self, frame: &Pending, seed: u32) {
+        let (Pending { header, body, .. }, out) = (frame, &mut self.copied);
+        let body_at = out.len() + FRAME_HEADER_BYTES;
+        let summed = if self.may_share && is_large_batch(frame) {
+            // The batch's header is always copied, because its offset and epoch are stamped there.
+            let from = pad(body_at + HEADER_BYTES) - body_at;
+            let blocks = from..body.len() - (body.len() - from) % BLOCK as usize;
+            self.shared.push((body_at + from, body.slice(blocks.clone())));
+            header.put_batch_without(seed, body, blocks, out)
+        } else {
+            header.put(seed, body, out)
+        };
+        if summed.bytes() >= Summed::WORTHWHILE_BYTES {
+            self.summed.push((body_at..out.len(), summed));
+        }
+    }
+
+    /// Completes `header`, and returns the pieces to write one after the other.
+    pub fn finish(mut self, header: &mut GroupHeader, seed: u32) -> Vec<Bytes> {
+        header.finish(&mut self.copied, self.start, seed, &self.summed);
+        let (mut copied, mut done) = (Bytes::from(self.copied), 0);
+        let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
+        for (at, blocks) in self.shared {
+            pieces.extend([copied.split_to(at - done), blocks]);
+            done = at;
+        }
+        if !copied.is_empty() {
+            pieces.push(copied);
+        }
+        pieces
+    }
+}
+
+/// Only a newly appended batch is known to match its own checksum.
+fn is_large_batch(frame: &Pending) -> bool {
+    frame.header.kind == Kind::Batch && frame.body.len() >= SHARED_BYTES_MIN
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::batch::Builder;
+    use crate::rng::Rng;
+    use crate::types::{Offset, PartitionNumber};
+
+    fn frame(kind: Kind, value: &[u8]) -> Pending {
+        let mut builder = Builder::new();
+        builder.push(1, None, Some(value), &[]);
+        Pending::with_body(kind, PartitionNumber(3), Offset(77), builder.build(None).into())
+    }
+
+    fn assemble(slot_header: &[u8], frames: &[Pending], may_share: bool) -> Vec<Bytes> {
+        let mut buffer = GroupBuffer::new(slot_header, frames, may_share);
+        frames.iter().for_each(|frame| buffer.push(frame, 5));
+        buffer.finish(&mut GroupHeader::default(), 9)
+    }
+
+    #[test]
+    fn sharing_gives_the_same_bytes_in_whole_blocks_at_every_alignment() {
+        let (mut rng, block) = (Rng::new(1), BLOCK as usize);
+        let noise: Vec<u8> = (0..20_000).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let large = frame(Kind::Batch, &noise[..SHARED_BYTES_MIN]);
+        for shift in 0..block {
+            let first = frame(Kind::Batch, &noise[..200 + shift]);
+            let frames = [first, large.clone(), large.clone()];
+            let slot_header = &noise[..shift % 2 * block];
+            let pieces = assemble(slot_header, &frames, true);
+            let joined = pieces.concat();
+            assert!(assemble(slot_header, &frames, false) == [&joined], "shifted by {shift}");
+            let group = &joined[slot_header.len()..];
+            assert!(GroupHeader::peek(group).unwrap().holds(group, 9));
+            assert!(pieces.iter().all(|piece| !piece.is_empty() && piece.len() % block == 0));
+            let is_shared = |piece: &&Bytes| large.body.as_ptr_range().contains(&piece.as_ptr());
+            assert_eq!(pieces.iter().filter(is_shared).count(), 2);
+        }
+    }
+
+    #[test]
+    fn a_moved_batch_with_a_wrong_checksum_does_not_damage_its_group() {
+        let mut moved = frame(Kind::Replace, &alloc::vec![0; SHARED_BYTES_MIN]);
+        let mut body = moved.body.to_vec();
+        body[50_000] = 1;
+        moved.body = body.into();
+        let group = assemble(&[], &[moved], true).concat();
+        assert!(GroupHeader::peek(&group).unwrap().holds(&group, 9));
+    }
+}
