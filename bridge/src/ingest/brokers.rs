@@ -65,6 +65,9 @@ pub(super) fn list(partition: &mut Partition, number: usize, brokers: &mut [Brok
         partition.listed = true;
         brokers[partition.broker].listed.push(number);
     }
+    if partition.has_full_batch() && partition.is_ready() {
+        brokers[partition.broker].pace.batch_filled();
+    }
 }
 
 impl Ingest {

@@ -17,7 +17,9 @@ mod partition;
 mod places;
 mod rebuild;
 mod remedy;
+mod request;
 mod room;
+mod sealed;
 mod size_limit;
 pub(crate) mod topics;
 
@@ -37,9 +39,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use weir_core::batch::ProducerStamp;
 use weir_core::error::ErrorCode;
-use weir_core::node::MQTT_CLIENT_ID;
 use weir_core::types::NodeId;
-use weir_core::wire::{ApiKey, Frame, decode_response, produce};
+use weir_core::wire::{Frame, decode_response, produce};
 
 /// For how long no new session is taken after the node said that its storage is full.
 const FULL_FOR: Duration = Duration::from_secs(1);
@@ -48,17 +49,7 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 /// twice while it is encoded.
 const REQUEST_BYTES: usize = 2 << 20;
 
-/// How long a leader waits for its followers before it answers. Answers come in order, so what one
-/// partition waits for keeps those of all others that it leads; what is sent again is appended
-/// once. A follower that has died is no longer waited for after a second or two.
-const ANSWERED_WITHIN_MS: i32 = 5_000;
-
 const PRODUCE_VERSION: i16 = 11;
-
-const ACKS_ALL: i16 = -1;
-
-/// With this value, the node may respond to its MQTT broker before the flush.
-const ACKS_LAZY: i16 = 1;
 
 /// The header of a record whose value is too large and was left out: how many bytes it had.
 pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
@@ -258,8 +249,11 @@ impl Ingest {
         if taken.is_empty() {
             return None;
         }
-        let has_more = !self.brokers[broker].listed.is_empty();
-        self.brokers[broker].pace.sent(now, has_more);
+        let BrokerQueue { pace, listed, .. } = &mut self.brokers[broker];
+        pace.sent(now, !listed.is_empty());
+        if listed.iter().any(|number| self.partitions[*number].has_full_batch()) {
+            pace.batch_filled();
+        }
         taken.sort_unstable_by_key(|number| self.partitions[*number].topic);
         let is_lazy = taken.iter().all(|number| self.partitions[*number].is_sent_lazy());
         let request = self.encode(&taken, bytes, is_lazy);
@@ -271,50 +265,6 @@ impl Ingest {
             is_lazy,
         });
         Some(request)
-    }
-
-    /// Written by hand rather than by `weir_core::wire`, so that each batch is copied once, into
-    /// the request; there it stays until it is answered. Layout: Produce 11, a flexible
-    /// version.
-    fn encode(&mut self, taken: &[usize], batches_bytes: usize, is_lazy: bool) -> Bytes {
-        self.correlation_id = self.correlation_id.wrapping_add(1);
-        let mut out = Vec::with_capacity(batches_bytes + 64 + 300 * taken.len());
-        out.extend_from_slice(&(ApiKey::Produce as i16).to_be_bytes());
-        out.extend_from_slice(&PRODUCE_VERSION.to_be_bytes());
-        out.extend_from_slice(&self.correlation_id.to_be_bytes());
-        out.extend_from_slice(&[0, MQTT_CLIENT_ID.len() as u8]);
-        out.extend_from_slice(MQTT_CLIENT_ID.as_bytes());
-        // No tagged fields, and no transactional id.
-        out.extend_from_slice(&[0, 0]);
-        out.extend_from_slice(&(if is_lazy { ACKS_LAZY } else { ACKS_ALL }).to_be_bytes());
-        out.extend_from_slice(&ANSWERED_WITHIN_MS.to_be_bytes());
-        let same_topic =
-            |a: &usize, b: &usize| self.partitions[*a].topic == self.partitions[*b].topic;
-        let topics: Vec<&[usize]> = taken.chunk_by(same_topic).collect();
-        uvarint(&mut out, topics.len() + 1);
-        let mut places = Vec::with_capacity(taken.len());
-        for numbers in topics {
-            let name = &self.topics[self.partitions[numbers[0]].topic].wanted.name;
-            uvarint(&mut out, name.len() + 1);
-            out.extend_from_slice(name.as_bytes());
-            uvarint(&mut out, numbers.len() + 1);
-            for number in numbers {
-                let partition = &self.partitions[*number];
-                out.extend_from_slice(&partition.index.to_be_bytes());
-                let batch = partition.sent();
-                uvarint(&mut out, batch.len() + 1);
-                places.push((*number, out.len(), batch.len()));
-                out.extend_from_slice(batch);
-                out.push(0);
-            }
-            out.push(0);
-        }
-        out.push(0);
-        let request = Bytes::from(out);
-        for (number, at, len) in places {
-            self.partitions[number].shares(request.slice(at..at + len));
-        }
-        request
     }
 
     /// Takes a broker's answer to its oldest request. `Err`: it is none, and the connection must be
@@ -447,10 +397,6 @@ impl Ingest {
 /// The node answered something that is no answer to what it was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotAnAnswer;
-
-fn uvarint(out: &mut Vec<u8>, value: usize) {
-    weir_core::bytes::put_uvarint(out, value as u32);
-}
 
 #[cfg(test)]
 mod tests;

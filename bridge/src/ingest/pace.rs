@@ -9,6 +9,7 @@
 //! | none | from devices that publish occasionally | [`GATHER`] after the previous one |
 //! | one or two | a client is waiting for one, or there are many | immediately |
 //! | more | | a quarter of the response time after the previous one |
+//! | any number | have filled a batch, so that none could join them | immediately |
 //!
 //! A lone publish is never delayed, and neither is a client that publishes again after each
 //! acknowledgement. A partition has at most five batches in flight. If they were all used at the
@@ -42,6 +43,7 @@ pub(super) struct Pace {
     /// Records since the last request.
     records: usize,
     is_waited_for: bool,
+    has_full_batch: bool,
 }
 
 impl Pace {
@@ -54,9 +56,14 @@ impl Pace {
         self.is_waited_for = true;
     }
 
+    pub fn batch_filled(&mut self) {
+        self.has_full_batch = true;
+    }
+
     /// A request has left; there may be more than it could take.
     pub fn sent(&mut self, now: Instant, has_more: bool) {
-        *self = Pace { sent: Some(now), answer: self.answer, records: 0, is_waited_for: has_more };
+        *self = Pace { sent: Some(now), answer: self.answer, ..Pace::default() };
+        self.is_waited_for = has_more;
     }
 
     pub fn answered(&mut self, after: Duration) {
@@ -78,6 +85,7 @@ impl Pace {
     pub fn next(&self, in_flight: usize) -> Option<Instant> {
         let hurries = self.is_waited_for || self.records >= MANY;
         let gap = match in_flight {
+            _ if self.has_full_batch => return None,
             0 if hurries => return None,
             0 => GATHER,
             1..=FEW_IN_FLIGHT if hurries => return None,

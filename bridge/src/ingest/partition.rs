@@ -19,9 +19,9 @@
 
 use super::rebuild::{rebuilt, restamped, untimed, without_value};
 use super::remedy::Remedy;
+use super::sealed::{Sealed, builder_for};
 use super::{Outcome, Ticket};
 use crate::runtime;
-use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use weir_core::batch::{Builder, ProducerStamp};
@@ -84,7 +84,7 @@ pub(super) struct Partition {
 
 #[derive(Debug)]
 struct Batch {
-    bytes: Bytes,
+    bytes: Sealed,
     tickets: Vec<Ticket>,
     since: Instant,
 }
@@ -150,9 +150,7 @@ impl Partition {
         }
         if self.open.is_empty() {
             self.since = Some(now);
-            // Growing copies the whole buffer, even the part that is unused.
-            let fits = record.value.map_or(0, <[u8]>::len) < self.batch_bytes;
-            self.open = Builder::with_capacity(if fits { self.batch_bytes } else { 0 });
+            self.open = builder_for(record, self.batch_bytes);
         }
         self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
         self.tickets.push(ticket);
@@ -191,6 +189,11 @@ impl Partition {
             && (self.queue.len() > self.in_flight || !self.open.is_empty())
     }
 
+    /// Whether the next batch to be sent takes no more records.
+    pub fn has_full_batch(&self) -> bool {
+        self.queue.len() > self.in_flight || self.open.len() >= BATCH_BYTES
+    }
+
     /// Whether the next batch has everything that is not sent.
     pub fn sends_all(&self) -> bool {
         self.is_ready() && self.queue.len() == self.in_flight
@@ -206,7 +209,7 @@ impl Partition {
         let open = std::mem::take(&mut self.open);
         self.batch_bytes = open.len().max(self.batch_bytes / 8 * 7).min(BATCH_BYTES / 4 * 5);
         let stamp = self.next_stamp(open.records_count());
-        let bytes: Bytes = open.build(stamp).into();
+        let bytes = Sealed::new(open, stamp);
         self.sealed_bytes += bytes.len();
         self.queue.push_back(Batch {
             bytes,
@@ -230,7 +233,7 @@ impl Partition {
 
     /// Marks the next batch as sent; it is there to be read then. Call [`Partition::is_ready`]
     /// first.
-    pub fn send(&mut self) -> &Bytes {
+    pub fn send(&mut self) -> &[u8] {
         if self.queue.len() == self.in_flight {
             self.close();
         }
@@ -239,8 +242,12 @@ impl Partition {
     }
 
     /// The batch that was sent last.
-    pub fn sent(&self) -> &Bytes {
+    pub fn sent(&self) -> &[u8] {
         &self.queue[self.in_flight - 1].bytes
+    }
+
+    pub fn sent_mut(&mut self) -> &mut Sealed {
+        &mut self.queue[self.in_flight - 1].bytes
     }
 
     /// Whether the batch that was sent last may be flushed lazily.
@@ -251,11 +258,6 @@ impl Partition {
     /// Notes that all accepted records are durable.
     pub fn flushed(&mut self) {
         self.end = self.accepted_end;
-    }
-
-    /// The batch that was sent last lies in this buffer, too.
-    pub fn shares(&mut self, bytes: Bytes) {
-        self.queue[self.in_flight - 1].bytes = bytes;
     }
 
     /// The oldest batch in flight was answered.
@@ -370,7 +372,7 @@ impl Partition {
     }
 
     /// Hands over everything that waits, unless some of it may be appended yet.
-    pub fn take_waiting(&mut self) -> Vec<(Bytes, Vec<Ticket>)> {
+    pub fn take_waiting(&mut self) -> Vec<(Sealed, Vec<Ticket>)> {
         if self.in_flight > 0 {
             return Vec::new();
         }

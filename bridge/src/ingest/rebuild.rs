@@ -1,18 +1,18 @@
 //! Rewrites batches before they are sent again.
 
 use super::LEFT_OUT;
+use super::sealed::Sealed;
 use crate::headers::{ORIGINAL, TOPIC, is_metadata};
-use bytes::Bytes;
 use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp};
 
 /// The batch again, with another stamp.
-pub(super) fn restamped(bytes: &Bytes, stamp: Option<ProducerStamp>) -> Bytes {
+pub(super) fn restamped(bytes: &[u8], stamp: Option<ProducerStamp>) -> Sealed {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     batch::seal(header, Codec::None, &bytes[HEADER_BYTES..], stamp).into()
 }
 
 /// The batch again, with no record's timestamp, which its leader takes from any clock.
-pub(super) fn untimed(bytes: &Bytes) -> Bytes {
+pub(super) fn untimed(bytes: &[u8]) -> Sealed {
     const NO_TIMESTAMP: i64 = -1;
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut builder = Builder::with_capacity(bytes.len());
@@ -25,7 +25,7 @@ pub(super) fn untimed(bytes: &Bytes) -> Bytes {
 
 /// The batch's only record without its value and its user properties, its MQTT topic, and how many
 /// bytes the value had; `None` if they are left out already.
-pub(super) fn without_value(bytes: &Bytes) -> Option<(Bytes, (String, usize))> {
+pub(super) fn without_value(bytes: &[u8]) -> Option<(Sealed, (String, usize))> {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
     let record = records.next()?.expect("a batch that was built here has its records");
@@ -45,7 +45,7 @@ pub(super) fn without_value(bytes: &Bytes) -> Option<(Bytes, (String, usize))> {
 }
 
 /// The batch again, with those records only whose number `keep` says.
-pub(super) fn rebuilt(bytes: &Bytes, keep: impl Fn(usize) -> bool) -> Bytes {
+pub(super) fn rebuilt(bytes: &[u8], keep: impl Fn(usize) -> bool) -> Sealed {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut builder = Builder::with_capacity(bytes.len());
     let records = batch::records(&bytes[HEADER_BYTES..], header.records_count);

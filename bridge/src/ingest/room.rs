@@ -84,7 +84,7 @@ impl Ingest {
     }
 
     /// Whether a record of this size should wait because it is large, and two large ones are on
-    /// their way already. That keeps the disk busy, and each is copied twice before it gets there.
+    /// their way already. That keeps the disk busy, and more would only take up memory.
     pub fn is_busy_for(&self, bytes: usize) -> bool {
         let moving = self.partitions.iter().filter(|partition| partition.is_moving());
         let mut large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);

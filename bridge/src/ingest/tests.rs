@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use weir_core::batch::{self, HEADER_BYTES, Header};
 use weir_core::types::TopicId;
 use weir_core::wire::decode_request_header;
-use weir_core::wire::{Message, encode_response};
+use weir_core::wire::{ApiKey, Message, encode_response};
 
 const HERE: NodeId = NodeId(1);
 
@@ -464,4 +464,19 @@ fn a_topic_that_is_found_again_as_it_was_keeps_its_sequences() {
     world.ingest.opened(wanted.topic, &found(1, &[HERE]), world.now);
     world.finish();
     world.check(&[0, 1], &[]);
+}
+
+#[test]
+fn full_batches_do_not_wait_for_more_records() {
+    let (mut world, value) = (World::known(), vec![b'x'; 300_000]);
+    let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
+    (0..6).for_each(|_| world.ingest.push(world.place, &record, Ticket::Nobody, world.now));
+    world.push(1);
+    for _ in 0..5 {
+        assert!(world.ingest.sends_at(LOCAL).is_none() && world.send());
+    }
+    world.answer(None);
+    assert!(world.ingest.sends_at(LOCAL).is_none() && world.send());
+    world.answer(None);
+    assert!(world.ingest.sends_at(LOCAL).is_some(), "the last batch has room for more");
 }

@@ -10,8 +10,9 @@ use alloc::vec::Vec;
 /// Builds a batch record by record.
 #[derive(Clone, Debug)]
 pub struct Builder {
-    /// The header's room, then the records.
+    /// The headroom, space for the header, and the records.
     batch: Vec<u8>,
+    headroom: usize,
     records_count: i32,
     base_timestamp: i64,
     max_timestamp: i64,
@@ -39,9 +40,14 @@ impl Builder {
 
     /// A builder that does not grow before the batch has this many bytes.
     pub fn with_capacity(bytes: usize) -> Builder {
-        let mut batch = Vec::with_capacity(bytes.max(HEADER_BYTES));
-        batch.resize(HEADER_BYTES, 0);
-        Builder { batch, records_count: 0, base_timestamp: 0, max_timestamp: 0 }
+        Builder::with_headroom(0, bytes)
+    }
+
+    /// The same, but [`Builder::build`] returns `headroom` zeros followed by the batch.
+    pub fn with_headroom(headroom: usize, bytes: usize) -> Builder {
+        let mut batch = Vec::with_capacity(headroom + bytes.max(HEADER_BYTES));
+        batch.resize(headroom + HEADER_BYTES, 0);
+        Builder { batch, headroom, records_count: 0, base_timestamp: 0, max_timestamp: 0 }
     }
 
     /// Appends one record; headers in order. Timestamps are milliseconds and need not ascend.
@@ -81,7 +87,7 @@ impl Builder {
 
     /// Bytes that the batch has so far.
     pub fn len(&self) -> usize {
-        self.batch.len()
+        self.batch.len() - self.headroom
     }
 
     pub fn is_empty(&self) -> bool {
@@ -90,14 +96,14 @@ impl Builder {
 
     /// The uncompressed batch, with checksum; `None` as `stamp` for a plain producer.
     pub fn build(mut self, stamp: Option<ProducerStamp>) -> Vec<u8> {
-        self.header().stamped(Codec::None, stamp).write(&mut self.batch);
+        self.header().stamped(Codec::None, stamp).write(&mut self.batch[self.headroom..]);
         self.batch
     }
 
     /// The records section alone, for a caller that compresses it and calls [`seal`].
     pub fn into_section(mut self) -> (Header, Vec<u8>) {
         let header = self.header();
-        self.batch.drain(..HEADER_BYTES);
+        self.batch.drain(..self.headroom + HEADER_BYTES);
         (header, self.batch)
     }
 
@@ -105,7 +111,7 @@ impl Builder {
     fn header(&self) -> Header {
         Header {
             base_offset: Offset::ZERO,
-            batch_bytes: self.batch.len() as u32,
+            batch_bytes: self.len() as u32,
             partition_leader_epoch: -1,
             crc: 0,
             attributes: 0,
