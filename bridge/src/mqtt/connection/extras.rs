@@ -17,6 +17,8 @@ pub(crate) struct Extras {
     pub(super) given_aliases: BTreeMap<Box<str>, u16>,
     /// Of the large messages that the client has not taken yet.
     pub large_bytes: usize,
+    /// Bytes that went straight to the socket, and are not in the statistics yet.
+    pub(super) sent_bytes: usize,
     /// Until when its CONNECT waits, because of a rival.
     pub slowed_until: Option<Instant>,
     /// Until when the answer to its login waits, because of failed ones.
@@ -52,6 +54,7 @@ impl Extras {
                 aliases,
                 given_aliases,
                 large_bytes: 0,
+                sent_bytes: 0,
                 slowed_until: None,
                 login_paused_until: None,
                 sync: 0,
@@ -71,6 +74,7 @@ impl Empty for Extras {
         aliases: Vec::new(),
         given_aliases: BTreeMap::new(),
         large_bytes: 0,
+        sent_bytes: 0,
         slowed_until: None,
         login_paused_until: None,
         sync: 0,

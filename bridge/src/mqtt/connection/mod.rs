@@ -5,6 +5,7 @@ pub(super) mod access;
 mod all;
 mod extras;
 pub(super) mod login;
+mod output;
 pub(super) mod oversize;
 mod receipts;
 

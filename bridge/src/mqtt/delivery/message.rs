@@ -211,16 +211,21 @@ impl<'a> Message<'a> {
 
     /// Appends the packet.
     pub fn write(&self, copy: &Copy, out: &mut Vec<u8>) {
-        self.write_as(copy, None, out);
+        self.write_head_as(copy, None, out);
+        out.extend_from_slice(self.payload);
     }
 
-    /// The same with an alias for the topic: the client knows it already, or learns it now.
-    pub fn write_with(&self, copy: &Copy, (alias, is_known): (u16, bool), out: &mut Vec<u8>) {
-        let topic = if is_known { "" } else { self.topic };
-        Message { topic, ..*self }.write_as(copy, Some(alias), out);
+    /// Appends the packet up to its payload. An alias comes with whether the client knows it.
+    pub fn write_head(&self, copy: &Copy, alias: Option<(u16, bool)>, out: &mut Vec<u8>) {
+        match alias {
+            Some((alias, true)) => {
+                Message { topic: "", ..*self }.write_head_as(copy, Some(alias), out)
+            }
+            _ => self.write_head_as(copy, alias.map(|(alias, _)| alias), out),
+        }
     }
 
-    fn write_as(&self, copy: &Copy, alias: Option<u16>, out: &mut Vec<u8>) {
+    fn write_head_as(&self, copy: &Copy, alias: Option<u16>, out: &mut Vec<u8>) {
         let mut numbers = [0; NUMBERS_BYTES];
         let numbers = self.numbers(copy, alias, &mut numbers);
         out.push(0x30 | u8::from(copy.dup) << 3 | copy.qos << 1 | u8::from(copy.retain));
@@ -234,7 +239,6 @@ impl<'a> Message<'a> {
             out.extend_from_slice(numbers);
             out.extend_from_slice(self.properties);
         }
-        out.extend_from_slice(self.payload);
     }
 
     /// The properties that each copy has of its own.

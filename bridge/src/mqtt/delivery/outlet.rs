@@ -185,10 +185,8 @@ impl Outlet {
             self.capacity.count_large(connection, message.size());
         }
         let alias = connection.alias(message.topic);
-        self.emit(subscriber, qos == 2, outputs, |out| match alias {
-            Some(alias) => message.write_with(&copy, alias, out),
-            None => message.write(&copy, out),
-        });
+        let head = |out: &mut Vec<u8>| message.write_head(&copy, alias, out);
+        self.emit_with_payload(subscriber, qos == 2, outputs, head, message.payload);
         true
     }
 
@@ -201,6 +199,17 @@ impl Outlet {
         outputs: &mut Outputs,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
+        self.emit_with_payload(subscriber, needs_record, outputs, write, &[]);
+    }
+
+    fn emit_with_payload(
+        &mut self,
+        subscriber: &mut Subscriber,
+        needs_record: bool,
+        outputs: &mut Outputs,
+        write: impl FnOnce(&mut Vec<u8>),
+        payload: &[u8],
+    ) {
         let Some(online) = &mut subscriber.online else { return };
         let is_open = online.staged.back().is_some_and(|(version, _)| version.is_none());
         if needs_record && subscriber.is_persistent && !is_open {
@@ -209,8 +218,10 @@ impl Outlet {
         }
         if let Some((_, packets)) = online.staged.back_mut() {
             write(packets);
+            packets.extend_from_slice(payload);
         } else if let Some(connection) = outputs.connections.writer(online.link.connection) {
             write(&mut connection.out);
+            connection.send_payload(payload);
             self.capacity.count_output(connection);
         }
     }

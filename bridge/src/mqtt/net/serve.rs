@@ -11,7 +11,7 @@ use crate::slab::Key;
 use crate::tls;
 use futures_lite::future;
 use rustix::buffer::spare_capacity;
-use std::io::{self, ErrorKind, IoSlice, Read};
+use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -83,26 +83,6 @@ impl Connection {
         Some((space, rustix::io::read(socket, spare_capacity(kept)).map_err(Into::into)))
     }
 
-    /// Writes what the socket takes; returns how much that was, and why it was not more. The rest
-    /// moves to the front once: TLS takes a part at a time, of a message that may be large.
-    pub fn write_socket(&mut self) -> (usize, io::Result<()>) {
-        let Some(socket) = &self.socket else { return (0, Ok(())) };
-        let mut written = 0;
-        let result = loop {
-            let rest = &self.out[written..];
-            if rest.is_empty() {
-                break self.tls.flush(socket);
-            }
-            match self.tls.write(socket, &[IoSlice::new(rest)]) {
-                Ok(more) => written += more,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => break Err(error),
-            }
-        };
-        self.written(written);
-        (written, result)
-    }
-
     /// Tells the client that nothing more comes. Whether it may still take that.
     fn says_goodbye(&mut self) -> bool {
         if let Some(frames) = &self.frames {
@@ -123,12 +103,17 @@ impl Net {
         loop {
             future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
             let output_bytes = || self.hub.borrow_mut().delivery().output_bytes();
+            // Large payloads go straight to their sockets, so they may not show up as output.
+            let payload_bytes = || self.hub.borrow_mut().delivery().counts().delivered_bytes;
+            let payload_bytes_max = payload_bytes() + ROUND_OUTPUT_BYTES as u64;
             let (mut turns, output_bytes_max) = (0, output_bytes() + ROUND_OUTPUT_BYTES);
             while turns < TURNS
                 && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
             {
                 self.attend(key);
-                turns = if output_bytes() < output_bytes_max { turns + 1 } else { TURNS };
+                let continues =
+                    output_bytes() < output_bytes_max && payload_bytes() < payload_bytes_max;
+                turns = if continues { turns + 1 } else { TURNS };
             }
             self.settle();
             if turns == TURNS {
