@@ -18,6 +18,8 @@ TOPICS = [
     "home/hall/state",
 ]
 BURST_MESSAGES, BURST_PADDING = 400, 8000
+# Payloads of this size reach the log and the subscribers without the usual copies.
+LARGE_PADDING = 300_000
 
 
 @hook(Event.OFFER, needs="devices")
@@ -44,6 +46,17 @@ def publish_across_topics(life):
         f"{publisher} publishes {[payload.split()[0].decode() for _, payload, *_ in packets]}"
     )
     publisher.finish(packets)
+
+
+@action(1.5, needs="subscribers", during_outage=True)
+def publish_large_messages(life):
+    """Small messages stay in order between large ones."""
+    if life.is_amid_fault or life.features & {"small-log", "short-queues"}:
+        return
+    publisher = Publisher(life)
+    life.note(f"{publisher} publishes large messages")
+    shapes = [(life.random.choice([0, 1, 2]), LARGE_PADDING), (1, 0), (1, LARGE_PADDING), (2, 0)]
+    publisher.finish([publisher.draw(life.random.choice(TOPICS), *shape) for shape in shapes])
 
 
 @action(0.7, needs="subscribers")
