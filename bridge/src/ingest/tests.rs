@@ -469,7 +469,8 @@ fn a_topic_that_is_found_again_as_it_was_keeps_its_sequences() {
 #[test]
 fn full_batches_do_not_wait_for_more_records() {
     let (mut world, value) = (World::known(), vec![b'x'; 300_000]);
-    let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers: &[] };
+    let headers = &[("h", Some(&b"v"[..]))];
+    let record = Record { timestamp: 1, key: b"k", value: Some(&value), headers };
     (0..6).for_each(|_| world.ingest.push(world.place, &record, Ticket::Nobody, world.now));
     world.push(1);
     for _ in 0..5 {

@@ -121,7 +121,8 @@ def change(life, gateway, path, form):
 
 def assert_retained_are_listed(life):
     retained, gateway = life.history.retained_messages, life.some_gateway()
-    expected = {topic: retained[topic].value.decode() for topic in TOPICS if topic in retained}
+    # A list shows the first 4 KiB of each payload.
+    expected = {it: retained[it].value[:4096].decode() for it in TOPICS if it in retained}
 
     def attempt():
         messages = gateway.api("retained?filter=home/%23")["messages"]

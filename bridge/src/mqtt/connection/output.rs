@@ -58,13 +58,12 @@ mod tests {
     use super::*;
     use std::io::Read;
     use std::net::{Shutdown, TcpListener, TcpStream};
-    use std::time::Instant;
 
     fn connected() -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let mut connection = Connection::new(Instant::now(), false, "".into());
+        let mut connection = Connection::new(crate::runtime::now(), false, "".into());
         connection.socket = Some(socket);
         (connection, listener.accept().unwrap().0)
     }
