@@ -169,8 +169,8 @@ pub enum Output {
         user: String,
         password: Vec<u8>,
     },
-    /// Users or rights have changed: whoever decides by them decides by these from now on, as far
-    /// as [`Node::access_state`] allows. There is none before the log is read.
+    /// The users and ACLs to enforce from now on, as far as [`Node::access_state`] allows. It comes
+    /// before the response that confirms the change, and not before the log has been read.
     Rights(Arc<Rights>),
     /// Read nothing more from this connection, for a quota, or read on.
     Mute {

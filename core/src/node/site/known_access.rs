@@ -230,7 +230,10 @@ impl Node {
             Arc::make_mut(&mut local).anonymous = false;
         }
         self.rights = Arc::new(Rights::new(access, local).of_cluster(self.cluster()));
-        self.outputs.push_back(Output::Rights(self.rights.clone()));
+        // The response that confirms this change may already be queued. MQTT and HTTP run on other
+        // threads, so they must have the new rights before a client can act on that response.
+        self.outputs.retain(|output| !matches!(output, Output::Rights(_)));
+        self.outputs.push_front(Output::Rights(self.rights.clone()));
         self.connections.judge(&self.rights, &mut self.outputs);
         self.judge_fetches();
         self.shares.end_waits();

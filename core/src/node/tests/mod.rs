@@ -73,6 +73,8 @@ struct World {
     is_stopped: bool,
     /// Passwords that the driver is to check.
     checks: VecDeque<(ConnId, String, Vec<u8>)>,
+    /// What the driver has passed on to MQTT and HTTP.
+    published_rights: Arc<Rights>,
 }
 
 impl World {
@@ -139,6 +141,7 @@ impl World {
             is_ready: false,
             is_stopped: false,
             checks: VecDeque::new(),
+            published_rights: Arc::default(),
         };
         world.input(Input::WallClock { now: WallTime(1_000_000), trusted: true });
         world.until(|world| world.is_ready);
@@ -156,6 +159,8 @@ impl World {
             match output {
                 Output::Io(io) => self.perform(io),
                 Output::Reply { conn, frame } => {
+                    let is_published = Arc::ptr_eq(&self.published_rights, &self.node.rights);
+                    assert!(is_published, "a response has overtaken a change of users or ACLs");
                     let whole: Vec<u8> = frame.0.iter().flatten().copied().collect();
                     let size = u32::from_be_bytes(whole[..4].try_into().unwrap());
                     assert_eq!(size as usize, whole.len() - 4);
@@ -165,7 +170,7 @@ impl World {
                 Output::NoReply { conn } => {
                     self.came.entry(conn).or_default().push_back(Came::NoReply);
                 }
-                Output::Rights(_) => {}
+                Output::Rights(rights) => self.published_rights = rights,
                 Output::CheckPassword { conn, user, password } => {
                     self.checks.push_back((conn, user, password));
                 }
