@@ -87,6 +87,7 @@ pub struct LogRun {
     pub damages: Vec<Damage>,
     pub slots_cleaned: u64,
     pub runs_gathered: u64,
+    pub uncopied_writes: u64,
     pub thrift: KindToFlash,
     /// What each moment at which the disk had done something would leave behind, where it is
     /// wanted.
@@ -134,6 +135,7 @@ impl LogRun {
             damages: Vec::new(),
             slots_cleaned: 0,
             runs_gathered: 0,
+            uncopied_writes: 0,
             thrift: KindToFlash::default(),
             snapshots: None,
         }

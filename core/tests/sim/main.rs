@@ -35,6 +35,7 @@ mod flash;
 mod gathering;
 mod harm;
 mod history;
+mod large_batches;
 mod life;
 mod liveness;
 mod log_run;

@@ -48,6 +48,8 @@ pub struct Plan {
     pub coordinated: bool,
     /// They have the gateway for themselves, seldom act and live long, and its wall clock is wrong.
     pub quiet: bool,
+    /// The tail cache forgets its readers before each action, as it does after a quiet period.
+    pub reads_rarely: bool,
 }
 
 /// Bugs of a broker that the simulator can play, because they show at its borders. Each must be
@@ -175,6 +177,7 @@ impl Plan {
             transactors: 0,
             coordinated: false,
             quiet: false,
+            reads_rarely: false,
         }
     }
 

@@ -99,6 +99,8 @@ impl LogRun {
         match io {
             Io::Write { at, bytes, .. } => {
                 self.thrift.write(&self.plan, *at, bytes.len() as u64);
+                self.uncopied_writes +=
+                    u64::from(self.plan.reads_rarely && self.is_uncopied(bytes));
             }
             Io::Flush { .. } => {}
             _ => return Ok(()),

@@ -15,7 +15,7 @@ use weir_core::rng::Rng;
 use weir_core::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 
 /// Batches of one partition that may be unacknowledged: clients wait then.
-const IN_FLIGHT_MAX: usize = 24;
+pub const IN_FLIGHT_MAX: usize = 24;
 
 impl Partition {
     pub fn random(rng: &mut Rng, number: u32, plan: &Plan) -> Partition {
@@ -44,6 +44,13 @@ impl Partition {
 impl LogRun {
     /// One action of a client.
     pub fn work(&mut self) -> Verdict {
+        if self.plan.reads_rarely {
+            // A reader is remembered for two rounds of retention.
+            let log = self.log.as_mut().expect("it is open");
+            log.expire(self.world.now, None);
+            log.expire(self.world.now, None);
+            self.pump()?;
+        }
         let numbers = self.numbers();
         let number = numbers[self.world.rng.below(numbers.len() as u64) as usize];
         match self.world.rng.below(100) {

@@ -1,0 +1,51 @@
+//! Level 1 with large batches. While no consumer is reading, the log writes these in several
+//! pieces, straight from the producer's buffer. Any of the pieces may fail or be lost.
+
+use crate::checks::Violation;
+use crate::log_run::LogRun;
+use crate::plan::Plan;
+use crate::runner::{Tally, seeds};
+use crate::work::IN_FLIGHT_MAX;
+use std::cell::Cell;
+use weir_core::rng::Rng;
+
+const SEEDS: u64 = 20;
+
+/// One run, and the number of its writes that came straight from a batch.
+fn random(seed: u64) -> Result<(Tally, u64), Violation> {
+    let mut plan = Plan {
+        slot_bytes: 4 << 20,
+        checkpoint_bytes: 4 << 20,
+        value_bytes_max: 200 << 10,
+        life_us: 200_000,
+        pause_us: 10_000,
+        reads_rarely: true,
+        ..Plan::random(&mut Rng::new(seed))
+    };
+    // Each large batch in flight adds at most two writes.
+    plan.operations_outstanding_max += 2 * IN_FLIGHT_MAX * plan.partitions as usize;
+    let mut run = LogRun::new(seed, plan);
+    run.run()?;
+    Ok((run.tally(), run.uncopied_writes))
+}
+
+impl LogRun {
+    /// Whether these bytes are in the buffer of a batch that a producer has sent.
+    pub fn is_uncopied(&self, bytes: &[u8]) -> bool {
+        let mut sent = self.partitions.values().flat_map(|it| it.history.sent.values());
+        sent.any(|sent| sent.bytes.as_ptr_range().contains(&bytes.as_ptr()))
+    }
+}
+
+#[test]
+fn large_batches_survive_power_cuts_and_failed_writes() {
+    let (runs, uncopied) = (Cell::new(0), Cell::new(0));
+    seeds("large_batches_survive", SEEDS, |seed| {
+        let (tally, writes) = random(seed)?;
+        runs.set(runs.get() + 1);
+        uncopied.set(uncopied.get() + writes);
+        Ok(tally)
+    });
+    let (runs, uncopied) = (runs.get(), uncopied.get());
+    assert!(runs < SEEDS || uncopied > 2 * runs, "only {uncopied} writes avoided the copy");
+}
