@@ -9,10 +9,11 @@
 //! instead of filling the budget with its first half.
 //!
 //! Waiting connections are served in order of arrival, so that busy producers cannot keep the
-//! budget to themselves. A small request does not wait at all if it is its connection's only one.
+//! budget to themselves. A connection keeps its place until its frame is complete, however many
+//! reads that takes. A small request does not wait at all if it is its connection's only one.
 //! Heartbeats therefore get through while the flash is slow, at a cost of 1 KiB per connection.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::{Context, Waker};
 use weir_core::types::ConnId;
@@ -39,7 +40,6 @@ pub enum Allowance {
 
 #[derive(Debug)]
 struct Waiter {
-    conn: ConnId,
     frame_bytes: usize,
     waker: Waker,
 }
@@ -53,7 +53,9 @@ pub struct Budget {
     overdraft: Cell<Option<ConnId>>,
     /// Keyed by ticket, which is the order of arrival.
     waiting: RefCell<BTreeMap<u64, Waiter>>,
+    /// The connections whose current frame has had to wait, even if they are not waiting now.
     tickets: RefCell<BTreeMap<ConnId, u64>>,
+    next_ticket: Cell<u64>,
 }
 
 impl Budget {
@@ -65,6 +67,7 @@ impl Budget {
             overdraft: Cell::new(None),
             waiting: RefCell::default(),
             tickets: RefCell::default(),
+            next_ticket: Cell::new(0),
         }
     }
 
@@ -90,7 +93,7 @@ impl Budget {
     /// either ask again or call [`Budget::stop_waiting`], as others may be waiting behind it.
     pub fn allow(&self, demand: Demand, cx: &Context<'_>) -> Allowance {
         let Demand { conn, frame_bytes, has_requests_in_flight } = demand;
-        let is_next = self.next_waiter().is_none_or(|next| next.conn == conn);
+        let is_next = self.next_waiter().is_none_or(|next| self.ticket(conn) <= next);
         let allowance = match frame_bytes {
             _ if is_next && self.has_room(frame_bytes.unwrap_or(0)) => Allowance::Anything,
             None => Allowance::Frame,
@@ -100,7 +103,7 @@ impl Budget {
                 Allowance::Frame
             }
             Some(frame_bytes) => {
-                self.enqueue(Waiter { conn, frame_bytes, waker: cx.waker().clone() });
+                self.enqueue(conn, Waiter { frame_bytes, waker: cx.waker().clone() });
                 return Allowance::Nothing;
             }
         };
@@ -108,23 +111,26 @@ impl Budget {
         allowance
     }
 
-    /// Removes `conn` from the queue, if it is there.
+    /// Removes `conn` from the queue, if it is there. It can return to the same place.
     pub fn stop_waiting(&self, conn: ConnId) {
-        if let Some(ticket) = self.tickets.borrow_mut().remove(&conn) {
-            self.waiting.borrow_mut().remove(&ticket);
+        if self.waiting.borrow_mut().remove(&self.ticket(conn)).is_some() {
             self.wake_next();
         }
     }
 
-    /// A connection that is already in the queue keeps its place.
-    fn enqueue(&self, waiter: Waiter) {
+    /// The ticket that `conn` holds, or would be given now.
+    fn ticket(&self, conn: ConnId) -> u64 {
+        self.tickets.borrow().get(&conn).copied().unwrap_or(self.next_ticket.get())
+    }
+
+    fn enqueue(&self, conn: ConnId, waiter: Waiter) {
         weir_core::limit_reached!(
             "Kafka requests have reached their limit of {} MiB of memory: clients are throttled \
              until earlier requests complete",
             self.bytes_max >> 20
         );
-        let last = self.waiting.borrow().last_key_value().map_or(0, |(ticket, _)| *ticket);
-        let ticket = *self.tickets.borrow_mut().entry(waiter.conn).or_insert(last + 1);
+        let draw = || self.next_ticket.replace(self.next_ticket.get() + 1);
+        let ticket = *self.tickets.borrow_mut().entry(conn).or_insert_with(draw);
         self.waiting.borrow_mut().insert(ticket, waiter);
         self.wake_next();
     }
@@ -137,13 +143,13 @@ impl Budget {
         self.overdraft.get().is_none() && !self.is_backlogged()
     }
 
-    /// The earliest waiter that could read now.
-    fn next_waiter(&self) -> Option<Ref<'_, Waiter>> {
+    /// The ticket of the earliest waiter that could read now.
+    fn next_waiter(&self) -> Option<u64> {
         if self.is_full() && !self.may_overdraw() {
             return None;
         }
-        let could_read = |it: &&Waiter| self.may_overdraw() || self.has_room(it.frame_bytes);
-        Ref::filter_map(self.waiting.borrow(), |waiting| waiting.values().find(could_read)).ok()
+        let could_read = |it: &Waiter| self.may_overdraw() || self.has_room(it.frame_bytes);
+        self.waiting.borrow().iter().find_map(|(ticket, it)| could_read(it).then_some(*ticket))
     }
 
     /// Counts a connection's unfinished frame, which had `before` bytes and now has `after`.
@@ -172,8 +178,10 @@ impl Budget {
         }
     }
 
-    /// `conn` has no unfinished frame any more: another may go beyond the budget.
-    pub fn end_overdraft(&self, conn: ConnId) {
+    /// `conn` has completed or abandoned its frame, so it gives up its place and its overdraft.
+    pub fn end_frame(&self, conn: ConnId) {
+        self.stop_waiting(conn);
+        self.tickets.borrow_mut().remove(&conn);
         if self.overdraft.get() == Some(conn) {
             self.overdraft.set(None);
             self.wake_all();
@@ -182,7 +190,7 @@ impl Budget {
 
     fn wake_next(&self) {
         if let Some(next) = self.next_waiter() {
-            next.waker.wake_by_ref();
+            self.waiting.borrow()[&next].waker.wake_by_ref();
         }
     }
 
@@ -216,7 +224,7 @@ mod tests {
         let budget = Budget::new(100);
         budget.resize_partial(0, 100);
         assert_eq!([2, 3, 2].map(|conn| ask(&budget, conn, 50)), [Frame, Nothing, Frame]);
-        budget.end_overdraft(ConnId(2));
+        budget.end_frame(ConnId(2));
         assert_eq!([2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Frame]);
         budget.resize_partial(100, 99);
         assert_eq!(ask(&budget, 2, 50), Anything);
@@ -229,7 +237,7 @@ mod tests {
         assert!(ask(&budget, 1, 200) == Frame && !budget.is_contended());
         assert!(ask(&budget, 2, 200) == Nothing && budget.is_contended());
         assert_eq!(ask(&budget, 3, 50), Anything);
-        budget.end_overdraft(ConnId(1));
+        budget.end_frame(ConnId(1));
         assert_eq!(ask(&budget, 2, 200), Frame);
     }
 
@@ -241,7 +249,22 @@ mod tests {
         budget.release(200);
         assert_eq!([1, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing, Nothing, Anything]);
         budget.stop_waiting(ConnId(2));
+        budget.end_frame(ConnId(3));
         assert_eq!([3, 1].map(|conn| ask(&budget, conn, 50)), [Nothing, Anything]);
+    }
+
+    #[test]
+    fn a_connection_keeps_its_place_until_its_frame_is_complete() {
+        let budget = Budget::new(100);
+        budget.take(100);
+        assert_eq!([1, 2, 3].map(|conn| ask(&budget, conn, 50)), [Nothing; 3]);
+        budget.release(20);
+        assert_eq!([1, 1].map(|conn| ask(&budget, conn, 50)), [Anything; 2]);
+        budget.resize_partial(0, 20);
+        // While the first is waiting for the network, the second takes the overdraft.
+        assert_eq!([2, 1].map(|conn| ask(&budget, conn, 50)), [Frame, Nothing]);
+        budget.end_frame(ConnId(2));
+        assert_eq!([2, 3, 1].map(|conn| ask(&budget, conn, 50)), [Nothing, Nothing, Frame]);
     }
 
     #[test]
@@ -306,11 +329,12 @@ mod tests {
                 budget.resize_partial(std::mem::replace(read, after), after);
                 if after == 0 {
                     finished.extend(frames.pop());
-                    budget.end_overdraft(demand.conn);
+                    budget.end_frame(demand.conn);
                 }
                 assert!(budget.used() <= 2 * 100 + 150 + 10, "seed {seed}: {budget:?}");
             }
             assert!(conns.iter().all(|(frames, ..)| frames.is_empty()), "seed {seed}: {budget:?}");
+            assert!(budget.tickets.borrow().is_empty(), "seed {seed}: {budget:?}");
         }
     }
 }

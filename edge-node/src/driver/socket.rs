@@ -176,10 +176,9 @@ impl Socket {
         self.stream.end();
         self.place.take();
         let held: u32 = self.in_flight.take().iter().sum();
-        shared.budget.stop_waiting(self.id);
         shared.budget.release(held as usize);
         shared.budget.resize_partial(reader.partial_bytes(), 0);
-        shared.budget.end_overdraft(self.id);
+        shared.budget.end_frame(self.id);
         shared.sent(self.unsent_bytes.get());
         shared.sockets.set(shared.sockets.get() - 1);
         shared.routes.borrow_mut().remove(&self.id);
@@ -347,7 +346,7 @@ impl Socket {
         fed?;
         self.has_partial_frame.set(reader.partial_bytes() > 0);
         if partial_before > 0 && (taken > 0 || reader.partial_bytes() == 0) {
-            shared.budget.end_overdraft(self.id);
+            shared.budget.end_frame(self.id);
         }
         Ok(())
     }

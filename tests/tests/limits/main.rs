@@ -150,6 +150,7 @@ fn no_kafka_producer_starves_while_the_flash_is_the_bottleneck() {
     let mut gateway = small_gateway("limits-fairness").set("flash.flushes_per_second=10");
     gateway.start();
     let counts = kafka::competing_producers(&gateway);
+    say(&format!("limits-fairness: requests per producer: {counts:?}"));
     assert!(counts.iter().all(|count| *count >= 3), "{counts:?}");
 }
 
