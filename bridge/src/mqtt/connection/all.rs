@@ -1,6 +1,7 @@
 //! The set of MQTT connections: tracks which are ready, have output or are blocked, and the memory
 //! used by their incomplete packets.
 
+use super::input_memory::InputMemory;
 use super::{Blocked, Connection, Receipts, Server};
 use crate::slab::{Key, Slab};
 use std::collections::{HashMap, VecDeque};
@@ -23,10 +24,7 @@ pub(crate) struct Connections {
     /// Connections with output that has not been offered to their sockets yet.
     dirty: VecDeque<Key>,
     blocked: Vec<Key>,
-    /// The memory of packets that are incomplete or have to wait.
-    input_bytes: usize,
-    /// A connection waits for some of that memory.
-    is_input_wanted: bool,
+    input: InputMemory,
     /// The time of the log's last response.
     answered: Option<Instant>,
     /// When any socket was last written to.
@@ -165,6 +163,10 @@ impl Connections {
         if !matches!(why, Blocked::Output | Blocked::Login) {
             self.blocked.push(key);
         }
+        // It could not use the memory that it has claimed, perhaps for a long time.
+        if why != Blocked::Memory && self.input.withdraw(key) {
+            self.resume(|it| it.blocked == Some(Blocked::Memory));
+        }
     }
 
     /// Resumes a connection if it is blocked for this reason.
@@ -201,28 +203,25 @@ impl Connections {
     }
 
     pub fn input_bytes(&self) -> usize {
-        self.input_bytes
+        self.input.used()
     }
 
     /// Reserves memory for the whole of a large packet, so that a client that has begun one can
-    /// always finish it. One packet alone may exceed `max`.
+    /// always finish it.
     pub fn reserve_input(&mut self, key: Key, whole: usize, max: usize) -> bool {
         let Some(connection) = self.all.get_mut(key) else { return true };
-        let others = self.input_bytes - connection.extras.partial_bytes;
         if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
             return true;
         }
-        if others > 0 && others + whole > max {
+        if !self.input.reserve(key, connection.extras.partial_bytes, whole, max) {
             weir_core::limit_reached!(
                 "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
                  large packets must wait until these are complete and stored",
                 max >> 20
             );
-            self.is_input_wanted = true;
             return false;
         }
         connection.extras.partial_bytes = whole;
-        self.input_bytes = others + whole;
         true
     }
 
@@ -230,24 +229,21 @@ impl Connections {
     pub fn hold_input(&mut self, key: Key, bytes: usize) {
         let Some(connection) = self.all.get_mut(key) else { return };
         if bytes > SMALL_BYTES.max(connection.extras.partial_bytes) {
-            self.input_bytes += bytes - connection.extras.partial_bytes;
+            self.input.add(bytes - connection.extras.partial_bytes);
             connection.extras.partial_bytes = bytes;
         }
     }
 
     /// Whether the connections that wait for memory should try again. The caller resumes them.
     pub fn offer_input(&mut self, max: usize) -> bool {
-        let has_memory = self.input_bytes < max;
-        self.is_input_wanted &= !has_memory;
-        has_memory
+        self.input.offer(max)
     }
 
     /// Ends a connection's reservation. Returns whether another one waits for that memory.
     pub fn release_input(&mut self, key: Key) -> bool {
         let connection = self.all.get_mut(key).filter(|it| it.extras.partial_bytes > 0);
-        let Some(connection) = connection else { return false };
-        self.input_bytes -= std::mem::take(&mut connection.extras.partial_bytes);
-        self.is_input_wanted
+        let held = connection.map_or(0, |it| std::mem::take(&mut it.extras.partial_bytes));
+        self.input.release(key, held)
     }
 
     /// Counts that a connection replaces another of the same client. Returns the recent total.

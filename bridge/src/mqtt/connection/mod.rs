@@ -4,6 +4,7 @@
 pub(super) mod access;
 mod all;
 mod extras;
+mod input_memory;
 pub(super) mod login;
 mod output;
 pub(super) mod oversize;

@@ -79,6 +79,28 @@ fn packets_that_wait_for_a_partition_count_against_the_memory_for_input() {
 }
 
 #[test]
+fn slow_senders_of_smaller_packets_do_not_starve_a_larger_one() {
+    let mut world = World::with(Mqtt { memory: Memory::SMALLEST, ..defaults() });
+    let [video, thumbnail, cameras @ ..]: [Device; 10] =
+        std::array::from_fn(|it| connected_at(&mut world, 0, &format!("device {it}")));
+    let message = |bytes| publish(false, 2, "t", 1, &"0".repeat(bytes));
+    let picture = message(PAYLOAD_BYTES);
+    let (head, tail) = picture.split_at(100);
+    cameras.iter().for_each(|camera| assert_eq!(world.send(*camera, head), b""));
+    assert_eq!(world.send(video, &message(3_900_000)), b"", "it does not fit yet");
+    let out = world.request(thumbnail, &message(300_000));
+    assert_eq!(answers(&out), [(PUBACK, 1)], "a packet that fits may overtake it");
+    // Each camera begins its next picture as soon as it has finished one.
+    for camera in cameras {
+        assert_eq!(answers(&world.request(camera, &[tail, head].concat())), [(PUBACK, 1)]);
+    }
+    assert_eq!(answers(&world.request(video, &[])), [(PUBACK, 1)]);
+    for camera in cameras {
+        assert_eq!(answers(&world.request(camera, tail)), [(PUBACK, 1)]);
+    }
+}
+
+#[test]
 fn a_partition_without_a_leader_holds_up_nobody_who_publishes_elsewhere() {
     let mut world = site();
     let (away, elsewhere) = (topic_in(2), topic_in(0));
