@@ -74,6 +74,8 @@ class Topic:
     # Set once the topic has had a short retention, or compaction. Neither is ever cleared.
     retention_ms: int | None = None
     compacted: bool = False
+    # Whether partitions were added, which moves keys from one partition to another.
+    has_grown: bool = False
 
     @property
     def keeps_everything(self):

@@ -26,16 +26,18 @@ def take(life):
         served = life.kafka.read(topic.name, partition.number)
         records = {r.offset: life.ledger.identify(r.value, r.headers) for r in served.records}
         views.append(View(topic, partition, served, records))
-        _place(life, partition, records)
+        _place(life, topic, partition, records)
     return views
 
 
-def _place(life, partition, records):
+def _place(life, topic, partition, records):
     """Enters the offsets of records whose producers were not told them."""
+    # A gateway may learn of added partitions between a publish and its repeat, as when it restarts.
+    homes = topic.partitions if topic.has_grown else [partition]
     for offset, record in records.items():
         if offset in partition.log:
             continue
         if life.history.unplaced.pop(record.serial, None):
             partition.log[offset] = record
-        elif record.may_repeat and record in partition.log.values():
+        elif record.may_repeat and any(record in home.log.values() for home in homes):
             partition.log[offset] = record

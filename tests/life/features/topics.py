@@ -80,6 +80,7 @@ def add_partition(life):
     topics = [{"name": topic.name, "count": count, "assignments": None}]
     administer(life, "CreatePartitions", 2, "results", INVALID_PARTITIONS, topics=topics)
     topic.partitions.append(Partition(count - 1))
+    topic.has_grown = True
     life.topic_changes[topic.name] += 1
     wait_for_partitions(life, topic.name, count)
 
