@@ -5,6 +5,7 @@ use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBCOMP, PUBREC};
 use crate::mqtt::rules::settings;
 use crate::mqtt::session::{SessionRecord, exchange, parse_exchange};
+use crate::partition_of_key;
 use std::collections::{BTreeMap, VecDeque};
 
 const SESSIONS: &str = "__mqtt_sessions-1";
@@ -141,6 +142,35 @@ fn each_publish_is_stored_once_whatever_two_steps_the_power_is_cut_at() {
         }
     }
     assert!(cuts > 300, "only {cuts} cuts");
+}
+
+/// The gateway finds the new partitions either amid the publishes or only when it restarts, so a
+/// repeat can belong in another partition than its first copy.
+#[test]
+fn each_publish_is_stored_once_when_partitions_were_added_before_a_power_cut() {
+    for idle_seconds in [0, 11] {
+        for steps in 1.. {
+            let (mut world, mut ledger) = (World::new(), Ledger::default());
+            let (device, _) = reconnect(&mut world, true);
+            world.request(device, &publish(false, 2, "a", 1, "before"));
+            world.close(device);
+            let counts = [world.partitions_count("sensors"), 7];
+            let [old, new] = counts.map(|count| partition_of_key(b"odd", count as u32));
+            assert_ne!(old, new, "the key has to move");
+            world.add_partitions("sensors", counts[1]);
+            world.skips(idle_seconds);
+            let was_cut = is_cut(&mut world, &mut ledger, true, steps);
+            ledger.run(&mut world, true);
+            let mut payloads = world.payloads();
+            payloads.sort();
+            let case = format!("idle for {idle_seconds} s, cut after {steps} steps");
+            assert_eq!(payloads, ["0", "1", "2", "3", "4", "5", "before"], "{case}");
+            if !was_cut {
+                assert!(steps > 20, "{case}");
+                break;
+            }
+        }
+    }
 }
 
 #[test]
