@@ -4,7 +4,8 @@ import threading
 import time
 
 # Seconds after which a wait fails. This is far above what any step needs, so that a busy machine
-# raises no false alarm. `--patience` changes it.
+# raises no false alarm. `--patience` changes it. It must exceed the mirror's transaction timeout of
+# 60 s, for which a lost card's open transaction can hide later records at the centre.
 patience = 90
 
 
