@@ -118,14 +118,19 @@ def ends():
     assert read(topic, 2, "read_uncommitted") == written, f"seed {seed}"
 
 
-def copy(forgives=()):
+def copy():
+    create(topic + "-source", 1)
+    create(topic, 1)
+    fill_and_copy()
+
+
+def fill_and_copy(forgives=()):
     """Records and the position behind them are committed together: each is copied once, though half of the attempts
     are given up. Errors that are forgiven end an attempt, too."""
     from confluent_kafka import Producer as Plain, TopicPartition
     source, count = topic + "-source", 400
-    create(source, 1)
-    create(topic, 1)
-    plain = Plain({"bootstrap.servers": servers})
+    # Without idempotence, a retry after a lost acknowledgement would put duplicates into the source.
+    plain = Plain({"bootstrap.servers": servers, "enable.idempotence": True})
     for n in range(count):
         plain.produce(source, b"%d" % n, partition=0)
     assert plain.flush(30) == 0
@@ -183,9 +188,10 @@ def copy_some(source, copied, count):
 
 
 def survive():
-    """The same while gateways die."""
+    """Copies while gateways are killed. Both topics must exist: librdkafka does not retry an interrupted
+    CreateTopics request."""
     from confluent_kafka import KafkaException
-    copy((KafkaException,))
+    fill_and_copy((KafkaException,))
 
 
 def fence():

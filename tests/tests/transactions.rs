@@ -93,10 +93,14 @@ fn hanging_transactions_are_listed_described_and_aborted() {
 fn a_site_copies_each_record_once_though_its_gateways_are_killed() {
     let mut site = Site::new("txn-site", 3).started();
     let seed = seed("site");
+    let topics = ["t-site", "t-site-source"];
+    for topic in topics {
+        site.create(topic, 1, 3, 2);
+    }
     let mut client = python("transactions.py");
     client.arg("librdkafka-survive").arg(site.bootstrap()).args(["t-site", &seed.to_string()]);
     let copy = thread::spawn(move || run_for(&mut client, Duration::from_secs(240)));
-    kill_leaders_during(copy, &mut site, &["t-site", "t-site-source"], seed).success();
+    kill_leaders_during(copy, &mut site, &topics, seed).success();
 }
 
 /// Kafka's system test of a group of copiers, with as many partitions and copiers as there; each
