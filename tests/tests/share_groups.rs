@@ -137,6 +137,8 @@ fn a_share_group_reads_everything_though_gateways_are_killed() {
         let mut producer = script();
         producer.args(["tool", "console-producer", "--bootstrap-server", &servers]);
         producer.args(["--topic", "t", "--request-timeout-ms", "5000"]);
+        // By default it drops a record after three retries, which an election can use up.
+        producer.args(["--message-send-max-retries", "1000"]);
         let producing = std::thread::spawn(move || {
             weir_tests::tools::run_with_input(&mut producer, lines.as_bytes()).success()
         });
