@@ -152,7 +152,7 @@ fn a_campaign_loses_nothing() {
     let state = campaign.state.lock().expect("the threads have ended");
     say_line(&campaign.progress(&state));
     if let Some((seed, violation)) = &state.failed {
-        panic!("{}", repeat("a_campaign_loses_nothing", *seed, violation));
+        panic!("{}", repeat(*seed, violation));
     }
     let points = state.total.crash_points;
     let full = state.total.cuts >= FULL_CUTS;

@@ -59,7 +59,7 @@ pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation
     for seed in from..from + count {
         match outcome(|| run(seed)) {
             Ok(tally) => total.add(&tally),
-            Err(violation) => failures.push(repeat(name, seed, &violation)),
+            Err(violation) => failures.push(repeat(seed, &violation)),
         }
     }
     let failed = failures.len();
@@ -68,8 +68,11 @@ pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation
     total
 }
 
-/// What went wrong in a seed, and how to see it again.
-pub fn repeat(name: &str, seed: u64, violation: &Violation) -> String {
+/// What went wrong in a seed, and how to see it again. Must be called on the test's own thread,
+/// which the test harness names after the test.
+pub fn repeat(seed: u64, violation: &Violation) -> String {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or_default();
     format!(
         "seed {seed}: {}: {}\nrepeat it: SIM_SEED={seed} cargo test -p weir-core --test sim {name}",
         violation.checker, violation.what
