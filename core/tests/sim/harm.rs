@@ -25,6 +25,18 @@ struct Group {
     frames: Vec<(u64, u64, Key)>,
     /// Partitions that it truncates.
     cuts: Vec<PartitionNumber>,
+    /// Damage so far, which also affects the frames that are still to be written.
+    is_hit: bool,
+    is_header_hit: bool,
+}
+
+/// How far a group has been written. One with large batches takes several adjacent writes, which
+/// never split a frame's header.
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    group: u64,
+    next_frame: u64,
+    next_write: u64,
 }
 
 /// What one flush claimed to make durable.
@@ -51,6 +63,7 @@ pub struct Harm {
     pub footers_whole: bool,
     /// By where they begin.
     groups: BTreeMap<u64, Group>,
+    unfinished: Option<Progress>,
     /// What was written since the last flush.
     open: Flushed,
     flushed: VecDeque<Flushed>,
@@ -73,50 +86,68 @@ impl Harm {
         let stale: Vec<u64> = self.groups.range(at..end).map(|(&at, _)| at).collect();
         stale.iter().for_each(|at| drop(self.groups.remove(at)));
         self.open.ranges.push((at, bytes.len() as u64));
-        let is_group = |from: usize| bytes.get(from..from + 4) == Some(GROUP_MAGIC);
-        let Some(from) = [0, BLOCK].into_iter().find(|from| is_group(*from)) else { return };
-        let group_end = (from + u32_at(bytes, from + 8) as usize).min(bytes.len());
-        let place = |from: usize| at + from as u64;
-        let header_end = place(from + GROUP_HEADER_BYTES);
-        let end = place(group_end);
-        let mut group = Group { header_end, end, ..Group::default() };
-        let mut frame = from + GROUP_HEADER_BYTES;
-        while frame + FRAME_HEADER_BYTES <= group_end {
-            let next = frame + FRAME_HEADER_BYTES + u32_at(bytes, frame + 24) as usize;
-            let base =
-                u64::from(u32_at(bytes, frame + 8)) << 32 | u64::from(u32_at(bytes, frame + 12));
-            let number = PartitionNumber(u32_at(bytes, frame + 4));
-            // Batches and replacements. A hole stands for whatever began at one of its offsets.
-            let begins = match (bytes[frame], u32_at(bytes, frame + 24)) {
-                (4, 0) => 1 + u64::from(u32_at(bytes, frame + 16)),
-                (1 | 4, _) => 1,
-                _ => 0,
-            };
-            match bytes[frame] {
-                // Earlier batches are not current any more: they were truncated.
-                1 => {
-                    let key = (number, base as i64);
-                    self.open.hit_before.extend(self.hit.take(&key));
-                    self.open.near_before.extend(self.near.take(&key));
-                }
-                2 => group.cuts.push(number),
-                _ => {}
-            }
-            for key in (base..base + begins).map(|base| (number, base as i64)) {
-                group.frames.push((place(frame), place(next), key));
-                self.open.keys.push(key);
-            }
-            frame = next;
+        let continued = self.unfinished.take().filter(|progress| progress.next_write == at);
+        let Some(mut progress) = continued.or_else(|| self.begin_group(at, bytes)) else { return };
+        let group_end = self.groups[&progress.group].end;
+        while progress.next_frame + FRAME_HEADER_BYTES as u64 <= group_end.min(end) {
+            let header = &bytes[(progress.next_frame - at) as usize..];
+            progress.next_frame = self.add_frame(progress, header);
         }
-        self.open.cuts.extend(&group.cuts);
+        self.unfinished = (end < group_end).then_some(Progress { next_write: end, ..progress });
         self.headless.retain(|(slot, _)| *slot != at);
         if self.headless.iter().any(|(from, until)| (*from..*until).contains(&at)) {
             self.hit.extend(&self.open.keys);
             self.near.extend(&self.open.keys);
             self.uncut.extend(&self.open.cuts);
         }
+    }
+
+    /// Records the group that begins in this write, if one does.
+    fn begin_group(&mut self, at: u64, bytes: &[u8]) -> Option<Progress> {
+        let is_group = |from: &usize| bytes.get(*from..from + 4) == Some(GROUP_MAGIC);
+        let from = [0, BLOCK].into_iter().find(is_group)?;
+        let group = at + from as u64;
+        let header_end = group + GROUP_HEADER_BYTES as u64;
+        let end = group + u64::from(u32_at(bytes, from + 8));
         self.open.groups += 1;
-        self.groups.insert(place(from), group);
+        self.groups.insert(group, Group { header_end, end, ..Group::default() });
+        Some(Progress { group, next_frame: header_end, next_write: at })
+    }
+
+    /// Records the next frame of a group, and returns where it ends.
+    fn add_frame(&mut self, progress: Progress, header: &[u8]) -> u64 {
+        let group = self.groups.get_mut(&progress.group).expect("the group has begun");
+        let (from, body_bytes) = (progress.next_frame, u32_at(header, 24));
+        let until = from + FRAME_HEADER_BYTES as u64 + u64::from(body_bytes);
+        let base = u64::from(u32_at(header, 8)) << 32 | u64::from(u32_at(header, 12));
+        let number = PartitionNumber(u32_at(header, 4));
+        // Batches and replacements. A hole stands for whatever began at one of its offsets.
+        let begins = match (header[0], body_bytes) {
+            (4, 0) => 1 + u64::from(u32_at(header, 16)),
+            (1 | 4, _) => 1,
+            _ => 0,
+        };
+        match header[0] {
+            // Earlier batches are not current any more: they were truncated.
+            1 => {
+                let key = (number, base as i64);
+                self.open.hit_before.extend(self.hit.take(&key));
+                self.open.near_before.extend(self.near.take(&key));
+            }
+            2 => {
+                group.cuts.push(number);
+                self.open.cuts.push(number);
+                self.uncut.extend(group.is_hit.then_some(number));
+            }
+            _ => {}
+        }
+        for key in (base..base + begins).map(|base| (number, base as i64)) {
+            group.frames.push((from, until, key));
+            self.open.keys.push(key);
+            self.near.extend(group.is_hit.then_some(key));
+            self.hit.extend(group.is_header_hit.then_some(key));
+        }
+        until
     }
 
     /// A flush says that it made everything durable that was written before.
@@ -164,9 +195,11 @@ impl Harm {
         let end = at + len;
         let overlaps = |from: u64, until: u64| from < end && at < until;
         // A group is at most a slot long, so none that begins long before reaches here.
-        let groups = self.groups.range(at.saturating_sub(1 << 21)..end);
+        let groups = self.groups.range_mut(at.saturating_sub(1 << 22)..end);
         for (from, group) in groups.filter(|(from, group)| overlaps(**from, group.end)) {
             let header = overlaps(*from, group.header_end);
+            group.is_hit = true;
+            group.is_header_hit |= header;
             self.uncut.extend(&group.cuts);
             for (from, until, key) in &group.frames {
                 self.near.insert(*key);
@@ -188,6 +221,7 @@ impl Harm {
     /// The machine stops: what the last flushes claimed and lost looks like a torn tail at the next
     /// restart.
     pub fn stopped(&mut self) {
+        self.unfinished = None;
         let open = std::mem::take(&mut self.open);
         self.is_undone(&open);
         self.flushed.push_back(Flushed { left_behind: true, ..open });
