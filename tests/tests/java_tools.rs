@@ -86,7 +86,11 @@ fn configs_partitions_and_records_are_administered() {
     assert!(!ask(&servers, "topics", &["--list"]).success().lines().any(|l| l == "t"));
     let cluster = tool("cluster", &["cluster-id", "--bootstrap-server", &servers]).success();
     assert!(cluster.contains("Cluster ID"), "{cluster}");
-    let versions = ask(&servers, "broker-api-versions", &[]).success();
+    // Unlike the other tools, `BrokerApiVersionsCommand` gives up after 5 s and never retries.
+    let config = weir_tests::folder("java-versions").join("client.properties");
+    std::fs::write(&config, "request.timeout.ms=60000\n").unwrap();
+    let patient = ["--command-config", config.to_str().unwrap()];
+    let versions = ask(&servers, "broker-api-versions", &patient).success();
     assert!(versions.contains("Produce(0)"), "{versions}");
 }
 
