@@ -112,8 +112,10 @@ pub fn offsets_with_metadata(gateway: &Gateway) -> Vec<TcpStream> {
 }
 
 /// Eight clients at the same time send requests of almost 16 MiB, then fetch as much as they can.
+/// Each sends one request with a few large batches, and one with many smaller ones.
 pub fn large_requests(gateway: &Gateway) -> Vec<TcpStream> {
-    create(&client(gateway), "large", 16);
+    create(&client(gateway), "large", 256);
+    let smaller = &Bytes::from(batch(&vec![7; 65_000], 1).build(None));
     let batch = &Bytes::from(batch(&vec![7; 1_040_000], 1).build(None));
     let from = |partition| FetchFrom { topic: "large".into(), partition, offset: 0 };
     let from = &(0..16).map(from).collect::<Vec<_>>();
@@ -124,6 +126,7 @@ pub fn large_requests(gateway: &Gateway) -> Vec<TcpStream> {
             scope.spawn(move || {
                 let client = client(gateway);
                 produce(&client, "large", 16, batch);
+                produce(&client, "large", 256, smaller);
                 for _ in 0..4 {
                     let fetched = block_on(client.fetch(from, limits)).unwrap();
                     assert!(fetched.iter().all(|one| one.error_code == ErrorCode::NONE));

@@ -19,7 +19,7 @@ use crate::log::store::layout::frame::{Kind, Truncation};
 use crate::log::store::layout::group::{GROUP_HEADER_BYTES, GroupHeader, SlotPosition};
 use crate::log::store::layout::slot::SlotHeader;
 use crate::log::store::layout::{BLOCK, frame_seed, group_seed};
-use crate::log::store::writer::buffer::GroupBuffer;
+use crate::log::store::writer::buffer::{GroupBuffer, Sharing};
 use crate::log::store::writer::checkpoint::PART_BYTES_MAX;
 use crate::log::store::writer::commit::{Commit, Group};
 use crate::log::store::writer::lanes::{GROUP_BYTES_MAX, Open, fitting};
@@ -143,8 +143,7 @@ impl Store {
         let slot_header =
             open.header.take().map(|header| header.encode(&self.geometry.store).to_vec());
         let slot_header = slot_header.unwrap_or_default();
-        // The tail cache needs each group in one piece. A first reader is served from the disk.
-        let mut buffer = GroupBuffer::new(&slot_header, &frames, !self.tail.has_readers());
+        let mut buffer = GroupBuffer::new(&slot_header, &frames, self.sharing(commit));
         self.put_frames(&mut open, &frames, &mut buffer);
         let tail = self.writer.lanes[lane as usize].tail;
         let mut header = GroupHeader {
@@ -190,6 +189,19 @@ impl Store {
         commit.last_seq = header.group_seq;
         commit.groups.push(Group { lane, seq: header.group_seq, place, len, bytes, frames });
         true
+    }
+
+    /// How the next group of a commit is assembled.
+    fn sharing(&self, commit: &Commit) -> Sharing {
+        if commit.bytes() >= self.settings.tail_cache_bytes {
+            // A commit with a checkpoint takes the whole backlog, which a copy would double.
+            Sharing::ForMemory
+        } else if self.tail.has_readers() {
+            // The tail cache needs each group in one piece. A first reader is served from the disk.
+            Sharing::Off
+        } else {
+            Sharing::ForSpeed
+        }
     }
 
     /// Adds frames to the slot's next group and enters them in the indexes.

@@ -95,6 +95,32 @@ fn large_batches_are_copied_into_the_tail_cache_only_once_there_is_a_reader() {
 }
 
 #[test]
+fn a_checkpoint_copies_little_more_of_the_backlog_than_the_tail_cache_holds() {
+    for batch_bytes in [40_000, 600_000] {
+        let (mut world, partition, mut values) = with_backlog(1, 1 << 20);
+        world.run();
+        same(&world.values(partition, 0), &values, "a reader");
+        let backlog = alloc::vec!["x".repeat(batch_bytes); 12_000_000 / batch_bytes];
+        backlog.iter().for_each(|value| world.append(partition, &[value]).unwrap());
+        values.extend(backlog);
+        world.log.checkpoint(world.now);
+        let operations = next_commit(&mut world);
+        // A piece that was not copied lies within one value.
+        let shared = operations.iter().map(|io| match io {
+            Io::Write { bytes, .. } if bytes.iter().all(|byte| *byte == b'x') => bytes.len(),
+            _ => 0,
+        });
+        let shared: usize = shared.sum();
+        assert!(shared > 8_500_000, "{shared} bytes in batches of {batch_bytes}");
+        operations.into_iter().for_each(|io| world.perform(io));
+        world.run();
+        same(&world.values(partition, 0), &values, "after the checkpoint");
+        world.restart();
+        same(&world.values(partition, 0), &values, "after a restart");
+    }
+}
+
+#[test]
 fn a_commit_waits_for_the_rest_of_a_burst_only_until_it_is_full() {
     let (mut world, partition, values) = with_backlog(1, 2 << 20);
     world.run();

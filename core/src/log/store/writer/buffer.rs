@@ -16,23 +16,48 @@ use bytes::Bytes;
 use core::ops::Range;
 
 /// Below this size, copying a batch is cheaper than the two additional writes.
-const SHARED_BYTES_MIN: usize = 128 << 10;
+const LARGE_BYTES: usize = 128 << 10;
+/// Below this size, the two ends that are copied anyway take up much of a batch.
+const SHARED_BYTES_MIN: usize = 32 << 10;
+// The group's checksum takes the sum of a shared batch from the batch.
+const _: () = assert!(SHARED_BYTES_MIN >= HEADER_BYTES + Summed::WORTHWHILE_BYTES);
+
+/// Which batches are written straight from their request's buffer.
+#[derive(Clone, Copy, Debug)]
+pub enum Sharing {
+    /// None, so that the group is a single piece.
+    Off,
+    ForSpeed,
+    ForMemory,
+}
+
+impl Sharing {
+    fn applies_to(self, frame: &Pending) -> bool {
+        let bytes_min = match self {
+            Sharing::Off => return false,
+            Sharing::ForSpeed => LARGE_BYTES,
+            Sharing::ForMemory => SHARED_BYTES_MIN,
+        };
+        // Only a newly appended batch is known to match its own checksum.
+        frame.header.kind == Kind::Batch && frame.body.len() >= bytes_min
+    }
+}
 
 #[derive(Debug)]
 pub struct GroupBuffer {
     copied: Vec<u8>,
     /// Where the group starts, after the slot's header if there is one.
     start: usize,
-    may_share: bool,
+    sharing: Sharing,
     /// The blocks that were not copied, each with the place in `copied` where they belong.
     shared: Vec<(usize, Bytes)>,
     summed: Vec<(Range<usize>, Summed)>,
 }
 
 impl GroupBuffer {
-    /// A buffer with space for `frames`. Unless `may_share` is set, the result is a single piece.
-    pub fn new(slot_header: &[u8], frames: &[Pending], may_share: bool) -> GroupBuffer {
-        let copied_bytes = |frame: &Pending| match may_share && is_large_batch(frame) {
+    /// A buffer with space for `frames`.
+    pub fn new(slot_header: &[u8], frames: &[Pending], sharing: Sharing) -> GroupBuffer {
+        let copied_bytes = |frame: &Pending| match sharing.applies_to(frame) {
             true => FRAME_HEADER_BYTES + HEADER_BYTES + 2 * BLOCK as usize,
             false => frame.header.frame_bytes(),
         };
@@ -40,13 +65,13 @@ impl GroupBuffer {
         let mut copied = Vec::with_capacity(start + pad(GROUP_HEADER_BYTES + bytes));
         copied.extend_from_slice(slot_header);
         copied.resize(start + GROUP_HEADER_BYTES, 0);
-        GroupBuffer { copied, start, may_share, shared: Vec::new(), summed: Vec::new() }
+        GroupBuffer { copied, start, sharing, shared: Vec::new(), summed: Vec::new() }
     }
 
     pub fn push(&mut self, frame: &Pending, seed: u32) {
         let (Pending { header, body, .. }, out) = (frame, &mut self.copied);
         let body_at = out.len() + FRAME_HEADER_BYTES;
-        let summed = if self.may_share && is_large_batch(frame) {
+        let summed = if self.sharing.applies_to(frame) {
             // The batch's header is always copied, because its offset and epoch are stamped there.
             let from = pad(body_at + HEADER_BYTES) - body_at;
             let blocks = from..body.len() - (body.len() - from) % BLOCK as usize;
@@ -76,11 +101,6 @@ impl GroupBuffer {
     }
 }
 
-/// Only a newly appended batch is known to match its own checksum.
-fn is_large_batch(frame: &Pending) -> bool {
-    frame.header.kind == Kind::Batch && frame.body.len() >= SHARED_BYTES_MIN
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -95,8 +115,8 @@ mod tests {
         Pending::with_body(kind, PartitionNumber(3), Offset(77), builder.build(None).into())
     }
 
-    fn assemble(slot_header: &[u8], frames: &[Pending], may_share: bool) -> Vec<Bytes> {
-        let mut buffer = GroupBuffer::new(slot_header, frames, may_share);
+    fn assemble(slot_header: &[u8], frames: &[Pending], sharing: Sharing) -> Vec<Bytes> {
+        let mut buffer = GroupBuffer::new(slot_header, frames, sharing);
         frames.iter().for_each(|frame| buffer.push(frame, 5));
         buffer.finish(&mut GroupHeader::default(), 9)
     }
@@ -110,9 +130,10 @@ mod tests {
             let first = frame(Kind::Batch, &noise[..200 + shift]);
             let frames = [first, large.clone(), large.clone()];
             let slot_header = &noise[..shift % 2 * block];
-            let pieces = assemble(slot_header, &frames, true);
+            let pieces = assemble(slot_header, &frames, Sharing::ForMemory);
             let joined = pieces.concat();
-            assert!(assemble(slot_header, &frames, false) == [&joined], "shifted by {shift}");
+            let whole = assemble(slot_header, &frames, Sharing::Off);
+            assert!(whole == [&joined], "shifted by {shift}");
             let group = &joined[slot_header.len()..];
             assert!(GroupHeader::peek(group).unwrap().holds(group, 9));
             assert!(pieces.iter().all(|piece| !piece.is_empty() && piece.len() % block == 0));
@@ -125,9 +146,9 @@ mod tests {
     fn a_moved_batch_with_a_wrong_checksum_does_not_damage_its_group() {
         let mut moved = frame(Kind::Replace, &alloc::vec![0; SHARED_BYTES_MIN]);
         let mut body = moved.body.to_vec();
-        body[50_000] = 1;
+        body[20_000] = 1;
         moved.body = body.into();
-        let group = assemble(&[], &[moved], true).concat();
+        let group = assemble(&[], &[moved], Sharing::ForMemory).concat();
         assert!(GroupHeader::peek(&group).unwrap().holds(&group, 9));
     }
 }
