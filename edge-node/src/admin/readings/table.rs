@@ -197,6 +197,10 @@ impl Table {
         self.bytes += ENTRY_BYTES + entry.text.bytes();
         self.index.insert(key, self.entries.len() as u32);
         self.order.push(self.entries.len() as u32);
+        if self.entries.len() == self.entries.capacity() {
+            // Doubling would reserve megabytes that the limit does not count.
+            self.entries.reserve_exact(self.entries.len() / 8 + 64);
+        }
         self.entries.push(entry);
         self.is_sorted = false;
     }
