@@ -44,15 +44,22 @@ fn group_limit(root: &Path, own: &str) -> u64 {
 /// All threads share one heap: in an arena for each, the others cannot use what is free, and
 /// malloc_trim(3) leaves its top. The buffers of a few commits stay there until [`give_back`]:
 /// getting their pages anew for each commit took a quarter of a fast producer's CPU.
+///
+/// A gateway with less than 256 MiB cannot afford that. The largest requests do not fit into the
+/// gaps that those buffers leave, so it would need memory for both. It maps each large buffer
+/// separately instead, which returns the memory as soon as the buffer is freed.
 #[allow(unsafe_code)]
 pub fn set_up_heap() {
+    #[cfg(target_env = "gnu")]
+    let (map_from, trim_from) =
+        if available() < 256 << 20 { (512 << 10, 2 << 20) } else { (4 << 20, 16 << 20) };
     // SAFETY: mallopt(3) takes two numbers, and no other thread allocates meanwhile.
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
         // With 32 bits it may refuse so much; then both thresholds stay dynamic.
-        if libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20) == 1 {
-            libc::mallopt(libc::M_TRIM_THRESHOLD, 16 << 20);
+        if libc::mallopt(libc::M_MMAP_THRESHOLD, map_from) == 1 {
+            libc::mallopt(libc::M_TRIM_THRESHOLD, trim_from);
         }
     }
 }
