@@ -9,7 +9,7 @@ use crate::checks::Violation;
 use crate::plan::Plan;
 use crate::runner::{self, Tally, outcome, repeat, say_line};
 use crate::{cleaning, cluster, compacting, crash_points, damage, gathering};
-use crate::{life, log_tests, node_tests, replica};
+use crate::{large_batches, life, log_tests, node_tests, replica};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -29,6 +29,8 @@ const FULL_CRASH_POINTS: u64 = 100_000;
 /// while its clock is wrong, one a whole site, one a replicated
 /// partition, and one a small script that is cut everywhere: in turn a plain load, while slots are
 /// cleaned, while they are gathered, and while a topic is compacted.
+///
+/// Runs with large batches are slow, so they replace only one seed in 200.
 pub fn run(seed: u64) -> Result<Tally, Violation> {
     let often = |plan: &mut Plan| {
         let mut rng = Rng::new(seed ^ 0xca3);
@@ -36,6 +38,9 @@ pub fn run(seed: u64) -> Result<Tally, Violation> {
         plan.life_us = [1_000, 5_000, 20_000, 100_000][rng.below(4) as usize];
     };
     match seed % 20 {
+        0 if seed.is_multiple_of(200) => {
+            large_batches::random(seed, seed.is_multiple_of(400)).map(|(tally, _)| tally)
+        }
         0..8 => log_tests::random(seed, often),
         8..10 => cleaning::random(seed, often),
         10 if (seed / 20).is_multiple_of(2) => gathering::random(seed, often),

@@ -13,7 +13,7 @@ use weir_core::rng::Rng;
 const SEEDS: u64 = 20;
 
 /// One run, and the number of its writes that came straight from a batch.
-fn random(seed: u64, with_damage: bool) -> Result<(Tally, u64), Violation> {
+pub fn random(seed: u64, with_damage: bool) -> Result<(Tally, u64), Violation> {
     let mut rng = Rng::new(seed);
     let mut plan = Plan {
         slot_bytes: 4 << 20,
