@@ -6,7 +6,6 @@ use crate::faults::Faults;
 use crate::log_run::LogRun;
 use crate::plan::Plan;
 use crate::runner::{Tally, seeds};
-use crate::work::IN_FLIGHT_MAX;
 use std::cell::Cell;
 use weir_core::rng::Rng;
 
@@ -28,8 +27,6 @@ pub fn random(seed: u64, with_damage: bool) -> Result<(Tally, u64), Violation> {
         // These runs are short, so the usual rates would leave most of them undamaged.
         plan.faults = Faults { rot: 100, misdirected: 30, ..plan.faults.and_harm(&mut rng) };
     }
-    // Each large batch in flight adds at most two writes.
-    plan.operations_outstanding_max += 2 * IN_FLIGHT_MAX * plan.partitions as usize;
     let mut run = LogRun::new(seed, plan);
     run.run()?;
     Ok((run.tally(), run.uncopied_writes))

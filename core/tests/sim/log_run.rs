@@ -355,7 +355,7 @@ impl LogRun {
         self.settle_truncations();
         self.note_replaced();
         let limits = Limits {
-            operations_outstanding_max: self.plan.operations_outstanding_max,
+            operations_outstanding_max: self.plan.operations_outstanding_bound(),
             medium_bytes_max: self.plan.medium_bytes(),
         };
         Bounded::check(&limits, self.disk.outstanding(), self.disk.flash.len())?;

@@ -370,7 +370,7 @@ impl NodeRun {
             }
         }
         let limits = Limits {
-            operations_outstanding_max: self.plan.operations_outstanding_max,
+            operations_outstanding_max: self.plan.operations_outstanding_bound(),
             medium_bytes_max: self.plan.medium_bytes(),
         };
         Bounded::check(&limits, self.disk.outstanding(), self.disk.flash.len())?;

@@ -1,6 +1,7 @@
 //! The parameters of a run (sizes, rates and faults), all derived from the seed.
 
 use crate::faults::Faults;
+use crate::work::IN_FLIGHT_MAX;
 use weir_core::log::{FLUSH_WINDOW, Fault, Faults as LogFaults, FlushCap, Start};
 use weir_core::node;
 use weir_core::rng::Rng;
@@ -194,6 +195,14 @@ impl Plan {
             retention: rng.percent(50),
             ..Plan::random(rng)
         }
+    }
+
+    /// Each batch of 32 KiB or more that is in flight may add two writes, because it is not copied.
+    pub fn operations_outstanding_bound(&self) -> usize {
+        // A batch has up to six records.
+        let has_large_batches = 6 * (self.value_bytes_max + 64) >= 32 << 10;
+        let large = if has_large_batches { IN_FLIGHT_MAX * self.partitions as usize } else { 0 };
+        self.operations_outstanding_max + 2 * large
     }
 
     /// Bytes of a slot, and how many there are.
