@@ -140,8 +140,8 @@ fn the_core_passes_its_tests_on_armv7() {
         tests.args(OF_PLACES);
         skipped("the rest of the core's tests on armv7: tests/run --long --boards");
     }
-    // The limit includes the build, which takes over ten minutes of CPU time.
-    let output = run_for(&mut tests, Duration::from_secs(3_600));
+    // The build takes over ten minutes of CPU time, and the full set of tests another thirty.
+    let output = run_for(&mut tests, Duration::from_secs(if long() { 7_200 } else { 3_600 }));
     if output.code == Some(3) {
         return skipped(&format!("the core's tests on armv7: {}", output.stderr.trim()));
     }
