@@ -31,7 +31,6 @@ pub struct Plan {
     pub replaces: bool,
     /// How often a client's connection breaks, in actions of a thousand.
     pub resets: u64,
-    pub operations_outstanding_max: usize,
     /// Slots that cuts leave with little in them before the next checkpoint: one of each lane that
     /// is in use, each.
     pub slots_cut_max: u64,
@@ -168,7 +167,6 @@ impl Plan {
             retention: rng.percent(60),
             replaces: true,
             resets: [0, 5, 50][rng.below(3) as usize],
-            operations_outstanding_max: 64,
             slots_cut_max: 16,
             faults: Faults::random(rng),
             bug: Bug::None,
@@ -197,12 +195,16 @@ impl Plan {
         }
     }
 
+    /// A batch has up to six records.
+    pub fn batch_bytes_bound(&self) -> u64 {
+        256 + 6 * (self.value_bytes_max + 64)
+    }
+
     /// Each batch of 32 KiB or more that is in flight may add two writes, because it is not copied.
     pub fn operations_outstanding_bound(&self) -> usize {
-        // A batch has up to six records.
-        let has_large_batches = 6 * (self.value_bytes_max + 64) >= 32 << 10;
+        let has_large_batches = self.batch_bytes_bound() >= 32 << 10;
         let large = if has_large_batches { IN_FLIGHT_MAX * self.partitions as usize } else { 0 };
-        self.operations_outstanding_max + 2 * large
+        64 + 2 * large
     }
 
     /// Bytes of a slot, and how many there are.

@@ -84,7 +84,7 @@ impl Plan {
     /// larger.
     fn move_bytes_bound(&self) -> u64 {
         let quarter = (MOVE_BYTES_MAX as u64).min(u64::from(self.slot_bytes) / 4);
-        quarter.max(256 + 6 * (self.value_bytes_max + 64))
+        quarter.max(self.batch_bytes_bound())
     }
 }
 

@@ -376,7 +376,7 @@ impl Cluster {
         }
         let gateway = &mut self.gateways[index];
         let limits = Limits {
-            operations_outstanding_max: self.plan.store.operations_outstanding_max,
+            operations_outstanding_max: self.plan.store.operations_outstanding_bound(),
             medium_bytes_max: self.plan.store.medium_bytes(),
         };
         Bounded::check(&limits, gateway.disk.outstanding(), gateway.disk.flash.len())?;
