@@ -140,6 +140,32 @@ fn batches_of_every_codec_are_written_back_in_it_or_in_the_topics() {
 }
 
 #[test]
+fn retention_bytes_does_not_count_what_compaction_has_removed() {
+    let gateway = Gateway::started("compaction-retention");
+    let servers = gateway.bootstrap();
+    let client = numbered::client(&servers);
+    let configs = [("cleanup.policy", "compact,delete"), ("max.compaction.lag.ms", "1000")];
+    smol::block_on(numbered::create_with(&client, "t", 1, &configs));
+    // Three large values of one key are superseded, and 300 small records of 80 bytes stay.
+    let large = format!("large:{}\n", "x".repeat(300_000)).repeat(3);
+    let small: String = (0..299).map(|key| format!("key{key:03}:reading\n")).collect();
+    let lines = format!("{large}large:replaced\n{small}");
+    let producer = format!("kcat -b {servers} -P -t t -K : -X batch.num.messages=1");
+    run_with_input(&mut command(&producer), lines.as_bytes()).success();
+    let consumer = format!("kcat -b {servers} -q -C -e -o beginning -t t");
+    let count = || run(&mut command(&consumer)).success().lines().count();
+    wait_for("the topic to be compacted", LIMIT, || (count() == 300).then_some(()));
+
+    let limit = |config: &str| {
+        ask(&servers, "configs", &["--alter", "--topic", "t", "--add-config", config]).success();
+    };
+    limit("retention.bytes=30000");
+    assert_eq!(count(), 300);
+    limit("retention.bytes=0");
+    wait_for("the topic to be emptied", LIMIT, || (count() == 0).then_some(()));
+}
+
+#[test]
 fn kafkas_log_compaction_tester_passes_whatever_the_codec() {
     let broker = Broker::started("compaction-tester");
     let servers = broker.bootstrap();

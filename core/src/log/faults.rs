@@ -37,7 +37,8 @@ pub enum Fault {
     GatherLoses,
     /// Gathering copies batches that were replaced while it read them.
     GatherStale,
-    /// After a move, the size of the remaining run is estimated by offsets.
+    /// After a move, the size of the remaining run is estimated by offsets, and retention relies on
+    /// that estimate.
     GuessMoved,
     /// Recovery by footers does not know in which order groups were written.
     NoGroupOrder,

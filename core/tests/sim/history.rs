@@ -91,9 +91,6 @@ pub struct History {
     pub dropped: BTreeSet<BatchId>,
     /// Batches that were taken out of the log, by base offset.
     pub removed: BTreeMap<i64, Removed>,
-    /// Something was written again or taken out. Of the slot that it stood in, the log only guesses
-    /// what the rest takes: by offsets.
-    pub replaced: bool,
     /// A truncation may be lost to damage: what it took may be back, or not. From then on only what
     /// was acknowledged and not truncated is looked for.
     pub blurred: bool,
@@ -292,7 +289,7 @@ impl History {
         let mut bytes = self.bytes_from(log_start);
         let below = self.placed.range(self.log_start_max.min(log_start)..log_start);
         let there = below.filter(|(base, _)| !self.removed.contains_key(base));
-        let bytes_max = retention.bytes.max(0) as u64 / if self.replaced { 2 } else { 1 };
+        let bytes_max = retention.bytes.max(0) as u64;
         there.rev().any(|(_, placed)| {
             let sent = &self.sent[&placed.id];
             // The log counts in whole milliseconds.
@@ -305,7 +302,8 @@ impl History {
     }
 
     fn bytes_from(&self, offset: i64) -> u64 {
-        let placed = self.placed.range(offset..);
+        let is_gone = |base| self.removed.get(base).is_some_and(|removed| removed.gone);
+        let placed = self.placed.range(offset..).filter(|(base, _)| !is_gone(*base));
         placed.map(|(_, placed)| self.sent[&placed.id].bytes.len() as u64).sum()
     }
 }

@@ -50,7 +50,6 @@ impl LogRun {
         if log.replace(self.world.now, number, replacements).is_ok() {
             log::trace!("{removed:?} of {number:?} are taken out");
             let partition = self.partitions.get_mut(&number).expect("it is known");
-            partition.history.replaced = true;
             removed.iter().for_each(|base| partition.history.remove(*base));
             self.replacing = Some(Replacing { number, removed });
         }

@@ -223,6 +223,7 @@ impl Store {
             for (number, (base, bytes)) in firsts {
                 let Some(partition) = self.partitions.get_mut(&number) else { continue };
                 partition.written_end = base;
+                partition.sizes.cancel_measurement();
                 let run = partition.runs.last().expect("the commit added to a run");
                 let last = partition.runs.len() - 1;
                 // Where the run was truncated, its bytes are an estimate.

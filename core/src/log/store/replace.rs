@@ -31,6 +31,7 @@ use crate::log::api::{ReplaceError, Replacement, Ticket};
 use crate::log::faults::Fault;
 use crate::log::policy::RetentionClass;
 use crate::log::store::index::runs::Run;
+use crate::log::store::index::sizes::Sizes;
 use crate::log::store::layout::footer::FrameEntry;
 use crate::log::store::layout::frame::Kind;
 use crate::log::store::layout::group::SlotPosition;
@@ -40,6 +41,7 @@ use crate::log::store::writer::pending::Pending;
 use crate::log::store::{Notice, Phase, Store};
 use crate::types::{Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copies {
@@ -179,6 +181,18 @@ impl Store {
         }
     }
 
+    /// Starts to measure a partition's last estimated run, and returns the offsets to read.
+    pub fn begin_measurement(&mut self, number: PartitionNumber) -> Option<Range<Offset>> {
+        self.partitions.get_mut(&number)?.begin_measurement()
+    }
+
+    /// Reports that the run being measured holds `bytes` from offset `from` on.
+    pub fn finish_measurement(&mut self, number: PartitionNumber, from: Offset, bytes: u32) {
+        if let Some(partition) = self.partitions.get_mut(&number) {
+            partition.finish_measurement(from, bytes);
+        }
+    }
+
     /// Only for [`Fault::FreeBeforeReplace`](crate::log::faults::Fault::FreeBeforeReplace).
     pub fn free_early(&mut self, slot: u32) {
         self.space.free_early(slot);
@@ -259,6 +273,9 @@ impl Store {
                 self.transactions_unread = true;
             }
             let changes = partition.replace_runs(place.slot, &entry, moved);
+            if self.faults.has(Fault::GuessMoved) {
+                partition.sizes = Sizes::default();
+            }
             self.space.note_moved(&changes, group_seq);
             // Of a run that begins below the log start, nothing but that may be left.
             for slot in partition.drop_dead_runs() {

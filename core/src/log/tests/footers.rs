@@ -23,7 +23,7 @@ fn change_roots(world: &mut World, change: impl Fn(&Bytes) -> Bytes) {
 }
 
 /// Starts again without a checkpoint.
-fn by_footers(world: &mut World) {
+pub(super) fn by_footers(world: &mut World) {
     for root in roots(world) {
         world.harm(&root);
     }

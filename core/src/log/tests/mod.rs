@@ -20,6 +20,7 @@ mod rebuilt_footers;
 mod recovery;
 mod retention;
 mod scrub;
+mod sizes;
 mod transactions;
 mod truncating;
 

@@ -6,6 +6,7 @@
 //! | job | purpose |
 //! |---|---|
 //! | `retention`, `age` | expires records by age, by size, and when the disk budget runs out |
+//! | `measure` | reads runs whose size is an estimate, before retention counts them |
 //! | `cleaner` | frees slots that are mostly dead, by copying their live records |
 //! | `gather` | defragments partitions to keep the index within its limit |
 //! | `compaction` | key compaction |
@@ -23,6 +24,7 @@ mod age;
 mod cleaner;
 mod compaction;
 mod gather;
+mod measure;
 pub mod outlook;
 mod pressure;
 mod probe;
@@ -43,6 +45,7 @@ use crate::log::store::{Committed, Notice, Store};
 use crate::log::upkeep::cleaner::Cleaner;
 use crate::log::upkeep::compaction::{Compactor, Urgency};
 use crate::log::upkeep::gather::Gatherer;
+use crate::log::upkeep::measure::Measurer;
 use crate::log::upkeep::probe::Prober;
 use crate::log::upkeep::retention::Expiry;
 use crate::log::upkeep::rewrite::{Got, Worker};
@@ -59,6 +62,7 @@ pub struct Jobs {
     pressure: Pressure,
     relief: Relief,
     pub retention: Expiry,
+    measurer: Worker<Measurer>,
     cleaner: Worker<Cleaner>,
     gatherer: Worker<Gatherer>,
     compactor: Worker<Compactor>,
@@ -71,6 +75,9 @@ pub struct Jobs {
 impl Jobs {
     /// Runs jobs that are due, and closes commits that are due.
     pub fn run(&mut self, now: Time, store: &mut Store) {
+        if self.measuring_due(store).is_some_and(|at| at <= now) {
+            self.measure(now, store);
+        }
         if self.retention.is_wanted() && store.is_running() {
             self.apply_policies(now, store);
         }
@@ -109,7 +116,8 @@ impl Jobs {
 
     /// When the next job is due without an event.
     pub fn deadline(&self, store: &Store) -> Option<Time> {
-        self.scrub.due().into_iter().chain(self.compaction_due(store)).min()
+        let due = [self.scrub.due(), self.compaction_due(store), self.measuring_due(store)];
+        due.into_iter().flatten().min()
     }
 
     /// Handles a notice of the store; returns what is for the log's owner.
@@ -146,6 +154,7 @@ impl Jobs {
 
     /// Passes an answer to the job that waits for it; if none does, it is for the owner of the log.
     fn answer(&mut self, now: Time, store: &mut Store, ticket: Ticket, got: Got) -> Option<Event> {
+        let got = self.measurer.handle(now, store, ticket, got)?;
         let got = self.compactor.handle(now, store, ticket, got)?;
         match self.gatherer.handle(now, store, ticket, got)? {
             Got::Batches(result) => Some(Event::Fetched { ticket, result }),
@@ -162,7 +171,9 @@ impl Jobs {
         }
         let is_dirty = self.compactor.task.note_fresh(committed.compacted_bytes);
         self.wear.govern(now, store);
-        self.retention.apply_for_slot(now, store);
+        if self.retention.apply_for_slot(now, store) || !self.measurer.task.is_idle() {
+            self.begin_measuring(store);
+        }
         self.relieve_pressure(now, store);
         if is_dirty && store.clock().date_ms().is_some() {
             self.begin_compaction(store, Urgency::Usual);
@@ -253,8 +264,31 @@ impl Jobs {
         }
     }
 
-    /// Begins to compact the partition that needs it most.
+    /// Begins to measure a run that retention is waiting for, or resumes after a commit.
+    fn begin_measuring(&mut self, store: &mut Store) {
+        self.measurer.task.choose(store, self.compactor.task.number());
+        if !self.measurer.task.is_idle() && !self.measurer.is_waiting() {
+            self.measurer.begin();
+        }
+    }
+
+    fn measure(&mut self, now: Time, store: &mut Store) {
+        self.measurer.go_on(now, store);
+        let Some(number) = self.measurer.task.finish(store) else { return };
+        if store.partitions().get(&number).is_some_and(|it| !it.needs_measuring()) {
+            self.retention.look_again();
+        }
+        self.begin_measuring(store);
+    }
+
+    fn measuring_due(&self, store: &Store) -> Option<Time> {
+        self.measurer.due().filter(|_| store.is_running() && !self.winding_down)
+    }
+
+    /// Begins to compact the partition that needs it most, and to measure those that have to wait
+    /// for retention first.
     fn begin_compaction(&mut self, store: &mut Store, urgency: Urgency) {
+        self.begin_measuring(store);
         let room = store.has_room_to_move() && !store.is_index_full();
         if !self.compactor.task.is_idle() || self.is_paused(store) || !room {
             return;

@@ -6,7 +6,7 @@
 //! By bytes: records in sealed slots expire a slot at a time. Records in an open slot expire by
 //! extents, but only when the limit is exceeded by an eighth, to avoid writing a new log start
 //! offset for every record. If a partition has moved to another lane, its old slot counts as
-//! sealed.
+//! sealed. Sizes that are estimates do not count until they have been measured (`measure`).
 //!
 //! Neither limit applies to records with a [hold](crate::log::Hold). When the disk budget runs out,
 //! records expire in the order of their [`Rank`], and within a rank the oldest go first (`age`).
@@ -59,13 +59,15 @@ impl Expiry {
 
     /// Each time that a slot was opened while less than half of them are free, retention is
     /// applied: a small disk budget is filled within seconds, and what expires is free only some
-    /// commits later.
-    pub fn apply_for_slot(&mut self, now: Time, store: &mut Store) {
+    /// commits later. Returns whether it was.
+    pub fn apply_for_slot(&mut self, now: Time, store: &mut Store) -> bool {
         let opened = store.space().next_seg_seq;
-        if store.space().free() <= store.space().count() / 2 && self.applied_at != opened {
+        let is_due = store.space().free() <= store.space().count() / 2 && self.applied_at != opened;
+        if is_due {
             self.applied_at = opened;
             self.apply(now, store);
         }
+        is_due
     }
 
     pub fn apply(&mut self, now: Time, store: &mut Store) {
@@ -186,9 +188,15 @@ fn kept_by_bytes(
     partition: &Partition,
     max: u64,
 ) -> Offset {
-    let mut bytes = partition.bytes;
+    let (first, mut bytes) = partition.reliable_runs();
     let mut log_start = partition.log_start;
-    for (index, run) in partition.runs.iter().enumerate() {
+    if bytes < max {
+        return log_start;
+    }
+    if let Some(last_estimated) = first.checked_sub(1) {
+        log_start = log_start.max(partition.run_end(last_estimated));
+    }
+    for (index, run) in partition.runs.iter().enumerate().skip(first) {
         if bytes - u64::from(run.bytes) < max {
             return log_start.max(kept_in_open(store, number, partition, index, bytes, max));
         }

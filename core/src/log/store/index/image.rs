@@ -20,7 +20,8 @@
 //!          uvarint partitions; for each:
 //!            uvarint number, u8 lane, varlong log start, varlong log end,
 //!            varlong largest timestamp,
-//!            varlong end of the compacted range, varlong time since when it is dirty, or -1
+//!            varlong end of the compacted range, varlong time since when it is dirty; if it is
+//!            not, -1 minus the end of the estimated runs (see `sizes`)
 //!            uvarint epochs; for each: varlong epoch, varlong first offset
 //!            uvarint damaged ranges; for each: varlong from, varlong until
 //!            uvarint bytes of producers, the producers
@@ -37,9 +38,9 @@
 //!
 //! Why it has its own version: a checkpoint only speeds up recovery, so a release that does not
 //! recognize the version can ignore it. The superblock version, which makes releases reject the
-//! device, can then stay the same. Any change to the root or the stream increases the version.
-//! Before the version field existed, a root started with `as_of`, whose first byte is zero; that is
-//! version 0.
+//! device, can then stay the same. Any change that an older release would misread increases the
+//! version; all of them read a negative time as "not dirty". Before the version field existed, a
+//! root started with `as_of`, whose first byte is zero; that is version 0.
 
 use crate::batch::Producers;
 use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong};
@@ -134,7 +135,7 @@ pub fn put_partition(
     put_varlong(out, partition.log_end.0);
     put_varlong(out, partition.max_timestamp);
     put_varlong(out, partition.cleaned.0);
-    put_varlong(out, partition.dirty_since.unwrap_or(-1));
+    put_varlong(out, partition.dirty_since.unwrap_or(-1 - partition.sizes.estimated_end().0));
     put_uvarint(out, partition.epochs.len() as u32);
     for (epoch, start) in &partition.epochs {
         put_varlong(out, i64::from(epoch.0));
@@ -251,7 +252,12 @@ fn parse_partition(input: &mut Reader, slots: &BTreeMap<u32, SlotImage>) -> Resu
     (partition.written_end, partition.durable_end) = (partition.log_end, partition.log_end);
     partition.max_timestamp = input.varlong()?;
     partition.cleaned = Offset(input.varlong()?);
-    partition.dirty_since = Some(input.varlong()?).filter(|since| *since >= 0);
+    let dirty = input.varlong()?;
+    partition.dirty_since = (dirty >= 0).then_some(dirty);
+    // Older releases do not say which runs of a compacted partition are estimated.
+    let is_compacted = dirty >= 0 || partition.cleaned > log_start;
+    let estimated_end = if is_compacted { partition.log_end } else { Offset(-1 - dirty) };
+    partition.sizes.mark_estimated(estimated_end);
     for _ in 0..input.uvarint()? {
         let epoch = LeaderEpoch(i32::try_from(input.varlong()?).map_err(|_| Malformed)?);
         partition.epochs.push((epoch, Offset(input.varlong()?)));

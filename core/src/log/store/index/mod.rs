@@ -6,4 +6,5 @@ pub mod holds;
 pub mod image;
 pub mod partition;
 pub mod runs;
+pub mod sizes;
 pub mod space;

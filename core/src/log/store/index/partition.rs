@@ -6,22 +6,18 @@
 //! only offsets lost to damage belong to none. Each run stores its largest timestamp, so retention
 //! and timestamp searches find their slot without loading older footers.
 //!
-//! Sizes: the index does not record how bytes are distributed within a run, so when a run is split,
-//! the sizes of its parts are estimates. `retention.bytes` must never expire records early, so the
-//! size from any run to the log end is never overestimated. When records are moved from the middle
-//! of a run, all remaining bytes are counted before them; after a truncation, bytes that may have
-//! been removed are not counted. Sizes become exact again once the rest has also been moved. The
-//! one exception is key compaction, which splits bytes in proportion to offsets and may
-//! overestimate.
+//! The sizes of runs that have been split are not exact: see `sizes`.
 
 use crate::batch::{Header, Producers};
 use crate::log::policy::{Hold, Policy, RetentionClass};
 use crate::log::store::index::arrivals::Arrivals;
 use crate::log::store::index::runs::{Run, Runs};
+use crate::log::store::index::sizes::Sizes;
 use crate::log::store::layout::footer::FrameEntry;
 use crate::log::store::layout::frame::Truncation;
 use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 #[derive(Clone, Debug)]
 pub struct Partition {
@@ -46,6 +42,7 @@ pub struct Partition {
     /// last restart.
     pub appended_bytes: u64,
     pub bytes: u64,
+    pub sizes: Sizes,
     pub max_timestamp: i64,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     pub producers: Producers,
@@ -73,6 +70,7 @@ impl Partition {
             dirty_since: None,
             appended_bytes: u64::MAX,
             bytes: 0,
+            sizes: Sizes::default(),
             max_timestamp: -1,
             epochs: Vec::new(),
             producers: Producers::default(),
@@ -160,7 +158,7 @@ impl Partition {
 
     /// These offsets are in `slot` now, and no longer where they were. Returns by how many runs
     /// each slot changes. A batch that was only `moved` keeps its size; for the rest of its run see
-    /// above.
+    /// `sizes`.
     pub fn replace_runs(&mut self, slot: u32, entry: &FrameEntry, moved: bool) -> Vec<(u32, i32)> {
         let mut changes = Vec::new();
         let (base, end) = (entry.base_offset, entry.end_offset.min(self.log_end));
@@ -174,6 +172,8 @@ impl Partition {
         let there = |index: usize| (self.runs.at(index), self.run_data_end(index));
         let before = first.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > base);
         let rest = last.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > end);
+        let from = before.map_or(base, |(run, _)| run.base_offset);
+        self.sizes.note_replaced(from..rest.map_or(end, |(_, old_end)| old_end), moved);
         self.clear_damage(base, end);
         let concerned = (first..last).map(|index| self.runs.at(index));
         let concerned: Vec<Run> = before.map(|(run, _)| run).into_iter().chain(concerned).collect();
@@ -255,6 +255,44 @@ impl Partition {
         self.runs.set(before, Run { bytes, max_timestamp, ..first });
         self.runs.remove(index..index + 1);
         Some((run.slot, -1))
+    }
+
+    /// Returns the index of the first reliable run, and the bytes from there to the log end.
+    pub fn reliable_runs(&self) -> (usize, u64) {
+        let first = self.runs.below(self.sizes.estimated_end());
+        let estimated: u64 = self.runs.iter().take(first).map(|run| u64::from(run.bytes)).sum();
+        (first, self.bytes - estimated)
+    }
+
+    /// Whether the partition exceeds `retention.bytes` only if its estimates are right.
+    pub fn needs_measuring(&self) -> bool {
+        u64::try_from(self.policy.retention.bytes)
+            .is_ok_and(|max| self.bytes > max && self.reliable_runs().1 < max)
+    }
+
+    /// Starts to measure the last estimated run, and returns the offsets to read.
+    pub fn begin_measurement(&mut self) -> Option<Range<Offset>> {
+        let index = self.runs.below(self.sizes.estimated_end()).checked_sub(1)?;
+        let run = self.runs.at(index);
+        let offsets = run.base_offset..self.run_end(index);
+        self.sizes.begin_measurement(offsets.clone(), run.bytes);
+        Some(offsets)
+    }
+
+    /// Replaces the estimate with the `bytes` that were read from offset `from` on, unless the run
+    /// has changed since the measurement began.
+    pub fn finish_measurement(&mut self, from: Offset, bytes: u32) {
+        let Some((offsets, estimate)) = self.sizes.finish_measurement() else { return };
+        let index = self.runs.below(offsets.start);
+        // The run may have expired meanwhile.
+        let run = self.runs.get(index).filter(|run| run.base_offset == offsets.start);
+        let Some(run) = run else { return };
+        let bytes = bytes.saturating_add(run.bytes.saturating_sub(estimate));
+        // Deleted records were not counted, so the run should no longer cover their offsets.
+        let is_trimmed = index == 0 && from <= self.log_start_durable && offsets.contains(&from);
+        let base_offset = if is_trimmed { from } else { run.base_offset };
+        self.runs.set(index, Run { bytes, base_offset, ..run });
+        self.bytes = self.bytes - u64::from(run.bytes) + u64::from(bytes);
     }
 
     /// Restores epoch and producer state from a batch that replaces a lost one.
@@ -392,6 +430,7 @@ impl Partition {
         self.epochs.retain(|&(_, start)| start < from);
         self.producers.truncate(from);
         self.arrivals.truncate(from);
+        self.sizes.truncate(from);
         truncation.clip(&mut self.damaged);
         self.suspect = self.suspect.filter(|at| *at < from);
         self.cleaned = from.clamp(Offset::ZERO, self.cleaned.max(Offset::ZERO));

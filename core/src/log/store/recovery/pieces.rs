@@ -111,6 +111,7 @@ pub fn build_runs(number: PartitionNumber, partition: &mut Partition, pieces: Pi
     if end < partition.log_end {
         partition.mark_lost(number, end, partition.log_end);
     }
+    partition.sizes.mark_estimated(end);
 }
 
 #[cfg(test)]

@@ -145,6 +145,10 @@ impl Compactor {
             if urgency == Urgency::Internal && !is_small_internal(store, partition) {
                 return None;
             }
+            // Otherwise one compaction after another could keep `retention.bytes` from applying.
+            if urgency == Urgency::Usual && partition.needs_measuring() {
+                return None;
+            }
             let dirt = partition.dirt(&settings, open_ms, urgency)?;
             let is_urgent = urgency != Urgency::Usual && dirt.ratio >= URGENT_RATIO_MIN;
             let is_due = is_urgent || partition.is_due(dirt, &settings, clock);
