@@ -144,24 +144,28 @@ fn retention_bytes_does_not_count_what_compaction_has_removed() {
     let gateway = Gateway::started("compaction-retention");
     let servers = gateway.bootstrap();
     let client = numbered::client(&servers);
-    let configs = [("cleanup.policy", "compact,delete"), ("max.compaction.lag.ms", "1000")];
-    smol::block_on(numbered::create_with(&client, "t", 1, &configs));
-    // Three large values of one key are superseded, and 300 small records of 80 bytes stay.
-    let large = format!("large:{}\n", "x".repeat(300_000)).repeat(3);
-    let small: String = (0..299).map(|key| format!("key{key:03}:reading\n")).collect();
-    let lines = format!("{large}large:replaced\n{small}");
-    let producer = format!("kcat -b {servers} -P -t t -K : -X batch.num.messages=1");
-    run_with_input(&mut command(&producer), lines.as_bytes()).success();
-    let consumer = format!("kcat -b {servers} -q -C -e -o beginning -t t");
-    let count = || run(&mut command(&consumer)).success().lines().count();
-    wait_for("the topic to be compacted", LIMIT, || (count() == 300).then_some(()));
-
-    let limit = |config: &str| {
+    smol::block_on(numbered::create_with(&client, "t", 1, &[("max.compaction.lag.ms", "1000")]));
+    let produce = |batching: &str, lines: String| {
+        let producer = format!("kcat -b {servers} -P -t t -K : -X {batching}");
+        run_with_input(&mut command(&producer), lines.as_bytes()).success();
+    };
+    let alter = |config: &str| {
         ask(&servers, "configs", &["--alter", "--topic", "t", "--add-config", config]).success();
     };
-    limit("retention.bytes=30000");
+    let consumer = format!("kcat -b {servers} -q -C -e -o beginning -t t");
+    let count = || run(&mut command(&consumer)).success().lines().count();
+
+    // Three superseded values have nearly all the bytes. The newest batch, which compaction leaves
+    // in place, has nearly all the offsets.
+    let large = format!("large:{}\n", "x".repeat(300_000)).repeat(3);
+    produce("batch.num.messages=1", format!("{large}large:replaced\n"));
+    produce("linger.ms=1000", (0..299).map(|key| format!("key{key}:reading\n")).collect());
+    alter("cleanup.policy=[compact,delete]");
+    wait_for("the topic to be compacted", LIMIT, || (count() == 300).then_some(()));
+
+    alter("retention.bytes=30000");
     assert_eq!(count(), 300);
-    limit("retention.bytes=0");
+    alter("retention.bytes=0");
     wait_for("the topic to be emptied", LIMIT, || (count() == 0).then_some(()));
 }
 
