@@ -1,5 +1,8 @@
 //! Reads text files as common editors save them: with a byte-order mark, in UTF-16, in a code page,
 //! and with LF, CRLF or CR line ends. Every file that a user writes is read through this module.
+//!
+//! Also replaces control characters in untrusted text, so that it cannot forge log lines or control
+//! a terminal.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -136,6 +139,59 @@ pub fn file_utf16(bytes: &[u8]) -> Option<Utf16> {
     })
 }
 
+/// The substitute that [`replace_controls`] writes for a character.
+#[derive(Clone, Copy, Debug)]
+pub enum Replacement {
+    Char(char),
+    /// The character's escape sequence in Rust, such as `\n` or `\u{1b}`.
+    Escape,
+    Nothing,
+}
+
+impl Replacement {
+    pub const SPACE: Replacement = Replacement::Char(' ');
+    /// U+FFFD, the replacement character.
+    pub const MARK: Replacement = Replacement::Char(char::REPLACEMENT_CHARACTER);
+}
+
+/// Replaces the characters for which `is_control` is true. The usual sets, each of which contains
+/// the previous one, are [`char::is_control`], [`is_control_or_bidi`],
+/// [`is_control_bidi_or_separator`] and [`is_control_or_layout`].
+pub fn replace_controls(text: &str, is_control: fn(char) -> bool, with: Replacement) -> String {
+    let mut replaced = String::with_capacity(text.len());
+    for c in text.chars() {
+        match with {
+            _ if !is_control(c) => replaced.push(c),
+            Replacement::Char(substitute) => replaced.push(substitute),
+            Replacement::Escape => replaced.extend(c.escape_default()),
+            Replacement::Nothing => {}
+        }
+    }
+    replaced
+}
+
+/// Whether `c` is a control character, or a bidirectional embedding, override or isolate, which
+/// reorders the text after it.
+#[inline]
+pub fn is_control_or_bidi(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Like [`is_control_or_bidi`], and also true for Unicode's line and paragraph separators.
+pub fn is_control_bidi_or_separator(c: char) -> bool {
+    is_control_or_bidi(c) || matches!(c, '\u{2028}' | '\u{2029}')
+}
+
+/// Like [`is_control_bidi_or_separator`], and also true for the three directional marks.
+pub fn is_control_or_layout(c: char) -> bool {
+    is_control_bidi_or_separator(c) || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+}
+
+/// Returns the first `chars_max` characters of `text`, or all of it if it is shorter.
+pub fn first_chars(text: &str, chars_max: usize) -> &str {
+    text.char_indices().nth(chars_max).map_or(text, |(end, _)| &text[..end])
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -153,5 +209,29 @@ mod tests {
         assert!(decode(&little[..little.len() - 1]).unwrap_err().contains("UTF-16"));
         let error = decode(b"[node]\n# S\xfcd\n").unwrap_err();
         assert!(error.contains("line 2") && error.contains("code page"), "{error}");
+    }
+
+    #[test]
+    fn control_characters_are_replaced_escaped_or_removed() {
+        let replace = |with| replace_controls("ü\n\x1b[2J\u{85}", char::is_control, with);
+        assert_eq!(replace(Replacement::SPACE), "ü  [2J ");
+        assert_eq!(replace(Replacement::MARK), "ü\u{fffd}\u{fffd}[2J\u{fffd}");
+        assert_eq!(replace(Replacement::Escape), r"ü\n\u{1b}[2J\u{85}");
+        assert_eq!(replace(Replacement::Nothing), "ü[2J");
+    }
+
+    #[test]
+    fn each_set_of_control_characters_contains_the_previous_one() {
+        let text = "\t\u{202e}\u{2066}\u{2028}\u{200f}a";
+        let replace = |set| replace_controls(text, set, Replacement::Char('?'));
+        assert_eq!(replace(char::is_control), "?\u{202e}\u{2066}\u{2028}\u{200f}a");
+        assert_eq!(replace(is_control_or_bidi), "???\u{2028}\u{200f}a");
+        assert_eq!(replace(is_control_bidi_or_separator), "????\u{200f}a");
+        assert_eq!(replace(is_control_or_layout), "?????a");
+    }
+
+    #[test]
+    fn text_is_shortened_by_characters() {
+        assert_eq!([0, 2, 3, 4].map(|max| first_chars("Süd", max)), ["", "Sü", "Süd", "Süd"]);
     }
 }
