@@ -36,7 +36,7 @@ fn why() -> Option<String> {
     Some("Cluster authorization failed.".into())
 }
 
-/// What one has to be allowed on the cluster to make such a request.
+/// Returns the operation on the cluster resource that a request requires.
 fn operation_of(request: &AnyRequest) -> Option<Operation> {
     use AnyRequest::*;
     Some(match request {
@@ -60,12 +60,12 @@ fn operation_of(request: &AnyRequest) -> Option<Operation> {
     })
 }
 
-/// The answer to somebody who may not do it.
+/// Builds the response to an unauthorized request.
 fn refusal(caller: Caller, request: &AnyRequest) -> Option<Frame> {
     fn frame<M: Message>(caller: Caller, response: M) -> Option<Frame> {
         Some(caller.frame(&response))
     }
-    /// Of responses with one code and one sentence.
+    /// Builds a response that has a single error code and message.
     macro_rules! plain {
         ($response:ident) => {
             frame(
@@ -148,12 +148,13 @@ fn of_log_dirs(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsRespo
 }
 
 impl Node {
-    /// Who asks, and what he may do.
+    /// Returns the authorizer for a request's client.
     pub(super) fn asking(&self, caller: Caller) -> Asking<'_> {
         self.connections.asking(caller, &self.rights)
     }
 
-    /// Refuses a request about the cluster that its client may not make; says whether it did.
+    /// Rejects a cluster-wide request if its client is not authorized. Returns whether it was
+    /// rejected.
     pub(super) fn refuses(&mut self, caller: Caller, request: &AnyRequest) -> bool {
         let Some(operation) = operation_of(request) else { return false };
         let may = match request {

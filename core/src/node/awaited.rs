@@ -6,8 +6,8 @@ use crate::types::PartitionNumber;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// `R` is the response as it will be, unless something fails meanwhile; `P` is what of a request is
-/// awaited in one partition.
+/// A set of delayed requests. `R` is the response, prepared as if every part will succeed. `P` is
+/// one part: the condition that a request waits for in one partition.
 #[derive(Debug)]
 pub(super) struct Awaited<R, P> {
     next_id: u64,
@@ -19,7 +19,7 @@ pub(super) struct Awaited<R, P> {
 struct Request<R> {
     caller: Caller,
     response: R,
-    /// Parts that are not over.
+    /// The number of parts that have not completed.
     left: usize,
 }
 
@@ -31,7 +31,7 @@ impl<R, P> Default for Awaited<R, P> {
 }
 
 impl<R, P: Copy> Awaited<R, P> {
-    /// Adds a request that waits for at least one part; gives its id.
+    /// Adds a request that waits for at least one part, and returns its id.
     pub fn add(&mut self, caller: Caller, response: R, parts: &[(PartitionNumber, P)]) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
@@ -42,8 +42,8 @@ impl<R, P: Copy> Awaited<R, P> {
         id
     }
 
-    /// Takes from a partition what is over, which `end` may write into the response; gives the
-    /// requests that have nothing left to wait for.
+    /// Completes the parts of a partition that match the predicate, letting `end` record each
+    /// result in the response. Returns the requests that have no parts left.
     pub fn settle(
         &mut self,
         number: PartitionNumber,
@@ -69,7 +69,7 @@ impl<R, P: Copy> Awaited<R, P> {
         done
     }
 
-    /// The partitions in which a request waits for something.
+    /// Returns the partitions that a request is still waiting for.
     pub fn partitions_of(&self, id: u64) -> impl Iterator<Item = PartitionNumber> {
         let waits = move |parts: &Vec<(u64, P)>| parts.iter().any(|(one, _)| *one == id);
         let partitions = self.by_partition.iter().filter(move |(_, parts)| waits(parts));

@@ -3,21 +3,21 @@
 use crate::types::ConnId;
 use crate::wire::{self, ApiKey, Frame, Message};
 
-/// Whom an answer is for, and how it must look.
+/// The destination and encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Caller {
     pub conn: ConnId,
-    /// Counts the connection's requests.
+    /// The request's sequence number within its connection.
     pub sequence: u64,
     pub api: ApiKey,
     pub version: i16,
     pub correlation_id: i32,
-    /// For so long nothing more is read, for a quota: the answer says it.
+    /// The throttle time to report in the response. The connection is muted for this long.
     pub throttle_ms: i32,
 }
 
 impl Caller {
-    /// The answer as it leaves.
+    /// Encodes a response, including the throttle time.
     pub fn frame<M: Message>(self, response: &M) -> Frame {
         if self.throttle_ms > 0 {
             let mut told = response.clone();
@@ -31,9 +31,9 @@ impl Caller {
 #[derive(Debug)]
 pub(super) enum Answered {
     Reply(Frame),
-    /// `acks=0` has no answer.
+    /// A produce request with `acks=0` has no response.
     NoReply,
     Close,
-    /// The connection ends behind it.
+    /// A response after which the connection is closed.
     Last(Frame),
 }

@@ -30,19 +30,20 @@ use serde::{Deserialize, Serialize};
 /// A request that changes the metadata.
 #[derive(Debug)]
 pub(super) enum Change {
-    /// The cluster's id: the first change of all.
+    /// Sets the cluster id. This is the first change in a new cluster.
     Cluster(TopicId),
-    /// The controller looks after gateways and leaders.
+    /// Runs the controller's periodic checks of gateways and partition leaders.
     Tick,
-    /// Partition numbers up to this one are in use, though no record says so any more.
+    /// Marks partition numbers up to this one as used, although no metadata record mentions them
+    /// any more.
     NextPartition(u32),
-    /// The metadata comes from a backup.
+    /// The metadata has been restored from a backup.
     Restored,
-    /// Decided already.
+    /// A record that needs no further decision.
     Record(Record),
-    /// A gateway asks.
+    /// A request from a gateway.
     Asked(Asker, Ask),
-    /// An operator asks.
+    /// A request from an operator.
     Admin(Caller, AdminRequest),
     CreateTopics(Caller, CreateTopicsRequest),
     DeleteTopics(Caller, DeleteTopicsRequest),
@@ -51,7 +52,7 @@ pub(super) enum Change {
     AlterConfigs(Caller, AlterConfigsRequest),
 }
 
-/// A request that the controller decides on.
+/// An administrative request that the controller decides.
 #[derive(Debug)]
 pub(super) enum AdminRequest {
     ElectLeaders(ElectLeadersRequest),
@@ -63,7 +64,7 @@ pub(super) enum AdminRequest {
     AlterUsers(AlterUserScramCredentialsRequest),
 }
 
-/// What a gateway asks of the controller (`site::asks`).
+/// A gateway's request to the controller (`site::asks`).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Ask {
     Register(Registration),
@@ -77,19 +78,19 @@ pub(super) enum Ask {
         node: NodeId,
         epoch: BrokerEpoch,
     },
-    /// A part of what it has of that partition is lost.
+    /// The gateway has lost part of its replica of the partition.
     Lost {
         node: NodeId,
         epoch: BrokerEpoch,
         number: PartitionNumber,
     },
-    /// Topics of these names, as `num.partitions` and the other defaults say.
+    /// Creates topics with these names, using `num.partitions` and the other defaults.
     CreateTopics(Vec<String>),
-    /// `__consumer_offsets`.
+    /// Creates `__consumer_offsets`.
     CreateOffsets,
-    /// `__transaction_state`, of which gateways below level 5 know nothing.
+    /// Creates `__transaction_state`. Requires feature level 5.
     CreateTransactions,
-    /// Level 5: where clients that speak TLS find it.
+    /// Publishes the address of the gateway's TLS listener. Requires feature level 5.
     TlsAddress {
         node: NodeId,
         epoch: BrokerEpoch,
@@ -98,12 +99,13 @@ pub(super) enum Ask {
         #[serde(skip)]
         host: Option<String>,
     },
-    /// Level 7: a client needs that level, and all gateways may know it.
+    /// Raises the feature level, because a client needs it and all gateways may support it.
+    /// Requires feature level 7.
     Level(u16),
 }
 
 impl Ask {
-    /// The payload of a peer's message.
+    /// Encodes the request as the payload of a peer message.
     pub fn encode(&self, id: u64) -> Vec<u8> {
         let encoded = match self {
             Ask::TlsAddress { host: Some(host), .. } => postcard::to_allocvec(&(id, self, host)),
@@ -123,12 +125,12 @@ impl Ask {
     }
 }
 
-/// What the controller says when what was asked is decided, and committed.
+/// The controller's response to a gateway, sent once the decision is committed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Told {
-    /// It was not taken; later perhaps.
+    /// The request was not accepted. It can be retried.
     Failed,
-    /// It is in the metadata, up to that entry.
+    /// The change is in the metadata log, at or before this index.
     Done(u64),
     Registered(Result<(), String>),
     Standing(Result<Standing, ErrorCode>),
@@ -136,14 +138,14 @@ pub(super) enum Told {
     ProducerIds(Result<Range<i64>, ErrorCode>),
 }
 
-/// Who asked.
+/// The origin of a controller request, with the request's id.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Asker {
     Own(u64),
     Peer(NodeId, u64),
 }
 
-/// What this gateway goes on with when it is told.
+/// The continuation that this gateway runs when the controller responds.
 #[derive(Debug)]
 pub(super) enum After {
     Nothing,
@@ -171,12 +173,12 @@ impl Change {
     }
 }
 
-/// What happens when a change is applied.
+/// The action to take once a change has been applied.
 #[derive(Debug)]
 pub(super) enum Then {
     Nothing,
     Send(Caller, Frame),
-    /// The end of the connection.
+    /// Closes the connection.
     Close(Caller),
     Metadata(Caller, MetadataRequest),
     Coordinator(Caller, FindCoordinatorRequest),
@@ -185,7 +187,7 @@ pub(super) enum Then {
     StreamsGroup(Caller, Box<StreamsGroupHeartbeatRequest>),
     Features(Caller, UpdateFeaturesRequest),
     Tell(Asker, Told),
-    /// Tells that it is done.
+    /// Responds to a gateway that its change is committed.
     Done(Asker),
 }
 
@@ -226,7 +228,8 @@ impl Changes {
         self.queue.is_empty() && self.in_flight.is_none()
     }
 
-    /// Everyone who waits, when nothing will be decided here any more.
+    /// Removes all pending changes and returns their callers. Used when this gateway can no longer
+    /// decide them.
     pub fn drain(&mut self) -> Vec<Caller> {
         let in_flight = self.in_flight.take().and_then(|in_flight| in_flight.then.caller());
         let queued = self.queue.drain(..).filter_map(|change| change.caller());
@@ -234,7 +237,7 @@ impl Changes {
     }
 }
 
-/// Code and message of an answer.
+/// Converts a result into a response's error code and message.
 pub(super) fn said(outcome: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     match outcome {
         Ok(()) => (ErrorCode::NONE, None),

@@ -2,30 +2,32 @@
 
 use crate::types::{Nanos, Time, WallTime};
 
-/// The wall clock as it was said last, and when.
+/// The most recent wall clock reading, and the monotonic time at which it was taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     pub(super) said: Option<WallTime>,
     at: Time,
     pub(super) trusted: bool,
-    /// When it was set last, ahead or back.
+    /// The last time that the clock was stepped, forwards or backwards.
     set_at: Option<Time>,
 }
 
-/// What the wall clock may be away from where it should be before it counts as set.
+/// The deviation from the expected time at which the wall clock counts as stepped.
 const CLOCK_STEP_MS: u64 = 1_000;
 
-/// How long others may go by the time as it was before the wall clock was set: what was stamped
-/// then is on its way, and on a site the clocks are set one after the other.
+/// The grace period after a step, during which other clocks may still show the old time. Records
+/// with old timestamps are still in flight, and the gateways of a site are not stepped
+/// simultaneously.
 const CLOCKS_DIFFER: Nanos = Nanos(3_600_000_000_000);
 
 impl Clock {
-    /// Milliseconds since 1970, right or wrong; 0 before it was first said.
+    /// Returns milliseconds since 1970, whether or not the clock is trusted; 0 before the first
+    /// reading.
     pub(super) fn wall_ms(&self, now: Time) -> i64 {
         self.said.map_or(0, |said| said.0 + (now.since(self.at).0 / 1_000_000) as i64)
     }
 
-    /// What the wall clock shows, right or wrong.
+    /// Returns the wall clock time, whether or not it is trusted.
     pub(super) fn shown(&self, now: Time) -> Option<WallTime> {
         self.said.map(|_| WallTime(self.wall_ms(now)))
     }
@@ -38,15 +40,16 @@ impl Clock {
         *self = Clock { said: Some(said), at: now, trusted, ..*self };
     }
 
-    /// Whether the time that a producer says can be called wrong. A gateway without a trusted clock
-    /// cannot, and one whose clock was set a moment ago refuses nobody for it.
+    /// Whether producers' timestamps can be validated against this clock. It must be trusted, and
+    /// not have been stepped recently.
     pub(super) fn judges_others(&self, now: Time) -> bool {
         self.trusted && self.set_at.is_none_or(|at| now.since(at) >= CLOCKS_DIFFER)
     }
 
-    /// The time by which offsets and transactional ids expire. It need not be right: expiry is held
-    /// to how long the log has been open, so a board that never has NTP cleans up, too. But a date
-    /// that is certainly wrong would look long expired to the next coordinator of a site.
+    /// Returns the time used to expire offsets and transactional ids. It need not be accurate:
+    /// expiry is also bounded by how long the log has been open, so a board without NTP cleans up,
+    /// too. On a site, however, an obviously wrong date is not used, because the next coordinator
+    /// would treat its entries as long expired.
     pub(super) fn for_expiry(&self, now: Time, is_alone: bool) -> Option<WallTime> {
         self.shown(now).filter(|shown| self.trusted || is_alone || *shown >= WallTime::EARLIEST)
     }

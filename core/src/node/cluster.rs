@@ -25,8 +25,8 @@ use crate::wire::{ApiKey, ApiKey::FindCoordinator};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Every operation that Kafka knows on a topic and a cluster, one bit each by `AclOperation`'s
-/// code: what Kafka answers when it has no authorizer.
+/// All operations that Kafka defines on a topic and on the cluster, as bit sets indexed by
+/// `AclOperation` code. Kafka reports these when it has no authorizer.
 pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
 const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 
@@ -121,7 +121,7 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// The host at which a client finds a gateway: that of the listener that the client uses.
+    /// Returns a gateway's advertised host for the kind of listener that the client is using.
     pub(super) fn host_for(&self, caller: Caller, gateway: &Broker) -> String {
         let tls_host = self.tls_client(caller).and_then(|client| {
             if gateway.node != self.settings.node {
@@ -133,8 +133,8 @@ impl Node {
         tls_host.unwrap_or(&gateway.kafka.0).into()
     }
 
-    /// The port for [`Node::host_for`]. A gateway of an older release has published no TLS port: it
-    /// may have the same as this one.
+    /// Returns the port that goes with [`Node::host_for`]. A gateway of an older release publishes
+    /// no TLS port, so it is assumed to use the same one as this gateway.
     pub(super) fn port_for(&self, caller: Caller, gateway: &Broker) -> i32 {
         let own = self.settings.advertised_tls.as_ref().map(|tls| tls.port);
         let other = gateway.tls_port().filter(|_| gateway.node != self.settings.node);
@@ -150,8 +150,8 @@ impl Node {
         })
     }
 
-    /// Whom clients ask for what only the controller decides: the controller, unless that is a
-    /// witness, which is no broker to them. Then any gateway hands it on.
+    /// Returns the controller id to report to clients. A witness is not a broker to them, so if one
+    /// is the controller, another gateway is reported, which forwards their requests.
     fn named_controller(&self) -> Option<NodeId> {
         let serves = |node: NodeId| self.image.broker(node).is_some_and(Broker::serves);
         let own = Some(self.settings.node).filter(|own| serves(*own));
@@ -159,7 +159,8 @@ impl Node {
         self.site.controller_id().filter(|it| serves(*it)).or(own).or_else(any)
     }
 
-    /// `creates`: topics that are not there are created for those who ask, if they may do that.
+    /// Describes one requested topic. `creates` is whether missing topics are created automatically
+    /// for authorized clients.
     fn asked_metadata(
         &self,
         asking: Asking<'_>,
@@ -345,7 +346,8 @@ impl Node {
     }
 }
 
-/// The topics that are asked for; `None`: all. In version 0 an empty list asks for all, later null.
+/// Returns the requested topics, or `None` for all topics. Version 0 requests all with an empty
+/// list, later versions with null.
 pub(super) fn asked_topics(
     caller: Caller,
     request: &MetadataRequest,
@@ -353,7 +355,7 @@ pub(super) fn asked_topics(
     request.topics.as_ref().filter(|topics| caller.version > 0 || !topics.is_empty())
 }
 
-/// What a client may do to the cluster; nothing, if he may not even look at it.
+/// Returns the client's authorized operations on the cluster; none without Describe permission.
 fn cluster_operations(asking: Asking<'_>) -> i32 {
     match asking.may_cluster(Operation::Describe) {
         true => asking.operations(CLUSTER_OPERATIONS, ResourceType::Cluster, CLUSTER),
@@ -361,12 +363,13 @@ fn cluster_operations(asking: Asking<'_>) -> i32 {
     }
 }
 
-/// Nodes as the wire has them.
+/// Converts node ids to their wire format.
 pub(super) fn numbers(nodes: impl Iterator<Item = NodeId>) -> Vec<i32> {
     nodes.map(|node| node.0).collect()
 }
 
-/// KIP-511: a letter or digit at both ends, dots and dashes between.
+/// Validates a client software name or version (KIP-511): letters, digits, dots and dashes, with a
+/// letter or digit at both ends.
 fn is_software(name: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.');
     let ends = [name.bytes().next(), name.bytes().last()];

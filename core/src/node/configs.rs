@@ -28,14 +28,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Kinds of resources (`ConfigResource.Type`).
+/// Resource types (`ConfigResource.Type`).
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const BROKER_LOGGER: i8 = 8;
 pub(super) const CLIENT_METRICS: i8 = 16;
 pub(super) const GROUP: i8 = 32;
 
-/// Where a value comes from (`DescribeConfigsResponse.ConfigSource`).
+/// The source of a config value (`DescribeConfigsResponse.ConfigSource`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub(super) enum Source {
@@ -47,7 +47,7 @@ pub(super) enum Source {
     DynamicGroup = 8,
 }
 
-/// What a topic's config is, and where it comes from.
+/// Returns the effective value of a topic config, and its source.
 pub(super) fn topic_config<'a>(
     definition: &Definition,
     set: &'a Configs,
@@ -60,7 +60,7 @@ pub(super) fn topic_config<'a>(
     (configs::effective(definition.name, set, image.defaults()), source)
 }
 
-/// Where the value comes from that topics have by default.
+/// Returns the source of a topic config's default value.
 pub(super) fn default_source(name: &str, image: &Image) -> Source {
     match name {
         name if image.own_defaults().contains_key(name) => Source::StaticBroker,
@@ -69,12 +69,13 @@ pub(super) fn default_source(name: &str, image: &Image) -> Source {
     }
 }
 
-/// Whether this is what Kafka's tools call `--entity-type brokers --entity-default`.
+/// Whether a resource is the cluster-wide broker default: `--entity-type brokers --entity-default`
+/// in Kafka's tools.
 pub(super) fn is_of_cluster(kind: i8, name: &str) -> bool {
     kind == BROKER && name.is_empty()
 }
 
-/// Whether a client may do this to the configs of a resource.
+/// Authorizes an operation on the configs of a resource.
 fn check_access(
     asking: Asking<'_>,
     operation: Operation,
@@ -158,7 +159,7 @@ pub(super) fn alter(
     (records, Then::reply(caller, &response))
 }
 
-/// The cluster's defaults by the names that topics have for them.
+/// Translates changes to cluster-wide defaults from broker config names to topic config names.
 fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal> {
     if image.level() < TOOLS_LEVEL {
         return Err(too_early());
@@ -167,7 +168,7 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
     for (name, operation, value) in changes {
         match DEFINITIONS.iter().find(|definition| definition.broker_name == name) {
             Some(definition) => named.push((definition.name.into(), operation, value)),
-            // What cannot be set is not there.
+            // A config that cannot be set has no value to delete.
             None if operation == ConfigOperation::Delete => {}
             None => {
                 let why = format!(
@@ -181,7 +182,8 @@ fn of_topics(image: &Image, changes: Vec<Change>) -> Result<Vec<Change>, Refusal
     Ok(named)
 }
 
-/// The topic whose configs are altered one by one; those of gateways go another way.
+/// Returns the topic whose configs are to be altered. Other resource types are rejected; gateways
+/// and groups are handled separately.
 fn alterable<'a>(image: &'a Image, kind: i8, name: &str) -> Result<&'a Topic, Refusal> {
     let why = match kind {
         TOPIC => return image.topic(name).ok_or_else(|| unknown_topic(name)),
@@ -288,7 +290,7 @@ pub(super) fn is_wanted(resource: &DescribeConfigsResource, name: &str) -> bool 
     resource.configuration_keys.as_ref().is_none_or(|keys| keys.iter().any(|key| key == name))
 }
 
-/// Every place that says something of a config, the one that holds first.
+/// Lists the values that a config has from each source, highest precedence first.
 fn synonyms(definition: &Definition, set: &Configs, image: &Image) -> Vec<DescribeConfigsSynonym> {
     let broker_name = definition.broker_name;
     let places = [

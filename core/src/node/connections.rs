@@ -14,7 +14,8 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 
-/// Connections of peers' clients, as the controller sees them: one for each with a peer.
+/// Marks the id of a virtual connection that carries the client requests forwarded by a peer. The
+/// controller has one per peer.
 pub(super) const OF_PEERS: u64 = 1 << 63;
 
 pub(super) fn is_of_peer(conn: ConnId) -> bool {
@@ -23,7 +24,8 @@ pub(super) fn is_of_peer(conn: ConnId) -> bool {
 
 #[derive(Debug)]
 enum Slot {
-    /// For whom, if not for whoever has connected: peers ask for their clients.
+    /// The response is pending. A forwarded request carries the identity of the peer's client,
+    /// which overrides that of the connection.
     Waiting(Option<Box<Identity>>),
     Answered(Answered),
 }
@@ -36,15 +38,15 @@ pub(super) struct Connection {
     /// The name or address that a TLS client connected to.
     pub dialed_host: Option<String>,
     pub login: Login,
-    /// Requests so far: the sequence of the next one.
+    /// The number of requests received, which is also the sequence number of the next one.
     pub requests: u64,
-    /// It sends records, or gets them.
+    /// Whether the client has produced or fetched.
     pub has_records: bool,
-    /// Bytes of fetch answers that no quota was charged for yet.
+    /// Bytes of fetch responses that have not been charged to a quota yet.
     pub fetched_bytes: usize,
-    /// Slots from the oldest unanswered request on.
+    /// One slot per request, starting at the oldest whose response has not been sent.
     slots: VecDeque<Slot>,
-    /// Nothing more is answered: the peer is malformed.
+    /// The connection is being closed, and gets no further responses.
     closing: bool,
 }
 
@@ -59,7 +61,7 @@ impl Connection {
     }
 }
 
-/// The client id with which a gateway stores what its MQTT devices say.
+/// The client id with which a gateway produces the messages of its MQTT devices.
 pub const MQTT_CLIENT_ID: &str = "weir-mqtt";
 
 #[derive(Debug, Default)]
@@ -73,8 +75,8 @@ impl Connections {
         (connection.identity, connection.dialed_host) = (identity, dialed_host);
     }
 
-    /// Whether a gateway of the site asks for its MQTT devices. Any client can send that client id,
-    /// so the principal must be a gateway too.
+    /// Whether the connection belongs to the MQTT broker of one of the site's gateways. Any client
+    /// can send that client id, so the principal must be a gateway too.
     pub fn is_for_devices(&self, conn: ConnId) -> bool {
         self.by_id.get(&conn).is_some_and(|connection| {
             connection.identity.principal == Principal::Gateway
@@ -90,13 +92,13 @@ impl Connections {
         })
     }
 
-    /// Whether a client says that it is a gateway's MQTT listener, whoever it is.
+    /// Whether a client uses the MQTT broker's client id, regardless of its principal.
     pub fn claims_to_be_for_devices(&self, conn: ConnId) -> bool {
         self.by_id.get(&conn).is_some_and(|connection| connection.client_id == MQTT_CLIENT_ID)
     }
 
-    /// Opens a slot for a request, and says its sequence. `None` when the connection is being
-    /// closed.
+    /// Reserves a response slot for a request and returns its sequence number, or `None` if the
+    /// connection is closing.
     pub fn open_slot(
         &mut self,
         conn: ConnId,
@@ -115,7 +117,8 @@ impl Connections {
         Some(connection.requests - 1)
     }
 
-    /// Fills a slot, and lets out what may leave now. A connection that is gone is nobody's loss.
+    /// Fills a slot, and emits all responses that are now next in order. Does nothing if the
+    /// connection has been closed.
     pub fn answer(
         &mut self,
         conn: ConnId,
@@ -134,7 +137,7 @@ impl Connections {
             let output = match answered {
                 Answered::Reply(frame) => Output::Reply { conn, frame },
                 Answered::NoReply => Output::NoReply { conn },
-                // A peer's clients share a connection, which goes on.
+                // A peer's clients share one connection, which must stay open.
                 Answered::Close if is_of_peer(conn) => Output::Close { conn },
                 Answered::Close => {
                     connection.close();
@@ -150,7 +153,7 @@ impl Connections {
         }
     }
 
-    /// The rights are others from now on: the connections of users who are gone end.
+    /// Applies changed users and ACLs to all connections, and closes those of deleted users.
     pub fn judge(&mut self, rights: &Rights, outputs: &mut VecDeque<Output>) {
         for (conn, connection) in &mut self.by_id {
             connection.identity.judge(rights);
@@ -165,7 +168,7 @@ impl Connections {
         }
     }
 
-    /// Who has asked; `None` if he is gone.
+    /// Returns the identity of a request's client, or `None` if it has disconnected.
     pub fn identity(&self, caller: Caller) -> Option<&Identity> {
         let connection = self.by_id.get(&caller.conn)?;
         let first = connection.requests - connection.slots.len() as u64;
@@ -176,7 +179,7 @@ impl Connections {
         }
     }
 
-    /// Who asks, and what he may do.
+    /// Returns the authorizer for a request's client.
     pub fn asking<'a>(&'a self, caller: Caller, rights: &'a Rights) -> Asking<'a> {
         Asking::new(self.identity(caller), rights)
     }

@@ -41,7 +41,7 @@ impl Node {
         }
         let settings = &self.settings;
         let (image, node) = (&self.image, settings.node);
-        // Only for what needs it: it counts the partitions on all gateways.
+        // Built only when needed, because it counts the partitions on all gateways.
         let plan = |rng| Plan::new(image, node, rng);
         match change {
             Change::Cluster(id) => (Vec::from([Record::Cluster { id }]), Then::Nothing),
@@ -54,7 +54,7 @@ impl Node {
                 let Some(controller) = &mut self.site.controller else {
                     return (Vec::new(), Then::Nothing);
                 };
-                // The controller's own gateway lives as long as it decides.
+                // The controller's own gateway is alive for as long as it makes decisions.
                 let own = own.map(|own| controller.heartbeat(now, &self.image, &own).records);
                 let due = controller.tick(now, &self.image);
                 (own.into_iter().flatten().chain(due).collect(), Then::Nothing)
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// What gateways ask, also this one.
+    /// Decides a request from a gateway, which may be this one.
     fn decide_asked(&mut self, now: Time, asker: Asker, ask: Ask) -> (Vec<Record>, Then) {
         let Some(controller) = &mut self.site.controller else {
             return (Vec::new(), Then::Nothing);
@@ -129,11 +129,11 @@ impl Node {
                 let records = controller.tls_address(image, (node, epoch), (host, port));
                 return (records, Then::Done(asker));
             }
-            // Its gateways would not know what to make of the topic, as the answer says.
+            // Some gateways could not handle the topic. The client's response reports that.
             Ask::CreateTransactions if image.level() < TRANSACTIONS_LEVEL => {
                 return (Vec::new(), Then::Done(asker));
             }
-            // The record of the level is before this, if there is one.
+            // If the level could be raised, its record was queued ahead of this request.
             Ask::Level(_) => return (Vec::new(), Then::Done(asker)),
             Ask::CreateTopics(_) | Ask::CreateOffsets | Ask::CreateTransactions => {
                 let new = match ask {
@@ -146,7 +146,7 @@ impl Node {
                 };
                 let mut plan = Plan::new(image, self.settings.node, &mut self.rng);
                 for new in &new {
-                    // Whoever cannot have the topic is told by the answer, which looks at the
+                    // A failure reaches the client anyway, because its response is built from the
                     // image.
                     let _ = plan.create_topic(new, self.settings.new_topics());
                 }
@@ -156,20 +156,21 @@ impl Node {
         (records, Then::Tell(asker, told))
     }
 
-    /// An entry is committed and in the image: perhaps the one that a change waits for.
+    /// Called when a committed entry has been applied to the image. Completes the change in flight
+    /// if this was its entry.
     pub(super) fn on_applied(&mut self, now: Time, position: Position) {
         let passed = |change: &mut InFlight| change.position.index <= position.index;
         let Some(in_flight) = self.changes.in_flight.take_if(passed) else { return };
         match (in_flight.position == position, in_flight.then) {
             (true, Then::Done(asker)) => self.tell(now, asker, Told::Done(position.index)),
             (true, then) => self.then(now, then),
-            // Another leader's entry stands there.
+            // Another leader's entry has replaced it.
             (false, then) => self.give_up(now, then),
         }
         self.next_change(now);
     }
 
-    /// The requested set was refused, as far as anybody knows.
+    /// Fails a change that was not committed, as far as this gateway knows.
     fn give_up(&mut self, now: Time, then: Then) {
         match then {
             Then::Tell(asker, _) | Then::Done(asker) => self.tell(now, asker, Told::Failed),

@@ -27,7 +27,7 @@ use crate::wire::topics::{
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// Answers that wait until records are gone for good.
+/// DeleteRecords requests that are waiting for their deletions to become durable.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     awaited: Awaited<Deletion, Deleted>,
@@ -43,9 +43,9 @@ struct Deletion {
 /// One partition of a request.
 #[derive(Clone, Copy, Debug)]
 struct Deleted {
-    /// Its topic's and its own place in the response.
+    /// The indexes of the topic and the partition in the response.
     place: (usize, usize),
-    /// What is below is to be gone.
+    /// Records below this offset are to be deleted.
     below: Offset,
 }
 
@@ -58,7 +58,8 @@ impl Deletions {
         core::mem::take(self).awaited.drain()
     }
 
-    /// Takes from a partition what is over; gives the answers that have nothing left to wait for.
+    /// Completes a partition's matching deletions with `code`. Returns the responses that are now
+    /// complete.
     fn settle(
         &mut self,
         number: PartitionNumber,
@@ -119,7 +120,7 @@ impl Node {
         }
     }
 
-    /// Trims a partition here, and says where its log begins.
+    /// Trims the local replica of a partition, and returns its new log start offset.
     fn delete_records(
         &mut self,
         now: Time,
@@ -132,7 +133,7 @@ impl Node {
         }
         let topic = self.image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let number = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        // As in Kafka: records of a topic that is compacted only go by their keys.
+        // As in Kafka, records of a compact-only topic can be deleted only by key.
         if topic.policy.is_compacted() && !topic.policy.cleanup.delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
@@ -140,10 +141,10 @@ impl Node {
         let log_start = view.log_start;
         let leader = self.replicas.leader(number)?;
         let end = leader.high_watermark();
-        // -1 is the high watermark.
+        // An offset of -1 means the high watermark.
         let wanted = if offset == Offset::NONE.0 { end } else { Offset(offset) };
         if wanted >= end && !leader.is_settled() {
-            // Consumers may have seen more than this leader knows to be committed.
+            // A new leader's high watermark may be below what consumers have already seen.
             return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
         }
         if wanted < Offset::ZERO || wanted > end {
@@ -158,8 +159,8 @@ impl Node {
         Ok((number, below))
     }
 
-    /// The flash of this gateway or of a follower has taken something, or the in-sync set is
-    /// another one.
+    /// Completes the deletions that have become durable. Called when this gateway or a follower has
+    /// flushed, or the ISR has changed.
     pub(super) fn advance_deletions(&mut self, number: PartitionNumber) {
         let Ok(leader) = self.replicas.leader(number) else { return };
         let is_gone = |_, deleted: Deleted| leader.is_deleted_below(deleted.below);
@@ -167,7 +168,7 @@ impl Node {
         self.answer_deletions(done);
     }
 
-    /// This gateway cannot say any more what becomes of the partition's records.
+    /// Fails a partition's pending deletions, because this gateway can no longer confirm them.
     pub(super) fn fail_deletions(&mut self, number: PartitionNumber, code: ErrorCode) {
         let failed = self.deletions.settle(number, code, |_, _| true);
         self.answer_deletions(failed);

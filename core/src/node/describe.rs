@@ -21,10 +21,10 @@ use crate::wire::topics::{
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Partitions of one answer at most: Kafka's `max.request.partition.size.limit`.
+/// The maximum number of partitions in one response: Kafka's `max.request.partition.size.limit`.
 const PARTITIONS_PER_ANSWER: i32 = 2000;
 
-/// The one place where a gateway keeps partitions, as tools are told.
+/// The name that tools see for a gateway's only log directory.
 const LOG_DIR: &str = "flash.log";
 
 impl Node {
@@ -139,7 +139,7 @@ impl Node {
             None => self.image.topics_by_name().map(whole).collect(),
             Some(topics) => topics.iter().filter_map(some).collect(),
         };
-        // As Kafka's brokers, a gateway names only what it holds.
+        // Like a Kafka broker, a gateway lists only the replicas that it holds.
         let held = |topic: &DescribeLogDirsTopic| !topic.partitions.is_empty();
         let topics: Vec<DescribeLogDirsTopic> = topics.into_iter().filter(held).collect();
         let stats = self.log.stats();
@@ -154,7 +154,8 @@ impl Node {
         self.reply(caller, &DescribeLogDirsResponse { results, ..Default::default() });
     }
 
-    /// Replicas are asked to be where they are already, or where there is no place.
+    /// Handles AlterReplicaLogDirs. There is only one log directory, so a move is either a no-op or
+    /// an error.
     pub(super) fn on_alter_replica_log_dirs(
         &mut self,
         caller: Caller,

@@ -38,29 +38,29 @@ use answer::push_partition;
 use read::{code_of, read_one, with_aborted};
 use room::Room;
 
-/// How long a fetch of nothing but unknown topics waits, if it may: clients whose topic was deleted
-/// (franz-go 1.22) come back at once, several thousand times a second. Beside known topics an
-/// unknown one does not end the wait, as in Kafka.
+/// The maximum wait of a fetch that names only unknown topics. Without a wait, clients whose topic
+/// was deleted (franz-go 1.22) retry several thousand times a second. If the fetch also names known
+/// topics, an unknown one does not end the wait, as in Kafka.
 const UNKNOWN_WAIT_MS: u64 = 100;
 
-/// The version from which on a consumer may read from a follower (KIP-392).
+/// The first Fetch version that can read from a follower (KIP-392).
 const NEARBY: i16 = 11;
 
-/// A fetch by its connection and the sequence of its request.
+/// Identifies a fetch by its connection and request sequence number.
 type Key = (ConnId, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     sessions: Sessions,
     waiting: BTreeMap<Key, Fetch>,
-    /// Partitions named by all that waits.
+    /// The total number of partitions in all waiting fetches.
     waiting_partitions: usize,
-    /// Who waits for a partition, and which of its targets the partition is.
+    /// The fetches waiting for each partition, with the partition's index in their targets.
     by_partition: BTreeMap<PartitionNumber, BTreeMap<Key, usize>>,
     deadlines: BTreeSet<(Time, Key)>,
     reading: BTreeMap<Key, Reading>,
     tickets: BTreeMap<Ticket, (Key, usize)>,
-    /// Fetches that may read when others have read.
+    /// Fetches that are due, and are waiting for response memory.
     queue: VecDeque<Fetch>,
     pub room: Room,
 }
@@ -69,39 +69,39 @@ pub(super) struct Fetches {
 struct Fetch {
     caller: Caller,
     kind: Kind,
-    /// Where the consumer is, as it says (KIP-392).
+    /// The consumer's `client.rack` (KIP-392).
     rack: String,
     targets: Vec<Target>,
     bytes_max: usize,
-    /// Bytes that are missing for an answer before the deadline.
+    /// The bytes still needed to respond before the deadline.
     bytes_missing: usize,
     deadline: Time,
-    /// Set once the answer is due and waits only for lazily appended records to be flushed.
+    /// Set once the response is due and waits only for lazily appended records to be flushed.
     flush: Option<Ends>,
 }
 
 #[derive(Debug)]
 struct Target {
     wanted: Wanted,
-    /// Not what is of open transactions.
+    /// Whether to stop at the last stable offset.
     read_committed: bool,
-    /// The partition, or why there is none for this client.
+    /// The partition, or the error to return for it.
     partition: Result<PartitionNumber, ErrorCode>,
-    /// What lies below is counted in `bytes_missing` already.
+    /// Records below this offset have already been subtracted from `bytes_missing`.
     counted: Offset,
 }
 
 #[derive(Debug)]
 struct Reading {
     fetch: Fetch,
-    /// By target.
+    /// The result for each target.
     found: Vec<Found>,
-    /// Tickets that have not come yet.
+    /// The number of disk reads in flight.
     outstanding: usize,
     bytes_max: usize,
 }
 
-/// What was found of one target.
+/// The result of reading one target.
 #[derive(Debug, Default)]
 struct Found {
     error_code: ErrorCode,
@@ -109,9 +109,9 @@ struct Found {
     last_stable_offset: i64,
     log_start: i64,
     records: Batches,
-    /// Aborted transactions that have some of the records.
+    /// Aborted transactions that overlap the records.
     aborted: Vec<AbortedTransaction>,
-    /// Where to read instead.
+    /// The preferred read replica.
     nearby: Option<NodeId>,
 }
 
@@ -185,7 +185,7 @@ impl Target {
         Target { counted: Offset(wanted.from), wanted, read_committed, partition }
     }
 
-    /// Or out of the client's reach.
+    /// Whether the partition is unknown, or the client is not authorized to read it.
     fn is_unknown(&self) -> bool {
         use ErrorCode as Code;
         let unknown = [
@@ -196,13 +196,14 @@ impl Target {
         self.partition.is_err_and(|code| unknown.contains(&code))
     }
 
-    /// Whether the answer cannot wait: an error, or bytes enough. Counts what is new.
+    /// Whether the fetch must complete now, because of an error or because enough bytes are
+    /// available. Subtracts new records from `bytes_missing`.
     fn is_urgent(&mut self, log: &mut Log, replicas: &Replicas, bytes_missing: &mut usize) -> bool {
         let Ok(number) = self.partition else { return !self.is_unknown() };
         if replicas.check_reader(number, true, -1).is_err() {
             return true;
         }
-        // Its leader may know less than what consumers have seen.
+        // A new leader's high watermark may be below what consumers have already seen.
         if replicas.is_unsettled(number) {
             return false;
         }
@@ -225,7 +226,7 @@ impl Target {
             bytes_max: *bytes_missing,
             at_least_one: true,
         };
-        // What is no longer in memory is old, and as good as enough.
+        // Records that are no longer cached are old, so treat them as enough.
         let Ok(Answer::Now(batches)) = log.fetch(spec) else { return true };
         let bytes: usize = batches.iter().map(|batch| batch.len()).sum();
         let last = batches.last().and_then(|batch| Header::parse(batch).ok());
@@ -234,7 +235,7 @@ impl Target {
         *bytes_missing == 0
     }
 
-    /// Where that ends which its reader may have.
+    /// Returns the end of the records that this consumer may read.
     fn end(&self, view: &PartitionView<'_>, high_watermark: Offset) -> Offset {
         match self.read_committed {
             true => view.last_stable_offset(high_watermark),
@@ -289,7 +290,7 @@ impl Node {
         }
     }
 
-    /// A partition has moved: reads for those who have waited enough.
+    /// Completes the fetches that have enough data after a partition has advanced.
     pub(super) fn wake_fetches(&mut self, number: PartitionNumber) {
         self.note_moved_share(number);
         let Some(waiting) = self.fetches.by_partition.get(&number) else { return };
@@ -368,7 +369,7 @@ impl Node {
         }
     }
 
-    /// The replica that the consumer should rather ask for this target.
+    /// Returns the replica that the consumer should read this target from instead, if any.
     fn nearby(&self, fetch: &Fetch, target: &Target) -> Option<NodeId> {
         if fetch.rack.is_empty() {
             return None;
@@ -397,7 +398,8 @@ impl Node {
                 }
             }
             Err(error) => {
-                // It may lead no more, and start over: then nothing is out of range.
+                // This replica may have lost leadership and been reset, which must not be reported
+                // as out of range.
                 let (now, _) = read_one(&mut self.log, &self.replicas, target, from, 0, false);
                 Err(if now.error_code.is_error() { now.error_code } else { code_of(error) })
             }
@@ -423,7 +425,7 @@ impl Node {
         self.read_queued();
     }
 
-    /// The driver has taken all outputs.
+    /// Called when the driver has drained all outputs.
     pub(super) fn replies_taken(&mut self) {
         self.fetches.room.taken();
     }

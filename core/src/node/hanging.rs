@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 const LOOK_EVERY_MS: u64 = 60_000;
 
-/// How many times in a row a transaction has to be unknown before it is aborted.
+/// The number of consecutive checks in which a transaction must be unknown before it is aborted.
 const UNKNOWN_TIMES: u32 = 2;
 
 /// A producer's transaction in one partition.
@@ -33,9 +33,9 @@ pub(super) type TransactionKey = (PartitionNumber, i64);
 pub(super) struct Hanging {
     next: Time,
     open: BTreeMap<TransactionKey, Suspect>,
-    /// Coordinators that have not answered yet.
+    /// The number of coordinators that have not responded yet.
     left: usize,
-    /// Transactional ids by producer id, as far as coordinators have answered; `None`: one has
+    /// Transactional ids by producer id, from the responses so far. `None` if a coordinator has
     /// failed.
     ids: Option<BTreeMap<i64, String>>,
 }
@@ -47,7 +47,7 @@ struct Suspect {
     unknown: u32,
 }
 
-/// Whether a coordinator's answer means that the transaction is unknown.
+/// Whether a coordinator's error code means that the transaction is unknown.
 pub(super) fn is_unknown(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -58,7 +58,7 @@ pub(super) fn is_unknown(code: ErrorCode) -> bool {
 }
 
 impl Node {
-    /// Looks for transactions that have been open for a minute, if it is time.
+    /// Runs the periodic check for transactions that have been open for a minute, if it is due.
     pub(super) fn look_for_hanging(&mut self, now: Time) {
         if now < self.hanging.next || !self.asks_coordinators() {
             return;
@@ -72,7 +72,7 @@ impl Node {
                 let last = view.producers.last_offset_of(producer_id);
                 let before = self.hanging.open.get(&(number, producer_id));
                 let before = before.filter(|suspect| suspect.last == last);
-                // A new one is looked at in a minute.
+                // A newly found transaction is checked in the next round.
                 let suspect = before.copied().unwrap_or(Suspect { last, unknown: 0 });
                 open.insert((number, producer_id), (suspect, before.is_some()));
             }
@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    /// A coordinator has answered ListTransactions.
+    /// Handles a coordinator's ListTransactions response.
     pub(super) fn on_transactions_told(
         &mut self,
         now: Time,

@@ -12,7 +12,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A report of what the mirrors have not delivered yet. The default holds nothing.
+/// A report of the records that the mirrors have not delivered yet. The default holds nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holds {
     pub routes: Vec<RouteHolds>,
@@ -57,8 +57,8 @@ impl RouteHolds {
 }
 
 impl Node {
-    /// The outlook of each route of the last report, by name, for this gateway's replicas. It
-    /// visits the whole index once for each route.
+    /// Returns the outlook of each route in the last report, by name, for this gateway's replicas.
+    /// Scans the entire index once per route.
     pub fn outlooks(&self) -> BTreeMap<String, Outlook> {
         let outlook = |route: &RouteHolds| {
             let topics = route.unsent.iter().filter_map(|(id, offsets)| {

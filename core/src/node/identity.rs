@@ -9,26 +9,26 @@ use alloc::string::String;
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub principal: Principal,
-    /// The client's address. Empty when the driver does not say.
+    /// The client's address. Empty if the driver did not report one.
     pub host: String,
-    /// Nobody can listen in.
+    /// Whether the connection is safe from eavesdropping.
     pub encrypted: bool,
-    /// What the rights make of all that, kept for the next request.
+    /// The access level under the current users and ACLs, cached between requests.
     pub standing: Standing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// He has to log in first.
+    /// Must log in first.
     Unauthenticated,
-    /// He may do what the rights allow.
+    /// Is subject to the ACLs.
     Client,
-    /// He may do everything.
+    /// Has all permissions.
     Administrator,
 }
 
 impl Default for Identity {
-    /// The gateway itself.
+    /// Returns the identity of the gateway itself.
     fn default() -> Identity {
         Identity {
             principal: Principal::Gateway,
@@ -46,7 +46,7 @@ impl Identity {
         identity
     }
 
-    /// Somebody who is gone, or of whom nothing is known.
+    /// Returns the identity used for a client that has disconnected or is unknown.
     pub fn nobody(rights: &Rights) -> Identity {
         Identity::new(Principal::Anonymous, String::new(), false, rights)
     }
@@ -55,7 +55,7 @@ impl Identity {
         Client { principal: &self.principal, host: &self.host }
     }
 
-    /// Takes note of what these rights say.
+    /// Recomputes the access level from the given users and ACLs.
     pub fn judge(&mut self, rights: &Rights) {
         let client = self.client();
         self.standing = match rights.lets_in(&client) {
@@ -66,7 +66,7 @@ impl Identity {
     }
 }
 
-/// Who asks, and what he may do.
+/// Authorizes operations for the client of one request.
 #[derive(Clone, Copy)]
 pub(super) struct Asking<'a> {
     client: Client<'a>,
@@ -88,7 +88,7 @@ impl<'a> Asking<'a> {
         Asking { client, standing, rights }
     }
 
-    /// Nothing needs to be looked up for him.
+    /// Whether the client has all permissions, so that no ACL lookup is needed.
     pub fn is_administrator(self) -> bool {
         self.standing == Standing::Administrator
     }
@@ -111,7 +111,8 @@ impl<'a> Asking<'a> {
         self.may(operation, ResourceType::Group, name)
     }
 
-    /// The topic, if he may do this to it. Who may not does not find out whether there is one.
+    /// Looks up a topic and authorizes the operation. An unauthorized client does not learn whether
+    /// the topic exists.
     pub fn topic<'i>(
         self,
         image: &'i Image,
@@ -135,13 +136,14 @@ impl<'a> Asking<'a> {
         may.then_some(topic).ok_or(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
     }
 
-    /// Whether there is a topic to which he may write.
+    /// Whether the client may write to at least one topic.
     pub fn may_write_something(self) -> bool {
         self.is_administrator()
             || self.rights.allows_any(&self.client, Operation::Write, ResourceType::Topic)
     }
 
-    /// Which of these operations he may do, as Kafka tells it: one bit each, by its code.
+    /// Returns the operations in `all` that the client is authorized for, as Kafka's bit set
+    /// indexed by operation code.
     pub fn operations(self, all: i32, resource: ResourceType, name: &str) -> i32 {
         if self.is_administrator() {
             return all;
@@ -165,7 +167,7 @@ impl<'a> Asking<'a> {
         self.may_cluster(Operation::Create) || self.may_topic(Operation::Create, topic)
     }
 
-    /// Whether there is a user of this name, or it is he himself.
+    /// Whether a user of this name exists, or is the client itself.
     pub fn knows(self, user: &str) -> bool {
         self.rights.has_user(user) || *self.client.principal == Principal::User(user.into())
     }

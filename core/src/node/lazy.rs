@@ -1,4 +1,4 @@
-//! Lazy flushing: records that nobody waits for share a later flush.
+//! Lazy flushing: records that need no acknowledgement share a later flush.
 //!
 //! Producers with `acks=0` and MQTT publishers with QoS 0 get no acknowledgement. Their batches
 //! stay in memory for up to `flush_interval`, and are written with the first commit that anything
@@ -31,12 +31,12 @@ pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
 /// flush, which slows it down to the speed of the disk.
 pub(super) const LAZY_BYTES_MAX: usize = 128 << 10;
 
-/// The client ids of the gateway's mirrors and sinks. They keep asking where partitions end to
-/// measure their lag, which is not worth a flush.
+/// The client ids of the gateway's mirrors and sinks. They poll end offsets to measure their lag,
+/// which does not justify a flush.
 pub const MIRROR_CLIENT_ID: &str = "weir-mirror";
 pub const SINK_CLIENT_ID: &str = "weir-sink";
 
-/// How long a request waits for a stalled flush before it is answered from what is durable.
+/// The maximum wait for a stalled flush, after which a request is served from the durable records.
 pub(super) const FLUSH_WAIT_MAX: Nanos = Nanos(2_000_000_000);
 
 /// The offsets up to which a request needs its partitions to be readable.
@@ -44,8 +44,8 @@ pub(super) const FLUSH_WAIT_MAX: Nanos = Nanos(2_000_000_000);
 pub(super) struct Ends(Vec<(PartitionNumber, Offset)>);
 
 impl Ends {
-    /// Whether readers see all of them, or they no longer exist. That a commit is durable is not
-    /// enough, because the high watermarks of its partitions move afterwards, one at a time.
+    /// Whether all of these offsets are visible to readers, or no longer exist. A durable commit is
+    /// not enough, because the high watermarks of its partitions advance afterwards, one at a time.
     pub fn are_visible(&self, log: &Log, replicas: &Replicas) -> bool {
         self.0.iter().all(|&(number, end)| {
             let log_end = log.partition(number).map(|view| view.log_end);
@@ -60,9 +60,9 @@ fn is_durable(log: &Log, number: PartitionNumber, end: Offset) -> bool {
 
 #[derive(Debug, Default)]
 pub(super) struct Lazy {
-    /// Where each partition's last lazily appended batch ends, until that is durable.
+    /// The end offset of each partition's last lazily appended batch, until it is durable.
     ends: BTreeMap<PartitionNumber, Offset>,
-    /// Requests that wait for the flush, in order of arrival. Fetches wait among the other fetches.
+    /// Requests waiting for the flush, in arrival order. Fetches wait in `Fetches` instead.
     held: VecDeque<Held>,
 }
 
@@ -83,7 +83,7 @@ impl Lazy {
         self.ends.contains_key(&number)
     }
 
-    /// The ends of the lazily appended records in these partitions, if they have any.
+    /// Returns the end offsets of the lazily appended records in these partitions, if any.
     pub fn ends_of(&self, numbers: &mut dyn Iterator<Item = PartitionNumber>) -> Option<Ends> {
         if self.ends.is_empty() {
             return None;
@@ -112,8 +112,8 @@ impl Node {
         }
     }
 
-    /// Holds a request that depends on where partitions end until their lazily appended records are
-    /// durable. Returns the request if it can be served now.
+    /// Holds a request that depends on end offsets until its partitions' lazily appended records
+    /// are durable. Returns the request if it can be served now.
     pub(super) fn hold_for_flush(
         &mut self,
         now: Time,
@@ -154,7 +154,7 @@ impl Node {
         self.release_held(now);
     }
 
-    /// Serves the held requests that have their flush, or have waited long enough.
+    /// Serves the held requests whose flush has completed or whose wait has expired.
     pub(super) fn release_held(&mut self, now: Time) {
         while let Some(first) = self.lazy.held.front()
             && (first.deadline <= now || first.ends.are_visible(&self.log, &self.replicas))

@@ -18,7 +18,7 @@ use crate::wire::offsets::{
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// Timestamps that ask for a place instead (`ListOffsetsRequest` in Kafka).
+/// Special timestamps that request a position in the log (`ListOffsetsRequest` in Kafka).
 const LATEST: i64 = -1;
 pub(super) const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
@@ -26,14 +26,14 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// A replica id that asks for the end of the leader's log, replicated or not
+/// The replica id that requests the leader's log end offset, replicated or not
 /// (`ListOffsetsRequest.DEBUGGING_REPLICA_ID` in Kafka).
 const DEBUGGING_REPLICA_ID: i32 = -2;
 
-/// `isolation_level` of who does not want records of open transactions.
+/// The `isolation_level` that excludes records of open transactions.
 const READ_COMMITTED: i8 = 1;
 
-/// Where the partition ends for who asks.
+/// The offset that counts as the end of the partition for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UpTo {
     LastStableOffset,
@@ -41,7 +41,7 @@ enum UpTo {
     LogEnd,
 }
 
-/// Searches by time that wait for the disk.
+/// Timestamp lookups that are waiting for the disk.
 #[derive(Debug, Default)]
 pub(super) struct Searches {
     next_id: u64,
@@ -56,7 +56,7 @@ struct Waiting {
     outstanding: usize,
 }
 
-/// The partition of an answer that a search fills.
+/// The position in a response that receives the result of a lookup.
 #[derive(Clone, Copy, Debug)]
 struct PendingPartition {
     search: u64,
@@ -66,12 +66,12 @@ struct PendingPartition {
     end: Offset,
 }
 
-/// What is known of one partition's question at once.
+/// The immediate outcome for one partition: a result, or a pending disk read.
 enum Listed {
     Found(Option<TimestampHit>),
     Searched {
         ticket: Ticket,
-        /// The durable end when it was asked.
+        /// The readable end offset at the time of the request.
         end: Offset,
     },
 }
@@ -147,7 +147,7 @@ impl Node {
         }
     }
 
-    /// The place that one partition was asked for.
+    /// Looks up the requested offset in one partition.
     fn list_offset(
         &mut self,
         version: i16,
@@ -178,7 +178,7 @@ impl Node {
             LATEST => return at(end),
             EARLIEST => return at(log_start),
             EARLIEST_LOCAL if version >= 8 => return at(log_start),
-            // Nothing is tiered.
+            // There is no tiered storage.
             LATEST_TIERED if version >= 9 => return nowhere,
             EARLIEST_PENDING_UPLOAD if version >= 11 => return nowhere,
             MAX_TIMESTAMP if version >= 7 => max_timestamp,
@@ -227,9 +227,10 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Where an epoch ends, as Kafka's `LeaderEpochFileCache.endOffsetFor` answers: an epoch older
-    /// than all records ends where the log starts. Only the current epoch ends at the high
-    /// watermark: a new leader's may lag, and consumers would take that for a truncation.
+    /// Returns the end offset of an epoch, like Kafka's `LeaderEpochFileCache.endOffsetFor`: an
+    /// epoch older than all records ends at the log start offset. Only the current epoch is capped
+    /// at the high watermark. A new leader's high watermark may lag, and consumers would mistake
+    /// that for a truncation.
     fn epoch_end(&self, number: PartitionNumber, epoch: i32) -> Option<(LeaderEpoch, Offset)> {
         let leader = self.replicas.leader(number).ok()?;
         let asked = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;

@@ -33,7 +33,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// What is said of clients without a login is said so often at most.
+/// The minimum interval between warnings about unauthenticated clients.
 const SAY_EVERY: Nanos = Nanos(60_000_000_000);
 
 const MALFORMED: &str = "Authentication failed: the client's message is malformed";
@@ -53,7 +53,7 @@ impl Mechanism {
         }
     }
 
-    /// Those that a client may use.
+    /// Returns the mechanisms that a client may use.
     fn offered(identity: &Identity) -> impl Iterator<Item = Mechanism> + use<> {
         let is_safe = identity.encrypted || is_loopback(&identity.host);
         let scram = scram::Mechanism::ALL.into_iter().rev().map(Mechanism::Scram);
@@ -61,11 +61,11 @@ impl Mechanism {
     }
 }
 
-/// A connection's login.
+/// The SASL state of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Login {
     step: Option<Step>,
-    /// How he has logged in before.
+    /// The mechanism of the last successful login.
     mechanism: Option<Mechanism>,
 }
 
@@ -77,16 +77,16 @@ enum Step {
     Judged(Time, Caller, Mechanism, Outcome),
 }
 
-/// Who it is, and what he is answered; or why not.
+/// The user name and the final SASL token, or an error message.
 type Outcome = Result<(String, Vec<u8>), String>;
 
 impl Login {
-    /// Whether he has logged in by a password.
+    /// Whether the client has logged in with a password.
     pub fn is_done(&self) -> bool {
         self.mechanism.is_some()
     }
 
-    /// Nothing else is answered meanwhile.
+    /// Whether a SASL exchange is in progress. No other requests are accepted during one.
     pub fn is_under_way(&self) -> bool {
         self.step.is_some()
     }
@@ -95,14 +95,14 @@ impl Login {
 #[derive(Debug, Default)]
 pub(super) struct Logins {
     nonces: Nonces,
-    /// Answers that wait.
+    /// Delayed login responses, by due time.
     due: BTreeSet<(Time, ConnId)>,
     failures: Failures,
-    /// When each may be said again.
+    /// The earliest time at which each warning may be logged again.
     say_at: [Time; 3],
 }
 
-/// What anybody can cause to be said without a login, and so is said seldom.
+/// The warnings that an unauthenticated client can trigger, which are therefore rate-limited.
 #[derive(Clone, Copy, Debug)]
 enum Said {
     NoLogin,
@@ -130,14 +130,15 @@ impl Logins {
 }
 
 impl Node {
-    /// Whether a client has to log in before anything else is answered. The driver gives it little
-    /// memory and time until then.
+    /// Whether a client must log in before it can make other requests. Until then, the driver gives
+    /// it little memory and time.
     pub fn awaits_login(&self, conn: ConnId) -> bool {
         let connection = self.connections.get(conn);
         connection.is_some_and(|it| it.identity.standing == Standing::Unauthenticated)
     }
 
-    /// Whether a request of this API is answered now. If not, the connection ends.
+    /// Whether the connection's login state permits this request. If not, the connection must be
+    /// closed.
     pub(super) fn is_let_in(&mut self, now: Time, conn: ConnId, api: ApiKey, bytes: usize) -> bool {
         use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
         let Some(connection) = self.connections.get(conn) else { return false };
@@ -281,7 +282,8 @@ impl Node {
         }
     }
 
-    /// The client has said everything. It is answered when the pause is over.
+    /// Records the outcome of a finished exchange, and schedules the response for the end of the
+    /// delay.
     fn judge_login(
         &mut self,
         now: Time,
@@ -306,7 +308,7 @@ impl Node {
         self.finish_logins(now);
     }
 
-    /// Answers those whose pause is over.
+    /// Sends the login responses whose delay has expired.
     pub(super) fn finish_logins(&mut self, now: Time) {
         while let Some((at, conn)) = self.logins.due.first().copied()
             && at <= now
@@ -353,7 +355,7 @@ impl Node {
         self.answer(caller, Answered::Last(caller.frame(&response)));
     }
 
-    /// The connection is gone.
+    /// Cancels the delayed response of a closed connection.
     pub(super) fn forget_login(&mut self, conn: ConnId) {
         let step = self.connections.get(conn).and_then(|connection| connection.login.step.as_ref());
         if let Some(Step::Judged(at, ..)) = step {
@@ -362,7 +364,7 @@ impl Node {
     }
 }
 
-/// The message of PLAIN (RFC 4616), judged as Kafka's `PlainSaslServer` does.
+/// Parses a PLAIN message (RFC 4616), with the same validation as Kafka's `PlainSaslServer`.
 fn name_and_password(message: &[u8]) -> Result<(String, &[u8]), String> {
     let parts: Vec<&[u8]> = message.split(|byte| *byte == 0).collect();
     let [authorized, user, password] = parts[..] else {

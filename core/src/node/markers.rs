@@ -27,7 +27,7 @@ use crate::wire::txn::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Answers that wait until all in-sync replicas have the markers.
+/// Requests that are waiting for all in-sync replicas to store their markers.
 pub(super) type Markers = Awaited<WriteTxnMarkersResponse, Marked>;
 
 /// One marker in one partition.
@@ -79,7 +79,7 @@ impl Node {
         }
     }
 
-    /// Appends the marker of a transaction to a partition. Returns the offset behind it.
+    /// Appends a transaction marker to a partition. Returns the offset after it.
     pub(super) fn write_marker(
         &mut self,
         now: Time,
@@ -105,8 +105,8 @@ impl Node {
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let base_offset = view.log_end;
         view.producers.check(&header)?;
-        // In the second protocol a marker has a later epoch than the transaction that it ends. This
-        // one is late, and would end the next transaction.
+        // In transaction protocol version 2, a marker has a higher epoch than the transaction that
+        // it ends. This marker is stale, and would end the next transaction.
         if marker.transaction_version >= 2
             && view.producers.has_open((marker.producer_id, marker.producer_epoch))
         {
@@ -125,7 +125,7 @@ impl Node {
         Ok((number, end))
     }
 
-    /// The high watermark of a partition has moved.
+    /// Completes the requests whose markers are now below the partition's high watermark.
     pub(super) fn advance_markers(&mut self, number: PartitionNumber) {
         let Ok(leader) = self.replicas.leader(number) else { return };
         let high_watermark = leader.high_watermark();
@@ -135,7 +135,8 @@ impl Node {
         }
     }
 
-    /// This gateway is not the leader any more: the coordinator will ask the new one.
+    /// Fails a partition's pending markers after a loss of leadership. The coordinator retries with
+    /// the new leader.
     pub(super) fn fail_markers(&mut self, number: PartitionNumber, code: ErrorCode) {
         let fail = |response: &mut WriteTxnMarkersResponse, marked: Marked| {
             let [marker, topic, partition] = marked.place;

@@ -75,28 +75,29 @@ use identity::Identity;
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A client has connected. A connection of which this is not said is the gateway's own, and may
-    /// do everything.
+    /// A client has connected. A connection that is used without this input is internal to the
+    /// gateway and has all permissions.
     Opened {
         conn: ConnId,
-        /// Its address.
+        /// The client's address.
         host: String,
-        /// Nobody can listen in: a password may be asked for.
+        /// Whether the connection is safe from eavesdropping, so that plaintext passwords are
+        /// allowed.
         encrypted: bool,
-        /// Who it is, as far as its certificate has said.
+        /// The principal established by the client's certificate, if it presented one.
         principal: Principal,
         /// The name or address that a TLS client connected to.
         dialed_host: Option<String>,
     },
-    /// What [`Output::CheckPassword`] has found.
+    /// The result of [`Output::CheckPassword`].
     PasswordChecked {
         conn: ConnId,
         is_right: bool,
     },
-    /// What the configuration and its files say of users and rights has changed.
+    /// The users and ACLs from this gateway's configuration and its files have changed.
     LocalAccess(Arc<Local>),
-    /// The driver's thread was busy for so long with a request, if [`Node::meters_time`] says that
-    /// this matters.
+    /// The time that the driver's thread spent on a request. Needed only while
+    /// [`Node::meters_time`] is true.
     Worked {
         conn: ConnId,
         time: Nanos,
@@ -106,16 +107,17 @@ pub enum Input {
         conn: ConnId,
         frame: Bytes,
     },
-    /// The client is gone; what it waits for is dropped. Its ids are never used again.
+    /// A client has disconnected, and its pending requests are dropped. Connection ids are never
+    /// reused.
     Closed {
         conn: ConnId,
     },
-    /// Another gateway of the site is connected, and has proved that it belongs here.
+    /// Another gateway of the site has connected and authenticated.
     PeerUp {
         node: NodeId,
         hello: Box<Hello>,
     },
-    /// It is not connected any more: what it was asked is lost.
+    /// A peer has disconnected. Requests in flight to it are lost.
     PeerDown {
         node: NodeId,
     },
@@ -123,71 +125,74 @@ pub enum Input {
         from: NodeId,
         message: peer::Message,
     },
-    /// A disk operation ended.
+    /// A disk operation has completed.
     Done {
         op: OpId,
         result: IoResult,
     },
-    /// The deadline has come.
+    /// [`Node::deadline`] has been reached.
     Tick,
-    /// What the wall clock says, and whether it is trusted (set by NTP). At the start, then each
-    /// second.
+    /// A wall clock reading, and whether the clock is trusted (set by NTP). Sent at startup and
+    /// then every second.
     WallClock {
         now: WallTime,
         trusted: bool,
     },
-    /// Replies may take so many bytes more; the rest waits for clients that have to read it.
-    /// Optional: without it answers have no common bound.
+    /// The memory still available for responses, given those that clients have not read yet.
+    /// Optional: without it, there is no limit on the total size of responses.
     ReplyRoom {
         bytes: usize,
     },
-    /// Others have filled the disk under the log, or made room again: user data is refused
-    /// meanwhile, so that what was kept back lasts for offsets and metadata.
+    /// Whether other programs have filled the disk that holds the log. While it is full, user data
+    /// is rejected, so that the reserved space remains for offsets and metadata.
     DiskFull(bool),
-    /// The records that the mirrors have not delivered, which retention spares.
+    /// The records that the mirrors have not delivered, which retention must keep.
     Holds(Holds),
-    /// Write a checkpoint and answer [`Output::Stopped`] when everything is on flash.
+    /// Shuts the node down. It writes a checkpoint, and emits [`Output::Stopped`] once everything
+    /// is durable.
     Stop,
 }
 
 #[derive(Clone, Debug)]
 pub enum Output {
     Io(Io),
-    /// A response frame; responses of one connection come in the order of its requests.
+    /// A response frame. The responses of a connection are emitted in request order.
     Reply {
         conn: ConnId,
         frame: Frame,
     },
-    /// `acks=0`: the request is done and has no response.
+    /// A request with `acks=0` has completed. It has no response.
     NoReply {
         conn: ConnId,
     },
-    /// Say by [`Input::PasswordChecked`] whether this is the user's password. It takes
-    /// milliseconds, which the node's thread has not.
+    /// Verify a user's password and report the result with [`Input::PasswordChecked`]. Hashing
+    /// takes milliseconds, too long for the node's thread.
     CheckPassword {
         conn: ConnId,
         user: String,
         password: Vec<u8>,
     },
-    /// The users and ACLs to enforce from now on, as far as [`Node::access_state`] allows. It comes
-    /// before the response that confirms the change, and not before the log has been read.
+    /// The users and ACLs to enforce from now on, subject to [`Node::access_state`]. Emitted before
+    /// the response that confirms the change, and never before the log has been replayed.
     Rights(Arc<Rights>),
-    /// Read nothing more from this connection, for a quota, or read on.
+    /// Pause or resume reading from a connection, to enforce a quota.
     Mute {
         conn: ConnId,
         muted: bool,
     },
-    /// Malformed bytes: end the connection after what was replied before is written.
+    /// Close the connection, for example after a malformed request, once the earlier responses have
+    /// been written.
     Close {
         conn: ConnId,
     },
-    /// For another gateway. It may be lost, with the connection.
+    /// Send a message to another gateway. It may be lost if the connection fails.
     Send {
         to: NodeId,
         message: peer::Message,
     },
-    /// Whom this gateway has to be connected with, and where each listens. What it says of itself
-    /// from now on. Connections with gateways that do not know this level end.
+    /// The peers to stay connected to, with their addresses, and the identity that this gateway
+    /// presents to them from now on. Connections to gateways that do not support feature level
+    /// `level` must be closed.
     Peers {
         addresses: BTreeMap<NodeId, (String, u16)>,
         cluster: Option<[u8; 16]>,
@@ -195,11 +200,11 @@ pub enum Output {
         incarnation: [u8; 16],
         level: u16,
     },
-    /// The start is over: listen.
+    /// Startup has finished: start accepting clients.
     Ready,
-    /// The medium cannot be used.
+    /// The log could not be opened.
     Refused(OpenError),
-    /// After [`Input::Stop`].
+    /// The shutdown requested by [`Input::Stop`] has finished.
     Stopped,
 }
 
@@ -333,7 +338,7 @@ impl Node {
         self.follow_access();
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next output for the driver to perform, or `None` if there is none.
     pub fn poll(&mut self, now: Time) -> Option<Output> {
         loop {
             if let Some(io) = self.log.poll_io(now) {
@@ -379,7 +384,7 @@ impl Node {
         all.into_iter().flatten().min()
     }
 
-    /// Lets the log's events do their work; says whether there were any.
+    /// Handles the log's pending events. Returns whether any progress was made.
     fn on_events(&mut self, now: Time) -> bool {
         let mut any = false;
         while let Some(event) = self.log.poll_event() {
@@ -411,7 +416,7 @@ impl Node {
                 Event::WriteFailed => {
                     log::error!("a flash write failed: writing the same data to another location");
                 }
-                // The log has said it; readers are answered accordingly from now on.
+                // The log has already reported the damage, and later reads take it into account.
                 Event::Damage(_) => {}
                 Event::Fenced => self.on_fenced(),
             }
@@ -435,7 +440,8 @@ impl Node {
         self.on_lazy_durable(now);
     }
 
-    /// The log takes no more writes: whoever waits for one is told by the end of its connection.
+    /// Handles the log becoming read-only: closes the connections of all requests that are waiting
+    /// for a write.
     fn on_fenced(&mut self) {
         log::error!(
             "flash writes failed twice: the gateway is read-only until it is restarted. Replace \

@@ -44,19 +44,19 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use enrolling::check_enrolled;
 
-/// A batch that is in the log, on flash or on its way there.
+/// The result of appending a batch, which may not be durable yet.
 struct Appended {
     base_offset: Offset,
     log_append_time_ms: i64,
     log_start: Offset,
 }
 
-/// Why a batch is not taken.
+/// The reason for rejecting a batch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refused {
     pub code: ErrorCode,
     pub message: Option<String>,
-    /// The records that are at fault, and what is wrong with each.
+    /// The invalid records, with an error message for each.
     pub records: Vec<BatchIndexAndErrorMessage>,
 }
 
@@ -70,7 +70,7 @@ fn refuse<T>(code: ErrorCode, message: &str) -> Result<T, Refused> {
     Err(Refused { code, message: Some(message.into()), records: Vec::new() })
 }
 
-/// What judging and appending needs of the node.
+/// The node state and request context needed to validate and append batches.
 struct Leader<'a> {
     now: Time,
     version: i16,
@@ -80,30 +80,32 @@ struct Leader<'a> {
     log: &'a mut Log,
     replicas: &'a Replicas,
     acks: Acks,
-    /// When the batches have to be flushed, if nobody waits for them.
+    /// The flush deadline, if the batches need no acknowledgement.
     flush_by: Option<Time>,
     /// Whether the request names a transactional id.
     is_transactional: bool,
     /// Whether the request holds publishes that a gateway accepted over MQTT.
     is_for_devices: bool,
-    /// Whether the sender has proved that, so that only the checksums of its batches need a check.
+    /// Whether the sender is authenticated as a gateway, so that only the checksums of its batches
+    /// need checking.
     is_built_by_gateway: bool,
     judged: Judged,
-    /// Whether partitions take a transaction only if its coordinator knows of them.
+    /// Whether a transactional batch is accepted only after its coordinator has confirmed the
+    /// partition.
     asks_coordinators: bool,
     sent_back: &'a mut SentBack,
     /// Topics that are being replaced.
     replaced: &'a [TopicId],
-    /// The ends that the answer waits for.
+    /// The end offsets that the response waits for.
     waits: Vec<(PartitionNumber, Offset)>,
-    /// The ends of the batches that were appended lazily.
+    /// The end offsets of the batches that were appended lazily.
     lazy: Vec<(PartitionNumber, Offset)>,
-    /// What was appended that others follow.
+    /// The batches appended to partitions that have followers.
     followed: Vec<(PartitionNumber, Offset, Bytes)>,
 }
 
 impl Node {
-    /// Appends what was not refused when it was looked into.
+    /// Appends the batches of a request that passed the preliminary checks.
     pub(super) fn append_produced(
         &mut self,
         now: Time,
@@ -116,7 +118,7 @@ impl Node {
         let (version, mut clock) = (caller.version, self.clock);
         let asks_coordinators = self.asks_coordinators();
         let is_for_devices = self.holds_publishes(caller);
-        // Devices can do nothing about the clock of the gateway that stamps their readings.
+        // Devices have no control over the clock of the gateway that timestamps their messages.
         clock.trusted &= !is_for_devices;
         let flush_by = self.lazy_deadline(now, caller, acks);
         let (image, log, replicas) = (&self.image, &mut self.log, &self.replicas);
@@ -155,8 +157,8 @@ impl Node {
             self.counts.error(ApiKey::Produce, partition.error_code);
         }
         match waits.is_empty() {
-            // Nobody reads an answer, so an error is told by the end of the connection, as Kafka
-            // does.
+            // With `acks=0` there is no response, so errors are signalled by closing the
+            // connection, as in Kafka.
             _ if acks == 0 && failed => self.close(caller),
             true if acks == 0 => self.answer(caller, Answered::NoReply),
             true => self.reply(caller, &response),
@@ -168,7 +170,7 @@ impl Node {
         }
     }
 
-    /// When the batches of a request have to be flushed, if no client waits for that.
+    /// Returns the deadline for flushing a request's batches, if no client waits for the flush.
     fn lazy_deadline(&self, now: Time, caller: Caller, acks: i16) -> Option<Time> {
         let interval = self.settings.flush_interval;
         let is_unacknowledged =
@@ -181,7 +183,7 @@ impl Node {
         self.answer_produces(expired);
     }
 
-    /// What was appended to that partition and not acknowledged may be lost.
+    /// Fails the requests waiting on a partition whose unacknowledged records may be lost.
     pub(super) fn fail_produces(&mut self, number: PartitionNumber, code: ErrorCode) {
         let failed = self.produces.failed(number, code);
         self.answer_produces(failed);
@@ -251,8 +253,8 @@ impl Leader<'_> {
         let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (base_offset, durable_end, log_start) =
             (view.log_end, view.durable_end, view.log_start);
-        // A repeated batch is answered as the first time, and no earlier: it may not be on flash
-        // yet.
+        // A duplicate gets the same response as the original batch, and no earlier, because that
+        // batch may not be durable yet.
         let duplicate = match view.producers.check(&header)? {
             Sequence::Duplicate { base_offset } => Some(base_offset),
             Sequence::Append => None,
@@ -296,7 +298,8 @@ impl Leader<'_> {
         Ok(false)
     }
 
-    /// Kafka's rules for what may be appended to a topic. Returns the batch as it is to be stored.
+    /// Validates a batch against the topic's configs, as Kafka does. Returns the batch as it is to
+    /// be stored.
     fn check(
         &self,
         topic: &Topic,
@@ -363,7 +366,7 @@ impl Leader<'_> {
     }
 }
 
-/// What is wrong with a request as a whole, so that each of its partitions is answered so.
+/// Returns the error that applies to the entire request, and so to each of its partitions.
 fn refused_whole(asking: Asking<'_>, request: &ProduceRequest) -> Option<ErrorCode> {
     if !(-1..=1).contains(&request.acks) {
         return Some(ErrorCode::INVALID_REQUIRED_ACKS);
@@ -373,7 +376,8 @@ fn refused_whole(asking: Asking<'_>, request: &ProduceRequest) -> Option<ErrorCo
     (!may).then_some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
 }
 
-/// The one batch that a partition's records must be (`ProduceRequest.validateRecords` in Kafka).
+/// Extracts a partition's record batch. There must be exactly one (`ProduceRequest.validateRecords`
+/// in Kafka).
 fn the_batch(records: Records, version: i16) -> Result<(Header, Bytes), Refused> {
     let mut bytes = records.into_first().unwrap_or_default();
     let Some(first) = batch::next_batch(&mut bytes) else {

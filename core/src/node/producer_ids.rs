@@ -21,11 +21,11 @@ use core::ops::Range;
 const BLOCK: i64 = 1000;
 
 /// A random number of ids, up to this many, is skipped before each block. A gateway that starts
-/// from an old copy of its card then does not hand out ids that living producers already have, and
-/// whose records would be dropped as duplicates. There is room for four billion blocks.
+/// from an old copy of its card therefore does not reissue the ids of active producers, whose
+/// records would be dropped as duplicates. The id space still holds four billion blocks.
 const SKIPPED_MAX: u64 = 1 << 32;
 
-/// The next block, counted from the lowest unused id.
+/// Returns the next block, relative to the lowest unused id.
 pub(super) fn next_block(rng: &mut Rng) -> Range<i64> {
     let first = rng.below(SKIPPED_MAX) as i64;
     first..first + BLOCK
@@ -38,12 +38,12 @@ pub(super) struct ProducerIds {
     waiting: VecDeque<(Caller, For)>,
 }
 
-/// What a producer id is for.
+/// The request that needs a producer id.
 #[derive(Debug)]
 pub(super) enum For {
     /// A producer without a transactional id.
     Nobody,
-    /// The coordinator of a transactional id.
+    /// A transactional producer, through its coordinator.
     Begin(InitProducerIdRequest),
     End(EndTxnRequest),
 }
@@ -111,7 +111,7 @@ impl Node {
         self.ask(now, ask, After::ProducerIds);
     }
 
-    /// The controller has allocated no block.
+    /// Fails all waiting requests, because the controller did not allocate a block.
     pub(super) fn on_no_producer_ids(&mut self, error_code: ErrorCode) {
         for (caller, whose) in core::mem::take(&mut self.producer_ids.waiting) {
             if let For::End(request) = whose {

@@ -24,7 +24,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct Meters {
     used: BTreeMap<Payer, (f64, Usage)>,
-    /// Connections that are not read, and until when.
+    /// Muted connections, and when each is unmuted.
     muted: BTreeMap<ConnId, Time>,
     ends: BTreeSet<(Time, ConnId)>,
 }
@@ -47,7 +47,8 @@ impl Meters {
         usage.add(now, rate, amount)
     }
 
-    /// Forgets those who owe nothing, or else the one who owes the least time.
+    /// Evicts the entries with no remaining usage or, failing that, the one whose usage expires
+    /// first.
     fn make_room(&mut self, now: Time) {
         self.used.retain(|_, (rate, usage)| usage.left(now, *rate) > 0.0);
         if self.used.len() < QUOTA_PAYERS_MAX {
@@ -62,19 +63,19 @@ impl Meters {
 }
 
 impl Node {
-    /// Whether the driver has to say how long answering takes ([`super::Input::Worked`]).
+    /// Whether the driver must report request handling times ([`super::Input::Worked`]).
     pub fn meters_time(&self) -> bool {
         self.image.quotas().has(QuotaKey::RequestPercentage)
     }
 
-    /// A client has connected.
+    /// Charges a new connection to the quota of its address.
     pub(super) fn meter_connection(&mut self, now: Time, conn: ConnId, address: &str) {
         let quota = self.image.quotas().of_address(address);
         let throttle_ms = quota.map_or(0, |quota| self.meters.add(now, quota, 1.0));
         self.mute(now, conn, throttle_ms);
     }
 
-    /// A request has come. Returns for how many milliseconds nothing more is read.
+    /// Charges a request to the client's quotas. Returns the throttle time in milliseconds.
     pub(super) fn meter_request(
         &mut self,
         now: Time,
@@ -93,7 +94,7 @@ impl Node {
         let used = [
             (QuotaKey::ProducerByteRate, produced),
             (QuotaKey::ConsumerByteRate, fetched),
-            // What earlier requests took is counted already.
+            // The time spent on earlier requests has already been charged.
             (QuotaKey::RequestPercentage, 0),
         ];
         let throttles = used.map(|(key, amount)| match amount {
@@ -103,7 +104,7 @@ impl Node {
         throttles.into_iter().max().unwrap_or(0)
     }
 
-    /// Something of a quota is used. Returns for how many milliseconds the client has to wait.
+    /// Charges `amount` to one quota. Returns the throttle time in milliseconds.
     fn meter(&mut self, now: Time, conn: ConnId, key: QuotaKey, amount: f64) -> i32 {
         let Some((rate, payer)) = self.quota_of(conn, key) else { return 0 };
         let throttle_ms = self.meters.add(now, (rate, payer), amount);
@@ -111,14 +112,15 @@ impl Node {
         throttle_ms as i32
     }
 
-    /// Answering a request took so long.
+    /// Charges the time spent handling a request.
     pub(super) fn on_worked(&mut self, now: Time, conn: ConnId, time: Nanos) {
         if let Some(quota) = self.quota_of(conn, QuotaKey::RequestPercentage) {
             self.meters.add(now, quota, percents(time));
         }
     }
 
-    /// The most that one answer may bring: what is left of the quota's window, or one batch.
+    /// Returns the size limit of a fetch response: the remainder of the quota window, but at least
+    /// one batch.
     pub(super) fn fetch_bytes_max(&self, now: Time, conn: ConnId) -> usize {
         let quota = self.quota_of(conn, QuotaKey::ConsumerByteRate);
         quota.map_or(usize::MAX, |(rate, payer)| {
@@ -166,7 +168,7 @@ impl Node {
     }
 }
 
-/// A second is a hundred per cent of one.
+/// Converts a duration to a percentage of one second.
 fn percents(time: Nanos) -> f64 {
     time.0 as f64 / 1e7
 }

@@ -15,7 +15,8 @@ use crate::wire::{self, AnyRequest, ApiKey, RequestHeader};
 use bytes::Bytes;
 
 impl Node {
-    /// `whose`: who asks, where that is not whoever has connected.
+    /// Handles a request frame. `whose` is the client's identity if a peer has forwarded the
+    /// request.
     pub(super) fn on_request(
         &mut self,
         now: Time,
@@ -40,7 +41,7 @@ impl Node {
                     let known = self.is_known_to_controller(api);
                     if is_for_controller(api) && !self.site.leads() && known {
                         return match is_of_peer(conn) {
-                            // That peer knows less than this one does: its client asks again.
+                            // The peer has a stale view of the controller. Its client will retry.
                             true => self.close(caller),
                             false => self.forward(now, caller, frame.clone()),
                         };
@@ -82,7 +83,7 @@ impl Node {
         self.connections.answer(conn, sequence, answered, &mut self.outputs);
     }
 
-    /// Answers a request whose slot is open already.
+    /// Handles a request whose response slot is already reserved.
     pub(super) fn answer_frame(&mut self, now: Time, caller: Caller, frame: &Bytes) {
         let header = wire::decode_request_header(frame);
         let request = header.and_then(|(_, mut reader)| {
@@ -140,7 +141,7 @@ impl Node {
         }
     }
 
-    /// What operators and their tools ask.
+    /// Dispatches administrative requests.
     fn dispatch_of_tools(&mut self, now: Time, caller: Caller, request: AnyRequest) {
         use AnyRequest::*;
         if self.refuses(caller, &request) {
@@ -206,7 +207,7 @@ impl Node {
             UpdateFeatures(request) => self.on_update_features(now, caller, request),
             AddRaftVoter(request) => self.on_add_voter(now, caller, &request),
             RemoveRaftVoter(request) => self.on_remove_voter(now, caller, &request),
-            // Only our client speaks the rest; `served_api` lets none of it in.
+            // Only Weir's client uses the remaining APIs, and `served_api` filters them out.
             _ => self.close(caller),
         }
     }

@@ -19,7 +19,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A session that was not used for this long makes room for a new one, as in Kafka.
+/// A session that has been idle for this long can be evicted for a new one, as in Kafka.
 const IDLE: Nanos = Nanos(120_000_000_000);
 
 /// A topic as the client named it: by name before Fetch 13, by id from then on.
@@ -29,7 +29,7 @@ pub(super) enum TopicKey {
     Id(TopicId),
 }
 
-/// One partition that is asked for.
+/// A partition to fetch.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub topic: TopicKey,
@@ -37,7 +37,7 @@ pub(super) struct Wanted {
     pub from: i64,
     pub bytes_max: i32,
     pub current_leader_epoch: i32,
-    /// High watermark and log start offset that the session's client was told last.
+    /// The high watermark and log start offset last sent to the session's client.
     pub told: Option<(i64, i64)>,
 }
 
@@ -54,11 +54,11 @@ impl Wanted {
     }
 }
 
-/// How a fetch stands to the sessions.
+/// The relation of a fetch to a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Sessionless,
-    /// The answer is whole, and tells the id of the new session.
+    /// A full fetch, whose response carries the id of the new session.
     Opened(i32),
     Incremental(i32),
 }
@@ -68,7 +68,7 @@ struct Session {
     /// The epoch that the next request must have.
     epoch: i32,
     by_id: bool,
-    /// In the order in which they are read.
+    /// The partitions, in the order in which they are read.
     partitions: BTreeMap<u64, Wanted>,
     turns: BTreeMap<(TopicKey, i32), u64>,
     next_turn: u64,
@@ -86,7 +86,7 @@ impl Sessions {
         self.by_id.len()
     }
 
-    /// What a request asks for, in the order in which it is to be read.
+    /// Applies a request to its session, and returns the partitions to read, in order.
     pub fn resolve(
         &mut self,
         now: Time,
@@ -137,7 +137,7 @@ impl Sessions {
         Ok((Kind::Incremental(id), wanted))
     }
 
-    /// Remembers what the client is being told, and lets partitions that had records go last.
+    /// Records the offsets sent to the client, and moves partitions that had records to the end.
     pub fn told(&mut self, kind: Kind, told: impl Iterator<Item = (TopicKey, i32, Told)>) {
         let (Kind::Opened(id) | Kind::Incremental(id)) = kind else { return };
         let Some(session) = self.by_id.get_mut(&id) else { return };
@@ -196,7 +196,7 @@ impl Sessions {
     }
 }
 
-/// What an answer says of one partition.
+/// The state of one partition as sent in a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Told {
     pub high_watermark: i64,
@@ -235,7 +235,7 @@ impl Session {
     }
 }
 
-/// The partitions that the request itself names.
+/// Returns the partitions listed in the request itself.
 fn named(request: &FetchRequest, by_id: bool) -> Vec<Wanted> {
     let mut wanted = Vec::new();
     for topic in &request.topics {
@@ -249,7 +249,7 @@ fn topic_key(by_id: bool, name: &str, id: TopicId) -> TopicKey {
     if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.into()) }
 }
 
-/// Epochs go on with 1 after the largest: 0 and -1 mean something else.
+/// Epochs wrap around to 1, because 0 and -1 have special meanings.
 fn next_epoch(epoch: i32) -> i32 {
     epoch.checked_add(1).unwrap_or(1)
 }

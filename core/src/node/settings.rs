@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 pub struct Settings {
     pub node: NodeId,
     pub rack: Option<String>,
-    /// Where clients are told to connect: `kafka.advertise`.
+    /// The address that clients are told to connect to: `kafka.advertise`.
     pub advertised_host: String,
     pub advertised_port: u16,
     /// The same for clients of the TLS listener, if there is one.
@@ -26,36 +26,37 @@ pub struct Settings {
     pub medium_bytes: u64,
     pub flush_cap: Option<FlushCap>,
     pub flush_window: Nanos,
-    /// How long records that nobody waits for may stay in memory. Zero flushes them like any other.
+    /// The maximum time that records without an acknowledgement stay in memory. Zero disables lazy
+    /// flushing.
     pub flush_interval: Nanos,
     pub upkeep: Upkeep,
     pub checkpoint_bytes: u64,
     pub tail_cache_bytes: usize,
     pub footer_cache_bytes: usize,
     pub index_runs_max: u32,
-    /// `[topic_defaults]`: Kafka's topic configs by name, for topics that do not set them. Whoever
-    /// reads them from a user checks them with [`crate::metadata::configs::validate`].
+    /// `[topic_defaults]`: Kafka's topic configs by name, for topics that do not set them. Values
+    /// from a user must first be checked with [`crate::metadata::configs::validate`].
     pub topic_defaults: BTreeMap<String, String>,
-    /// Kafka's `num.partitions`, `default.replication.factor` (`None`: as many as there are
-    /// gateways, 3 at most) and `auto.create.topics.enable`.
+    /// Kafka's `num.partitions`, `default.replication.factor` (`None`: the number of gateways, at
+    /// most 3) and `auto.create.topics.enable`.
     pub num_partitions: i32,
     pub default_replication_factor: Option<i16>,
     pub auto_create_topics: bool,
-    /// The voters that begin the cluster: `cluster.voters`. Nobody: this gateway by itself.
+    /// The cluster's initial voters: `cluster.voters`. Empty for a standalone gateway.
     pub voters: Vec<NodeId>,
     /// Whether this gateway holds partitions. A voter that does not is a witness.
     pub holds_partitions: bool,
-    /// Where other gateways find this one: `peer.advertise`.
+    /// The address at which other gateways reach this one: `peer.advertise`.
     pub peer_address: (String, u16),
     pub release: Release,
-    /// What the configuration says of users and rights.
+    /// The users and ACLs from this gateway's configuration.
     pub local_access: Arc<Local>,
     pub replica_limits: ReplicaLimits,
     #[doc(hidden)]
     pub unguarded: Unguarded,
     /// Seed of the node's random numbers: topic ids, member ids.
     pub seed: u64,
-    /// What clients that log in have to answer.
+    /// The source of server nonces for SCRAM.
     pub nonces: Nonces,
 }
 
@@ -67,29 +68,30 @@ pub struct TlsAddress {
     pub port: u16,
 }
 
-/// Guards that are taken away, so that the simulation proves that it notices. Not for use.
+/// Injected faults. Each disables a safeguard, so that the simulation can prove that it detects the
+/// consequences. Not for production use.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unguarded {
-    /// A replica that lacks something reports everything as durable.
+    /// A damaged replica reports all of its records as durable.
     pub whole_while_damaged: bool,
-    /// What is lost is asked for before the logs are known to agree.
+    /// Lost ranges are requested before the logs are known to match.
     pub unmatched_ranges: bool,
-    /// It is asked for whatever the others know.
+    /// Lost ranges are requested even if the feature level does not support that.
     pub ranges_at_any_level: bool,
-    /// What is lost is fetched with all of its partition.
+    /// A lost range is repaired by fetching the entire partition again.
     pub whole_partitions: bool,
-    /// Who is alone in sync serves past what it has lost, whoever else may have it.
+    /// The only in-sync replica serves past a lost range, even if another replica may have it.
     pub past_what_is_lost: bool,
-    /// A topic's deletion takes all partitions with it that the image does not know.
+    /// Deleting a topic drops all partitions that are not in the image.
     pub drops_unknown: bool,
-    /// DeleteRecords is answered before the records are gone from the flash.
+    /// DeleteRecords responds before the deletion is durable.
     pub answers_deletions_early: bool,
-    /// Coordinators are told that markers are written, and they are not.
+    /// Transaction markers are acknowledged without being written.
     pub loses_markers: bool,
     /// A power cut may keep records of a transaction and lose the coordinator's record before them.
     pub disorders_transactions: bool,
-    /// Those of the log.
+    /// The faults injected into the log.
     pub log: crate::log::Faults,
 }
 

@@ -18,10 +18,10 @@ use crate::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Bytes of one read.
+/// The size of one read during replay.
 const REPLAY_BYTES: usize = 1 << 20;
 
-/// How often a failed read is repeated before the rest of the partition is skipped.
+/// The number of retries of a failed read before the rest of the partition is skipped.
 const READ_AGAIN_MAX: u32 = 3;
 
 /// Internal partitions never expire. The metadata log is replaced by snapshots, internal topics are
@@ -39,12 +39,12 @@ pub(super) struct Start {
     pub metadata_damaged: bool,
 }
 
-/// What the start is waiting for.
+/// The stage of startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
     Quorum,
-    /// The quorum registers this gateway.
+    /// Waiting for the controller to register this gateway.
     Joining,
     Over,
 }
@@ -59,7 +59,7 @@ struct Reading {
 }
 
 impl Start {
-    /// Whether this gateway is registered in its site, and has taken up its partitions.
+    /// Whether this gateway is registered in its site, and has started its replicas.
     pub fn is_joined(&self) -> bool {
         self.stage == Stage::Over
     }
@@ -71,7 +71,7 @@ impl Start {
 
 impl Node {
     pub(super) fn on_log_ready(&mut self, now: Time) {
-        // The stop came while the log was opened.
+        // A stop was requested while the log was being opened.
         if self.phase == Phase::Stopping {
             return;
         }
@@ -89,7 +89,7 @@ impl Node {
         self.replay(now);
     }
 
-    /// Continues to read, until the disk is needed or everything is read.
+    /// Continues the replay until it must wait for the disk, or everything has been read.
     fn replay(&mut self, now: Time) {
         loop {
             let Some(reading) = self.start.reading.filter(|reading| reading.from < reading.end)
@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Goes on with the next partition; false when there is none.
+    /// Advances to the next partition. Returns false if none is left.
     fn next_partition(&mut self) -> bool {
         self.start.reading = None;
         let Some(partition) = self.start.next.pop_front() else { return false };
@@ -171,8 +171,8 @@ impl Node {
         self.start.stage == Stage::Joining
     }
 
-    /// This gateway is registered in its site: sets the policies of all partitions in the log, and
-    /// takes up its replicas.
+    /// Completes startup once this gateway is registered in its site: sets the policies of all
+    /// partitions in the log, and starts its replicas.
     pub(super) fn on_joined(&mut self, now: Time) {
         if self.start.stage != Stage::Joining {
             return;
@@ -183,7 +183,7 @@ impl Node {
         for topic in topics {
             self.make_known(now, topic);
         }
-        // Without the topic there has been no transaction.
+        // If the topic does not exist, there has never been a transaction.
         if self.image.topic(metadata::TRANSACTION_STATE).is_none() {
             self.log.forget_transactions();
         }
@@ -194,7 +194,8 @@ impl Node {
         }
     }
 
-    /// Keeps partitions that no topic in the metadata has: only a deletion drops them.
+    /// Keeps the partitions that belong to no topic in the metadata. Only a topic deletion drops
+    /// partitions.
     fn name_unnamed_partitions(&mut self) {
         let image = &self.image;
         let is_named =

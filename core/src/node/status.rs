@@ -13,22 +13,22 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Everything that console, metrics and command line show.
+/// A snapshot of everything that the console, metrics and command line show.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
     pub node: i32,
-    /// Kafka's form of a cluster id: 22 characters of URL-safe base64. Empty before the start is
-    /// over.
+    /// Kafka's form of a cluster id: 22 characters of URL-safe base64. Empty until startup has
+    /// finished.
     pub cluster_id: String,
     pub phase: Phase,
-    /// What the wall clock said last, in milliseconds since 1970, and whether it is trusted.
+    /// The last wall clock reading, in milliseconds since 1970, and whether it is trusted.
     pub wall_clock_ms: Option<i64>,
     pub clock_trusted: bool,
-    /// Without a controller a gateway of a site leads nothing.
+    /// A gateway that cannot reach its site's controller leads no partitions.
     pub controller_reachable: bool,
-    /// Of the partitions that this gateway holds: those that nobody leads, and those of which some
-    /// replica is not in sync.
+    /// Among the partitions that this gateway holds, the number without a leader and the number
+    /// that are under-replicated.
     pub partitions_without_leader: u64,
     pub partitions_out_of_sync: u64,
     pub topics: Vec<TopicStatus>,
@@ -36,17 +36,17 @@ pub struct Status {
     pub connections: Vec<ConnectionStatus>,
     pub requests: Vec<ApiStatus>,
     pub fetch_sessions: u64,
-    /// Requests that wait: produces for the flash, fetches for records or for the disk.
+    /// Delayed requests: produces waiting for a flush, and fetches waiting for records or the disk.
     pub produces_waiting: u64,
     pub fetches_waiting: u64,
-    /// Since the start: parts of partitions that were lost and came back from another gateway, and
-    /// partitions of which something was lost and that were started again.
+    /// Counts since startup: lost ranges that were repaired from another gateway, and damaged
+    /// replicas that were reset and fetched again.
     pub repairs: u64,
     pub refills: u64,
     pub log: crate::log::Stats,
 }
 
-/// How far a node has come.
+/// The phase of a node's lifecycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
@@ -58,9 +58,9 @@ pub enum Phase {
     Serving,
     Stopping,
     Stopped,
-    /// The medium cannot be used.
+    /// The log could not be opened.
     Refused,
-    /// The medium does not take writes any more; what is on it is still served.
+    /// The device no longer accepts writes. Stored records are still served.
     Fenced,
 }
 
@@ -70,7 +70,7 @@ pub struct TopicStatus {
     pub name: String,
     /// Kafka's form of a topic id: 22 characters of URL-safe base64.
     pub id: String,
-    /// Whether gateways keep something of their own there.
+    /// Whether gateways use the topic for their own state.
     pub internal: bool,
     /// By partition index.
     pub partitions: Vec<PartitionStatus>,
@@ -83,7 +83,7 @@ pub struct PartitionStatus {
     pub number: u32,
     pub log_start: i64,
     pub log_end: i64,
-    /// Everything below is on flash; consumers see up to here.
+    /// Records below this offset are on flash, and visible to consumers.
     pub durable_end: i64,
     pub bytes: u64,
 }
@@ -119,8 +119,8 @@ pub struct OffsetStatus {
     pub committed: i64,
     /// Records between the committed offset and the durable end.
     pub lag: i64,
-    /// Age of the oldest of these records. A node does not know it: whoever shows the status reads
-    /// the record.
+    /// The age of the oldest of these records. The node leaves this empty; the code that shows the
+    /// status reads the record to fill it in.
     pub oldest_waiting_ms: Option<u64>,
 }
 
@@ -141,12 +141,11 @@ pub struct ApiStatus {
     /// Kafka's name of the API, as `Produce`.
     pub api: String,
     pub requests: u64,
-    /// Answers with an error, by Kafka's name of the code. A fetch of five partitions may count
-    /// five.
+    /// Error counts by Kafka's error name. A fetch of five partitions may count five errors.
     pub errors: Vec<(String, u64)>,
 }
 
-/// Requests and errors by API.
+/// Request and error counts by API.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     by_api: BTreeMap<ApiKey, Count>,
@@ -163,7 +162,7 @@ impl Counts {
         self.by_api.entry(api).or_default().requests += 1;
     }
 
-    /// Counts a code that was answered; none is no error.
+    /// Counts the error code of a response. `NONE` is ignored.
     pub fn error(&mut self, api: ApiKey, code: ErrorCode) {
         if code.is_error() {
             *self.by_api.entry(api).or_default().errors.entry(code).or_default() += 1;
@@ -181,7 +180,7 @@ impl Counts {
 }
 
 impl Node {
-    /// The flash log, for whoever copies it.
+    /// Returns the flash log, for example to copy it.
     pub fn log(&self) -> &crate::log::Log {
         &self.log
     }
@@ -190,12 +189,12 @@ impl Node {
         self.settings.node
     }
 
-    /// How many gateways the site has.
+    /// Returns the number of gateways in the site.
     pub fn gateways(&self) -> usize {
         self.image.brokers().count()
     }
 
-    /// Bytes of frames in memory that wait for the flash.
+    /// Returns the bytes of frames that are waiting in memory to be written to flash.
     pub fn pending_bytes(&self) -> usize {
         self.log.pending_bytes()
     }

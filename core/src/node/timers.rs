@@ -3,10 +3,10 @@
 use super::{Node, Phase};
 use crate::types::{Nanos, Time};
 
-/// How often retention is looked at. Kafka looks each five minutes; a gateway's disk is small.
+/// The interval between retention checks. Kafka uses five minutes, but a gateway's disk is small.
 pub(super) const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);
 
-/// How often the producers of all partitions are counted.
+/// The interval at which the producers of all partitions are counted.
 const LIMIT_PRODUCERS_EVERY: Nanos = Nanos(500_000_000);
 
 #[derive(Debug)]

@@ -23,7 +23,7 @@ use crate::wire::topics::{
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// What a decider says: the records that make it true, and what follows.
+/// The result of a decision: the records to commit, and the action to take afterwards.
 type Decision = (Vec<Record>, Then);
 
 /// `unused` are the placeholders that the request may replace.
@@ -79,7 +79,7 @@ fn create_topic(
     version: i16,
     topic: &CreatableTopic,
 ) -> Result<CreatableTopicResult, Refusal> {
-    // Before version 4 a client cannot leave the choice to the broker.
+    // Before version 4, a client cannot request the broker's defaults.
     let chosen = topic.assignments.is_empty();
     if version < 4 && chosen && (topic.num_partitions == -1 || topic.replication_factor == -1) {
         let message = "The default partition count and replication factor require CreateTopics \
@@ -99,7 +99,8 @@ fn create_topic(
     };
     let created = match unused.iter().find(|old| old.name == new.name) {
         Some(old) => {
-            // The default for this topic is what its rule says.
+            // This topic's default partition count is the one that its ingest rule gave the
+            // placeholder.
             if chosen && new.partitions == -1 {
                 new.partitions = old.partitions.len() as i32;
             }
@@ -164,7 +165,7 @@ fn delete_topic<'a>(
     };
     let topic = match &asked.name {
         Some(name) if asked.topic_id == TopicId::NONE => {
-            // Who may not even look at it does not find out whether it exists.
+            // A client without Describe permission must not learn whether the topic exists.
             if !asking.may_topic(Operation::Describe, name) && !may_delete(name) {
                 return Err(forbidden());
             }
@@ -235,7 +236,7 @@ impl Node {
     /// Decides a CreateTopics request. It may name a [placeholder](Topic::is_placeholder) that has
     /// never held a record, if its client may delete that.
     ///
-    /// The controller judges by its own replicas, which must be in sync, and accepts no records for
+    /// The controller checks its own replicas, which must be in sync, and accepts no records for
     /// them until the topic is replaced. Another leader may be appending the first record right
     /// now, but cannot acknowledge it to `acks=all` or show it to a consumer without this replica.
     pub(super) fn decide_create_topics(
@@ -272,9 +273,9 @@ impl Node {
         !self.changes.is_idle() && self.image.partition_of(number).is_some_and(is_replaced)
     }
 
-    /// Topics are gone from the image: their partitions, and no others, go from the log, and
-    /// whoever waits is told. A start replays each deletion when the image does not know yet what
-    /// was created after it.
+    /// Drops the partitions of deleted topics from the log, and fails the requests waiting on them.
+    /// No other partitions may be dropped: at startup each deletion is replayed before the image
+    /// contains the topics created after it.
     pub(super) fn on_topics_deleted(&mut self, now: Time, deleted: &[Topic]) {
         let partitions = deleted.iter().flat_map(|topic| topic.partitions.iter().copied());
         let mut partitions: Vec<PartitionNumber> = partitions.collect();

@@ -22,7 +22,7 @@ use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 
 impl Node {
-    /// Decides on a request whose records need a cluster level.
+    /// Queues a request whose records require a feature level.
     pub(super) fn administer(
         &mut self,
         now: Time,
@@ -34,7 +34,8 @@ impl Node {
             self.want_level(now, level);
             return self.change(now, Change::Admin(caller, request));
         }
-        // The controller is too old: so is the site, and whoever decides says so.
+        // The controller's release is too old, so the feature level is too low and the decision is
+        // a rejection.
         let (_, refused) = self.decide_admin(now, caller, request);
         self.then(now, refused);
     }
@@ -65,7 +66,7 @@ impl Node {
                 };
                 gateways::removed(caller, removed)
             }
-            // This gateway is not the controller any more: whoever asks has to ask again.
+            // This gateway is no longer the controller, so the client must retry.
             _ => (Vec::new(), Then::Close(caller)),
         }
     }
