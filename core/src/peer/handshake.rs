@@ -39,17 +39,17 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-/// The least bytes of a secret: 16 random bytes cannot be guessed.
+/// The minimum length of a secret: 16 random bytes cannot be guessed.
 pub const SECRET_BYTES_MIN: usize = 16;
-/// Clocks that are both trusted and further apart than this belong to no common cluster, in
-/// milliseconds: a year. Records would be expired, or kept, by decades.
+/// The largest allowed difference between two trusted clocks in a cluster: one year. A clock that
+/// is decades off would expire records too early or retain them too long.
 const CLOCKS_APART_MS_MAX: u64 = 365 * 86_400_000;
-/// Bytes of a hello: the addresses of nine voters, and room for what later versions add.
+/// The maximum size of a hello: nine voters' addresses, plus space for future fields.
 const HELLO_BYTES_MAX: usize = 4 << 10;
-/// Bytes of a refusal that are shown.
+/// The maximum number of bytes of a refusal to log.
 const REASON_BYTES_MAX: usize = 400;
 
-/// Who a gateway says it is.
+/// The identity that a gateway claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub version: u16,
@@ -63,23 +63,23 @@ pub struct Hello {
     pub cluster: Option<[u8; 16]>,
     /// `[cluster] voters` as configured, ids and addresses, in the order of ids.
     pub voters: Vec<(NodeId, String)>,
-    /// What its wall clock says, in milliseconds since 1970, if it is trusted.
+    /// The sender's wall clock, in milliseconds since 1970, if it is trusted.
     pub clock_ms: Option<i64>,
     pub nonce: [u8; 32],
 }
 
-/// What a connection is for, which its dialer decides.
+/// The purpose of a connection, chosen by the dialer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// Messages between two gateways: one connection a pair.
+    /// Peer messages. Each pair of gateways has one such connection.
     #[default]
     Peers,
-    /// Kafka's frames: the dialer is a client of the listener. Since version 4.
+    /// Kafka frames, with the dialer as a client of the listener. Since version 4.
     Kafka,
 }
 
 impl Purpose {
-    /// What the dialer proves itself as, and by which frame.
+    /// The role that the dialer authenticates in, and the kind of its proof frame.
     fn proof(self) -> (&'static str, Kind) {
         match self {
             Purpose::Peers => ("dialer", Kind::Proof),
@@ -88,17 +88,17 @@ impl Purpose {
     }
 }
 
-/// What the handshake asks for next.
+/// The next action of a handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Send(Frame),
-    /// Sent or not, both sides are known to each other.
+    /// Both sides are authenticated. Send the frame, if any.
     Done {
         send: Option<Frame>,
         peer: Hello,
         purpose: Purpose,
     },
-    /// Send the frame, if any, log the sentence and hang up.
+    /// Send the frame, if any, log the reason and close the connection.
     Refused {
         send: Option<Frame>,
         why: String,
@@ -107,9 +107,9 @@ pub enum Step {
 
 #[derive(Debug)]
 enum State {
-    /// A listener that has heard nothing yet.
+    /// A listener that waits for the hello.
     Listening,
-    /// A dialer that has said hello, to whom it takes for this gateway.
+    /// A dialer that has sent its hello to the `expected` gateway.
     Dialed {
         expected: Option<NodeId>,
     },
@@ -134,7 +134,7 @@ pub struct Handshake {
     my_bytes: Vec<u8>,
     connected: Vec<(NodeId, [u8; 16])>,
     purpose: Purpose,
-    /// The exporter's value of the TLS connection.
+    /// The TLS connection's exporter value.
     channel: Option<[u8; 32]>,
 }
 
@@ -145,7 +145,7 @@ struct Answer {
 }
 
 impl Hello {
-    /// Versions and nonce are filled in.
+    /// Creates a hello with this release's protocol versions.
     pub fn new(node: NodeId, directory: [u8; 16], incarnation: [u8; 16], nonce: [u8; 32]) -> Hello {
         Hello {
             version: VERSION,
@@ -162,7 +162,7 @@ impl Hello {
 }
 
 impl Handshake {
-    /// The dialer's side, and its first frame.
+    /// Starts the dialer's side, and returns its first frame.
     pub fn dial(
         secret: &[u8],
         me: Hello,
@@ -199,20 +199,20 @@ impl Handshake {
         self.alternative = secret.filter(|secret| secret.len() >= SECRET_BYTES_MIN);
     }
 
-    /// The connection is encrypted: proofs hold for this one alone.
+    /// Binds the proofs to one TLS connection.
     pub fn bind(&mut self, channel: [u8; 32]) {
         self.channel = Some(channel);
     }
 
-    /// The directory ids of gateways that are connected. Another directory of the same gateway has
-    /// to wait until that connection has ended: after a wipe it does soon, and of two gateways with
-    /// one node id it is the second that stays outside.
+    /// Sets the directory ids of the connected gateways. A peer with the same node id but another
+    /// directory is rejected until the existing connection closes. That happens soon after a wipe;
+    /// of two gateways with the same id, the second stays out.
     pub fn with_connected(mut self, connected: Vec<(NodeId, [u8; 16])>) -> Handshake {
         self.connected = connected;
         self
     }
 
-    /// The peer's next frame came.
+    /// Handles the peer's next frame.
     pub fn on_frame(&mut self, kind: Kind, payload: &Bytes) -> Step {
         let state = core::mem::replace(&mut self.state, State::Over);
         match (state, kind) {
@@ -253,8 +253,8 @@ impl Handshake {
     }
 
     fn on_hello(&mut self, payload: &Bytes) -> Step {
-        // Only its bytes are kept until the peer has proved something: they may say more than they
-        // are long.
+        // Keep only the raw bytes until the peer is authenticated: a decoded hello can be much
+        // larger.
         if decode(payload).is_none() {
             return self.malformed("hello");
         }
@@ -293,7 +293,7 @@ impl Handshake {
             Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
         let parts = [b"weir-peer", role.as_bytes(), dialer, listener];
         for part in parts.into_iter().chain(self.channel.as_ref().map(|channel| &channel[..])) {
-            // With their lengths, so that no two lists of parts are the same bytes.
+            // Length prefixes keep different lists of parts from producing the same bytes.
             mac.update(&(part.len() as u64).to_be_bytes());
             mac.update(part);
         }
@@ -330,7 +330,7 @@ impl Handshake {
         Step::Refused { send: Some(frame(Kind::Refusal, &said, &[])), why }
     }
 
-    /// Whether a proved gateway belongs here, or why not.
+    /// Checks that an authenticated gateway may join this cluster. The error is the reason to log.
     fn judge(&self, peer: &Hello, expected: Option<NodeId>) -> Result<(), String> {
         let (me, peer_node) = (&self.me, peer.node.0);
         if peer.version < me.version_min || me.version < peer.version_min {
@@ -401,7 +401,7 @@ impl Handshake {
     }
 }
 
-/// A hello of any version: later ones have more fields behind.
+/// Decodes a hello of any version, ignoring the fields that later versions append.
 fn decode(bytes: &[u8]) -> Option<Hello> {
     let bytes = Some(bytes).filter(|bytes| bytes.len() <= HELLO_BYTES_MAX)?;
     postcard::take_from_bytes::<Hello>(bytes).ok().map(|(hello, _)| hello)
@@ -419,7 +419,7 @@ fn hex(id: &[u8; 16]) -> String {
     crate::types::TopicId(*id).to_string()
 }
 
-/// A sentence of an unproven peer as it may stand in a log: one line, not too long.
+/// Makes text from an unauthenticated peer safe to log: one line of limited length.
 fn shown(said: &str) -> String {
     let printable = said.chars().filter(|c| !c.is_control());
     printable

@@ -35,10 +35,10 @@ use crate::wire::Frame;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
-/// The newest version of this protocol that is spoken here, and the oldest.
+/// The newest and the oldest supported version of this protocol.
 pub const VERSION: u16 = 10;
 pub const VERSION_MIN: u16 = 1;
-/// From that version on gateways speak TLS with each other.
+/// The first version in which gateways connect over TLS.
 pub const TLS_VERSION: u16 = 4;
 
 /// Size, checksum and kind.
@@ -47,10 +47,10 @@ const SIZE_BYTES: usize = 4;
 
 /// The largest frame, in bytes: a Kafka frame of the largest size.
 pub const PEER_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + 64;
-/// The same while nothing is proved yet.
+/// The largest frame before the peer is authenticated, in bytes.
 pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 
-/// What a frame carries. Those of the handshake are its own.
+/// The type of a frame. Kinds below 16 belong to the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -69,10 +69,10 @@ pub enum Kind {
     Told = 21,
     Fetch = 22,
     Records = 23,
-    /// Since version 2, as the next.
+    /// Since version 2, like `Range`.
     RangeFetch = 24,
     Range = 25,
-    /// Since version 4, where 18 was sent before.
+    /// Since version 4. Earlier versions send `Request` instead.
     ClientRequest = 26,
 }
 
@@ -87,7 +87,7 @@ impl Kind {
     }
 }
 
-/// What arrives once two gateways know each other.
+/// A message between two authenticated gateways.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     Ping,
@@ -98,13 +98,13 @@ pub enum Message {
     Ask(Bytes),
     Told(Bytes),
     Fetch(Bytes),
-    /// What is said of a partition, and its record batches: one piece when it arrives.
+    /// A fetch response header and its record batches, which are a single chunk when decoded.
     Records(Bytes, Vec<Bytes>),
-    /// For what a replica has lost.
+    /// A request for offsets that a replica has lost.
     RangeFetch(Bytes),
-    /// The same as of records.
+    /// The response to a `RangeFetch`, laid out like `Records`.
     Range(Bytes, Vec<Bytes>),
-    /// Who asks, and a Kafka request without its size.
+    /// The client's identity, and a Kafka request without its size.
     ClientRequest(Bytes, Vec<Bytes>),
 }
 
@@ -154,7 +154,7 @@ impl Message {
         }
     }
 
-    /// Whether whoever sent it sends it again, or another in its place, when it gets lost.
+    /// Whether the message may be dropped, because its sender repeats or supersedes it.
     pub fn may_get_lost(&self) -> bool {
         matches!(self, Message::Ping | Message::Quorum(_))
     }
@@ -166,7 +166,7 @@ fn with_head(kind: Kind, head: Bytes, records: &[Bytes]) -> Frame {
     frame(kind, &head, records)
 }
 
-/// A frame of these bytes, which are shared.
+/// Builds a frame. `pieces` are shared, not copied.
 pub fn frame(kind: Kind, head: &[u8], pieces: &[Bytes]) -> Frame {
     let bytes: usize = pieces.iter().map(Bytes::len).sum();
     let behind_size = HEADER_BYTES - SIZE_BYTES + head.len() + bytes;
@@ -184,17 +184,17 @@ pub fn frame(kind: Kind, head: &[u8], pieces: &[Bytes]) -> Frame {
     Frame(core::iter::once(Bytes::from(first)).chain(rest).collect())
 }
 
-/// Why what a peer sends is no frame.
+/// The reason why a peer's bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadFrame {
-    /// It claims this many bytes.
+    /// The size field has this invalid value.
     Size(u32),
     Checksum,
     /// A kind that this version does not know.
     Kind(u8),
 }
 
-/// How many bytes follow the size field, of a frame that may be `max` bytes at most.
+/// Validates a size field against `max`, and returns the number of bytes that follow it.
 pub fn frame_len(size: [u8; SIZE_BYTES], max: usize) -> Result<usize, BadFrame> {
     let claimed = u32::from_be_bytes(size);
     match usize::try_from(claimed) {
@@ -203,7 +203,7 @@ pub fn frame_len(size: [u8; SIZE_BYTES], max: usize) -> Result<usize, BadFrame> 
     }
 }
 
-/// Kind and payload of the bytes behind a size field.
+/// Verifies the bytes after a size field, and returns the frame's kind and payload.
 pub fn open(mut bytes: Bytes) -> Result<(Kind, Bytes), BadFrame> {
     let claimed = bytes.len() as u32;
     if bytes.len() < HEADER_BYTES - SIZE_BYTES {

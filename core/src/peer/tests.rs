@@ -34,7 +34,7 @@ fn shake(secrets: [&[u8]; 2], dialer: Hello, listener: Hello) -> (Step, Step) {
     shake_over([Some([5; 32]); 2], Purpose::Peers, secrets, dialer, listener)
 }
 
-/// The same with what either side takes for the connection's own value; `None`: it is plain.
+/// Like `shake`, with each side's TLS exporter value, or `None` for plaintext.
 fn shake_over(
     channels: [Option<[u8; 32]>; 2],
     purpose: Purpose,
@@ -123,7 +123,7 @@ fn another_secret_is_refused_on_both_sides() {
 
 #[test]
 fn a_gateway_in_the_middle_is_refused_though_both_sides_know_the_secret() {
-    // It speaks TLS with either, and hands on what they say.
+    // The interceptor has a TLS connection to each side, and relays their frames.
     let channels = [Some([5; 32]), Some([6; 32])];
     let ends = shake_over(channels, Purpose::Peers, [SECRET; 2], hello(1), hello(2));
     for side in [ends.0, ends.1] {
@@ -175,7 +175,7 @@ fn whoever_does_not_belong_here_is_refused_with_a_sentence_on_both_sides() {
     let at = |node, clock_ms| Hello { clock_ms: Some(clock_ms), ..hello(node) };
     both_say(at(1, 0), at(2, 40 * 365 * 86_400_000), "are 14600 days apart");
 
-    // Lists may differ once there is a cluster: voters come and go by its log.
+    // Voter lists may differ once the cluster has formed, since its log then defines the voters.
     let joined = Hello { cluster: Some([1; 16]), ..alone };
     let (dialer, _) = shake([SECRET, SECRET], hello(1), joined);
     assert!(matches!(dialer, Step::Done { .. }), "{dialer:?}");
@@ -218,13 +218,13 @@ fn a_proof_that_was_heard_before_is_worth_nothing() {
     let (kind, payload) = received(&answer);
     let Step::Send(proof) = dialer.on_frame(kind, &payload) else { panic!() };
 
-    // Somebody who listened says both again, to a listener with fresh random bytes.
+    // An eavesdropper replays both frames to a listener with a fresh nonce.
     let mut fresh = listen(Hello { nonce: [9; 32], ..hello(2) });
     let (kind, payload) = received(&first);
     assert!(matches!(fresh.on_frame(kind, &payload), Step::Send(_)));
     let (kind, payload) = received(&proof);
     assert!(matches!(fresh.on_frame(kind, &payload), Step::Refused { .. }));
-    // And turns the listener's proof around.
+    // It also reflects the listener's own proof.
     let mut turned = listen(hello(2));
     let (kind, payload) = received(&first);
     let Step::Send(answer) = turned.on_frame(kind, &payload) else { panic!() };
@@ -300,7 +300,7 @@ fn bytes_that_are_no_frame_are_named() {
     }
 }
 
-/// CVE-2026-58213 (NATS): what is meant for clients, or is damaged, moves nothing between gateways.
+/// CVE-2026-58213 (NATS): client frames and damaged frames must not advance the peer protocol.
 #[test]
 fn no_frame_before_login_gets_past_the_handshake() {
     let samples = [received(&dial().1), (Kind::Proof, Bytes::from(Vec::from([7; 32])))];

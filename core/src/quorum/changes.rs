@@ -14,7 +14,7 @@ use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 
 impl Quorum {
-    /// The store gets the log, and does not vote.
+    /// Adds an observer, which receives the log but does not vote.
     pub fn add_observer(&mut self, now: Time, observer: Member) -> Result<Position, Refused> {
         let mut members = self.changeable()?;
         if members.directory(observer.node).is_some() {
@@ -27,7 +27,7 @@ impl Quorum {
         Ok(self.change(now, members))
     }
 
-    /// An observer that has caught up becomes a voter.
+    /// Promotes an observer that has caught up to a voter.
     pub fn add_voter(&mut self, now: Time, voter: Member) -> Result<Position, Refused> {
         let mut members = self.changeable()?;
         if members.is_voter(&voter) {
@@ -49,13 +49,13 @@ impl Quorum {
         Ok(self.change(now, members))
     }
 
-    /// A voter becomes an observer.
+    /// Demotes a voter to an observer.
     pub fn demote_voter(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
         self.take_vote(now, node, true)
     }
 
-    /// A voter or an observer is a member no more. The leader may remove itself: it leads until
-    /// the change is committed.
+    /// Removes a voter or an observer. A leader that removes itself leads until the change is
+    /// committed.
     pub fn remove(&mut self, now: Time, node: NodeId) -> Result<Position, Refused> {
         let mut members = self.changeable()?;
         if !members.observers.iter().any(|observer| observer.node == node) {
@@ -65,7 +65,7 @@ impl Quorum {
         Ok(self.change(now, members))
     }
 
-    /// Those that ceased to be voters become observers, now that the change is done.
+    /// Adds demoted voters as observers, once the voter change is complete.
     pub(super) fn finish_demotions(&mut self, now: Time) {
         let Ok(mut members) = self.changeable() else {
             return;
@@ -97,8 +97,8 @@ impl Quorum {
         Ok(self.change(now, members))
     }
 
-    /// The members, if they may be changed now: the last change is committed, and so is an entry
-    /// of this leader's term.
+    /// The current members, if a change is allowed: the previous change and an entry of this
+    /// leader's term must both be committed.
     fn changeable(&self) -> Result<Members, Refused> {
         if !self.leads {
             return Err(Refused::NotLeader);

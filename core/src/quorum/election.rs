@@ -8,11 +8,12 @@ use crate::types::{NodeId, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// How many rounds of asking for votes pass until a voter by its own log asks whether it is known.
+/// The number of pre-vote rounds after which a voter checks that it is still a member.
 const ASKS_TO_FOLLOW_EVERY: u32 = 8;
 
 impl Quorum {
-    /// No leader was heard for an election timeout, or an election came to nothing.
+    /// Starts a pre-vote, after the leader was silent for an election timeout or an election
+    /// failed.
     pub(super) fn on_election_due(&mut self, now: Time) {
         self.leader = None;
         if !self.members().is_voter(&self.me) || self.lacks_entries() {
@@ -23,7 +24,7 @@ impl Quorum {
         if self.round % ASKS_TO_FOLLOW_EVERY == ASKS_TO_FOLLOW_EVERY - 1 {
             self.ask_to_follow();
         }
-        // Asking costs nothing, so it is repeated sooner than an election would be.
+        // A pre-vote disrupts nothing, so it is retried sooner than an election.
         let heartbeat = self.settings.heartbeat_ms;
         self.wake_at = now.plus_ms(heartbeat + self.rng.below(heartbeat + 1));
         self.round = self.round.wrapping_add(1);
@@ -37,15 +38,14 @@ impl Quorum {
         }
     }
 
-    /// Whether this store lacks entries that it had: others may count on them. Nobody does where it
-    /// is the only one that votes.
+    /// Whether this store has lost entries that other voters may count on. False for a sole voter.
     fn lacks_entries(&self) -> bool {
         let others = self.members().voters.iter().any(|voter| voter.node != self.me.node);
         others && self.last_position().index < self.confirmed
     }
 
-    /// Perhaps the others have forgotten this store while it was away, which its own log cannot
-    /// say: they are asked as a new one asks.
+    /// Sends a hello to all known nodes, as a new store does. This store may have been removed
+    /// while it was offline, which its own log would not show.
     fn ask_to_follow(&mut self) {
         let members = self.members().all().map(|member| member.node);
         let known: BTreeSet<NodeId> = members.chain(self.forming.others()).collect();
@@ -56,7 +56,7 @@ impl Quorum {
         }
     }
 
-    /// Says whether this node could win the sender's election. That raises nobody's term.
+    /// Replies whether this node would vote for the sender. Changes no term.
     pub(super) fn on_pre_vote(
         &mut self,
         now: Time,
@@ -70,8 +70,8 @@ impl Quorum {
             && !self.lacks_entries()
             && last.rank() >= self.last_position().rank()
             && self.may_be_elected(from, last);
-        // Two voters that ask each other at the same time would both become candidates and split
-        // the vote. The one with the shorter log, or else the higher id, gives way for this round.
+        // Two voters that pre-vote simultaneously would both become candidates and split the vote.
+        // The one with the shorter log, or else the higher id, yields for this round.
         if granted && (last.rank() > self.last_position().rank() || from < self.me.node) {
             self.asking = None;
         }
@@ -89,7 +89,7 @@ impl Quorum {
         granted: bool,
     ) {
         if term > self.term() {
-            // With a lower term than others this node could not win.
+            // Adopt the higher term, since this node cannot win with a lower one.
             self.on_vote_reply(now, from, term, false);
         } else if granted
             && round == self.round
@@ -101,7 +101,7 @@ impl Quorum {
     }
 
     pub(super) fn on_vote(&mut self, now: Time, from: NodeId, term: u64, last: Position) {
-        // A candidate that asked before the leader was heard again, or that was removed.
+        // Ignore a candidate whose pre-vote predates the leader's return, or that was removed.
         let disrupts = term > self.term() && self.follows_a_leader(now);
         if disrupts || self.lacks_entries() || !self.may_be_elected(from, last) {
             return;
@@ -138,7 +138,7 @@ impl Quorum {
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Time) {
-        // Nobody waits for the heartbeat of a gateway on its own.
+        // A standalone gateway has no followers that need frequent heartbeats.
         let alone = self.raft.peers().next().is_none();
         let settings = &self.settings;
         self.wake_at =
@@ -154,7 +154,7 @@ impl Quorum {
         self.finish_demotions(now);
     }
 
-    /// After each call of the algorithm: whether this node leads may have changed.
+    /// Detects gained or lost leadership. Runs after each call into `noraft`.
     pub(super) fn note_role(&mut self, now: Time) {
         let term = self.raft.role().is_leader().then(|| self.term());
         if term == self.leading.map(|(term, _)| term) {
@@ -181,7 +181,7 @@ impl Quorum {
         }
     }
 
-    /// The next election is not before an election timeout.
+    /// Resets the election timer to a random timeout.
     pub(super) fn wake_later(&mut self, now: Time) {
         let (min, max) = (self.settings.election_min_ms, self.settings.election_max_ms);
         self.wake_at = now.plus_ms(min + self.rng.below(max.saturating_sub(min) + 1));
@@ -203,7 +203,7 @@ impl Quorum {
         others.into_iter().collect()
     }
 
-    /// A majority would vote for this node: it becomes a candidate in the next term.
+    /// Becomes a candidate in the next term if a majority has granted the pre-vote.
     fn campaign_if_wanted(&mut self, now: Time) -> bool {
         let wanted =
             |asking: &BTreeSet<NodeId>| self.members().majority(|node| asking.contains(&node));
@@ -216,14 +216,14 @@ impl Quorum {
         true
     }
 
-    /// In a cluster with a founder, only the founder or a node that has its entries may win: these
-    /// all stand before the first entry of a term.
+    /// In a cluster with a founder, only the founder or a node that has all its entries may win.
+    /// Those entries precede the first entry of any term above 0.
     fn may_be_elected(&self, candidate: NodeId, last: Position) -> bool {
         let founder = self.formation.as_ref().and_then(|formation| formation.founder);
         last.term > 0 || founder.is_none_or(|founder| founder == candidate)
     }
 
-    /// Whether a leader is at work, as far as this node can tell.
+    /// Whether this node has recent evidence of a working leader.
     fn follows_a_leader(&self, now: Time) -> bool {
         let shortest = self.settings.election_min_ms;
         if self.leading.is_some() {
@@ -232,7 +232,7 @@ impl Quorum {
         self.leader_heard.is_some_and(|heard| now < heard.plus_ms(shortest))
     }
 
-    /// Whether a leader has heard of a majority within that time.
+    /// Whether this node leads and has heard from a majority in the last `ms` milliseconds.
     fn hears_a_majority(&self, now: Time, ms: u64) -> bool {
         let Some((_, since)) = self.leading else {
             return false;

@@ -27,33 +27,33 @@ use core::fmt;
 #[derive(Clone, Debug)]
 pub(super) struct Forming {
     me: Member,
-    /// As configured, ascending.
+    /// The configured voters, in ascending order.
     voters: Vec<NodeId>,
-    /// This store holds entries of a time without quorum.
+    /// Whether this store has entries from before it used a quorum.
     old: bool,
     heard: BTreeMap<NodeId, Hello>,
-    /// The cluster of a peer that does not know this store.
+    /// The cluster of a peer that does not list this store as a member.
     elsewhere: Option<ClusterId>,
-    /// What was logged last.
+    /// The obstacle that was logged last.
     logged: Option<Obstacle>,
 }
 
-/// Why there is no cluster yet.
+/// The reason why no cluster has formed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// These voters were not heard yet.
+    /// These voters have not sent a hello yet.
     Missing(Vec<NodeId>),
-    /// These are configured with other voters.
+    /// These nodes are configured with a different voter list.
     ListsDiffer(Vec<NodeId>),
-    /// Both have entries of a time without quorum.
+    /// Both nodes have entries from before they used a quorum.
     TwoFounders(NodeId, NodeId),
-    /// Two nodes have one directory id.
+    /// Two nodes have the same directory id.
     SameStore,
-    /// A cluster was found, and does not know this store.
+    /// A cluster exists, but this store is not a member.
     NotMember(ClusterId),
-    /// This node is not among the voters: it waits to be added.
+    /// This node is not in the voter list, and waits to be added.
     NotVoter,
-    /// Nothing but the word of the others.
+    /// This node is only waiting for the others to propose the same cluster.
     Agreeing,
 }
 
@@ -99,7 +99,7 @@ impl Forming {
         Forming { me, voters, old, heard: BTreeMap::new(), elsewhere: None, logged: None }
     }
 
-    /// Whom to ask.
+    /// The other configured voters.
     pub fn others(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().copied().filter(|node| *node != self.me.node)
     }
@@ -113,7 +113,7 @@ impl Forming {
         }
     }
 
-    /// Says whether that was news.
+    /// Records a peer's hello. Returns whether it differs from the previous one.
     pub fn hear(&mut self, from: NodeId, hello: Hello) -> bool {
         if !self.others().any(|node| node == from) {
             if hello.voters.contains(&self.me.node) {
@@ -127,20 +127,21 @@ impl Forming {
         news
     }
 
-    /// A peer has formed. Entries of this node's own time are not given up for it.
+    /// Whether this store may join a peer's cluster. A store with entries from before the quorum
+    /// joins only as the founder, so that they are not lost.
     pub fn may_join(&self, formation: &Formation, member: bool) -> bool {
         (member || formation.voters.contains(&self.me))
             && (!self.old || formation.founder == Some(self.me.node))
     }
 
-    /// A peer has formed, and does not know this store.
+    /// Records that a peer has formed a cluster without this store.
     pub fn refused(&mut self, from: NodeId, cluster: ClusterId) {
         self.heard.remove(&from);
         self.elsewhere = Some(cluster);
         self.log(self.obstacle());
     }
 
-    /// Why there is no cluster yet.
+    /// The reason why no cluster has formed yet.
     pub fn obstacle(&self) -> Obstacle {
         match (self.elsewhere, self.proposal()) {
             (Some(cluster), _) => Obstacle::NotMember(cluster),
@@ -149,7 +150,7 @@ impl Forming {
         }
     }
 
-    /// Once, until it is another.
+    /// Logs an obstacle, unless it is the one logged last.
     fn log(&mut self, obstacle: Obstacle) {
         if self.logged.as_ref() != Some(&obstacle) {
             log::warn!("{obstacle}");
@@ -157,7 +158,7 @@ impl Forming {
         }
     }
 
-    /// What all voters would form, if all have been heard and could.
+    /// The cluster that this node proposes, once it has compatible hellos from all voters.
     pub fn proposal(&self) -> Result<Formation, Obstacle> {
         if !self.voters.contains(&self.me.node) {
             return Err(Obstacle::NotVoter);
@@ -188,7 +189,7 @@ impl Forming {
         Ok(Formation { cluster, voters, founder })
     }
 
-    /// What all others propose as this node does.
+    /// This node's proposal, if all other voters propose the same.
     pub fn agreed(&self) -> Option<Formation> {
         let proposal = self.proposal().ok()?;
         let agree = self.heard.values().all(|hello| hello.proposes == Some(proposal.cluster));
@@ -196,7 +197,7 @@ impl Forming {
     }
 }
 
-/// From the sorted directory ids. `None` if one stands there twice.
+/// Derives the cluster id from the sorted directory ids. `None` if two of them are equal.
 fn cluster_id(voters: &[Member]) -> Option<ClusterId> {
     let mut directories: Vec<Directory> = voters.iter().map(|voter| voter.directory).collect();
     directories.sort();
@@ -212,7 +213,7 @@ fn cluster_id(voters: &[Member]) -> Option<ClusterId> {
 }
 
 impl Formation {
-    /// A cluster of one store by itself.
+    /// The formation of a single-store cluster.
     pub fn alone(node: NodeId, directory: Directory) -> Formation {
         let voters = Vec::from([Member { node, directory }]);
         let cluster = cluster_id(&voters).expect("one store is not there twice");

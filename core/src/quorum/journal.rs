@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Journal {
-    /// The entry before the first.
+    /// The position just before the first entry.
     start: Position,
     entries: VecDeque<Entry>,
-    /// Members at and before the start, then by the index of the entry that says so.
+    /// The members at `start`. `members` holds later changes, by entry index.
     base: Members,
     members: BTreeMap<u64, Members>,
     bytes: u64,
@@ -23,7 +23,7 @@ impl Journal {
         Journal { start, base, ..Journal::default() }
     }
 
-    /// A cluster begins with these members; entries of a time before it stay.
+    /// Sets the initial members of a new cluster, keeping any entries from before it.
     pub fn found(&mut self, members: Members) {
         self.base = members;
     }
@@ -36,7 +36,7 @@ impl Journal {
         self.start.index + self.entries.len() as u64
     }
 
-    /// Bytes of all entries, nearly.
+    /// The approximate size of all entries, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -57,12 +57,12 @@ impl Journal {
         self.get(index).map(|entry| entry.term)
     }
 
-    /// The newest members, committed or not: those that count (Raft, section 4.1).
+    /// The newest members, which are in effect even before they are committed (Raft, section 4.1).
     pub fn latest_members(&self) -> &Members {
         self.members.last_key_value().map_or(&self.base, |(_, members)| members)
     }
 
-    /// Where the newest members stand.
+    /// The index of the newest membership entry.
     pub fn latest_members_index(&self) -> u64 {
         self.members.last_key_value().map_or(self.start.index, |(index, _)| *index)
     }
@@ -91,7 +91,7 @@ impl Journal {
         }
     }
 
-    /// A snapshot takes the place of the entries up to its position.
+    /// Drops the entries that a snapshot at `start` replaces.
     pub fn begin_at(&mut self, start: Position, members: Members) {
         if self.term(start.index) != Some(start.term) {
             *self = Journal::new(start, members);
@@ -107,8 +107,8 @@ impl Journal {
         self.members = self.members.split_off(&(start.index + 1));
     }
 
-    /// Entries behind `previous`, up to `last`, as many as a message takes; `None` if the log has
-    /// changed there.
+    /// The entries after `previous` and up to `last`, as far as they fit in a message. `None` if
+    /// the log no longer has those positions.
     pub fn between(
         &self,
         previous: Position,

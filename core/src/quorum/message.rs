@@ -15,9 +15,9 @@ use bytes::Bytes;
 use noraft::{LogEntries, LogEntry, LogIndex, LogPosition, Term};
 use serde::{Deserialize, Serialize};
 
-/// The first half of an id: that of the cluster for a request for votes, of the receiver's store
-/// for what a leader sends, of the sender's store for every answer. Half of it tells stores apart,
-/// and heartbeats are most of the traffic of an idle site.
+/// The first half of an id: the cluster's in vote requests, the receiver's store's in messages from
+/// a leader, and the sender's store's in responses. Half an id is enough to distinguish stores, and
+/// keeps heartbeats small, which are most of an idle site's traffic.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark([u8; 8]);
 
@@ -42,9 +42,9 @@ pub struct Message {
 
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Of a node without a cluster.
+    /// Sent by a node that has no cluster.
     Hello(Hello),
-    /// The answer of one that has a cluster.
+    /// The response to a hello, from a node that has a cluster.
     Formed {
         formation: Formation,
         member: bool,
@@ -85,19 +85,19 @@ pub(super) enum Body {
     },
 }
 
-/// What a node without a cluster is like.
+/// The introduction of a node that has no cluster.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub directory: Directory,
-    /// As it was configured.
+    /// The sender's configured voters.
     pub voters: Vec<NodeId>,
-    /// It holds entries of a time without quorum.
+    /// Whether the sender has entries from before it used a quorum.
     pub old: bool,
-    /// It has heard all voters and would form this cluster.
+    /// The cluster that the sender would form, once it has heard from all voters.
     pub proposes: Option<ClusterId>,
 }
 
-/// A piece of a snapshot.
+/// A part of a snapshot.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub term: u64,
@@ -108,13 +108,13 @@ pub(super) struct Chunk {
     pub bytes: Bytes,
 }
 
-/// Terms are leader epochs and indexes are offsets in the flash log.
+/// Terms are stored as leader epochs, and indexes as offsets, in the flash log.
 const TERM_MAX: u64 = i32::MAX as u64;
 const INDEX_MAX: u64 = i64::MAX as u64 / 2;
 
 impl Body {
-    /// Whether everything keeps its bounds and the entries could be a leader's. Nothing else is
-    /// handed to the algorithm, which trusts what it gets.
+    /// Whether all fields are within their limits and the entries form a valid log. Only such
+    /// messages reach `noraft`, which trusts its input.
     pub fn is_sound(&self) -> bool {
         match self {
             Body::Hello(hello) => hello.voters.len() <= VOTERS_MAX,
@@ -149,7 +149,7 @@ impl Chunk {
     }
 }
 
-/// A position that a node in `term` may know of.
+/// Whether a node in `term` could know of this position.
 fn is_place(position: Position, term: u64) -> bool {
     position.index < INDEX_MAX
         && position.term <= term
@@ -165,7 +165,7 @@ fn entries_are_sound(term: u64, previous: Position, entries: &[Entry]) -> bool {
         && follow(previous.term, entries).is_some_and(|last| last <= term)
 }
 
-/// The term of the last entry, if these may stand in a log behind an entry of term `previous`.
+/// The term of the last entry, or `None` if the entries cannot follow one of term `previous`.
 pub(super) fn follow(previous: u64, entries: &[Entry]) -> Option<u64> {
     entries.iter().try_fold(previous, |term, entry| {
         let sound = match &entry.content {
@@ -191,7 +191,7 @@ impl From<LogPosition> for Position {
     }
 }
 
-/// The algorithm's number of a node. Ids are 0 or more.
+/// Converts a node id, which is never negative, for `noraft`.
 pub(super) fn id(node: NodeId) -> noraft::NodeId {
     noraft::NodeId::new(u64::from(node.0.unsigned_abs()))
 }
@@ -200,7 +200,7 @@ pub(super) fn node(id: noraft::NodeId) -> NodeId {
     NodeId(i32::try_from(id.get()).expect("every number came from a node id"))
 }
 
-/// The members as the algorithm knows them.
+/// Converts the members for `noraft`.
 pub(super) fn config(members: &Members) -> noraft::ClusterConfig {
     let ids = |list: &[Member]| list.iter().map(|member| id(member.node)).collect();
     let mut config = noraft::ClusterConfig::new();
@@ -210,7 +210,7 @@ pub(super) fn config(members: &Members) -> noraft::ClusterConfig {
     config
 }
 
-/// The entries as the algorithm knows them: without payloads.
+/// Converts entries for `noraft`, which does not store payloads.
 pub(super) fn outline<'a>(
     previous: Position,
     entries: impl Iterator<Item = &'a Entry>,

@@ -68,9 +68,9 @@ pub use types::{
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub me: NodeId,
-    /// The voters that begin the cluster, as configured. Later ones come through the log.
+    /// The configured initial voters. Later voters are added through the log.
     pub voters: Vec<NodeId>,
-    /// A follower that hears no leader for a time between these asks for votes.
+    /// A follower that hears from no leader for a random time in this range starts a pre-vote.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     pub heartbeat_ms: u64,
@@ -78,7 +78,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// For a site on a radio link.
+    /// Creates settings with timeouts that suit a radio link.
     pub fn new(me: NodeId, voters: Vec<NodeId>, seed: u64) -> Settings {
         Settings {
             me,
@@ -101,55 +101,55 @@ pub enum Output {
         to: NodeId,
         message: Message,
     },
-    /// The state starts over from this.
+    /// Replace the state with this snapshot.
     Restore(Snapshot),
-    /// The state goes on with this.
+    /// Apply this entry to the state.
     Committed {
         position: Position,
         payload: Bytes,
     },
-    /// These are the members now, for good.
+    /// A membership change has been committed.
     Members {
         position: Position,
         members: Members,
     },
-    /// This node leads, and everything that was committed before has been handed out.
+    /// This node is the leader, and all earlier committed entries have been delivered.
     Leads {
         term: u64,
     },
-    /// It does not lead any more. What it proposed may be committed yet, or not.
+    /// This node is no longer the leader. Its proposals may or may not be committed later.
     Lost,
-    /// This node's part has ended.
+    /// This node has left the quorum because of an error.
     Stopped(Error),
 }
 
-/// A node's part of the quorum.
+/// One node of the quorum.
 ///
 /// | state | event | next state |
 /// |---|---|---|
 /// | forming | see `forming` | follower |
-/// | follower | hears no leader for an election timeout, and is a voter | asking |
-/// | asking | a majority would vote | candidate, in the next term |
-/// | asking | it votes, or gives way to another voter that asks | follower |
-/// | asking, candidate | a leader is heard | follower |
+/// | follower | hears no leader for an election timeout, and is a voter | prospective |
+/// | prospective | a majority grants the pre-vote | candidate, in the next term |
+/// | prospective | it votes, or yields to another prospective voter | follower |
+/// | prospective, candidate | a leader is heard | follower |
 /// | candidate | a majority votes | leader |
-/// | candidate | an election timeout | asking |
+/// | candidate | an election timeout | prospective |
 /// | leader | hears of no majority for an election timeout | follower, in its term |
 /// | any | a higher term is heard | follower, in that term |
 /// | leader | its removal is committed | follower |
-/// | any | the log contradicts a leader's where it is committed | stopped |
+/// | any | a leader's log contradicts committed entries | stopped |
 #[derive(Debug)]
 pub struct Quorum {
     settings: Settings,
     rng: Rng,
     me: Member,
     forming: Forming,
-    /// `None`: there is no cluster yet.
+    /// `None` until the cluster has formed.
     formation: Option<Formation>,
     raft: noraft::Node,
     journal: Journal,
     snapshot: Option<Snapshot>,
-    /// As [`Found::confirmed`].
+    /// See [`Found::confirmed`].
     confirmed: u64,
     stopped: Option<Error>,
 
@@ -158,36 +158,36 @@ pub struct Quorum {
     asked: VecDeque<Asked>,
     last_token: Token,
     durable_token: Token,
-    /// Up to here the log is durable as it is now.
+    /// The current log is durable up to this index.
     durable_index: u64,
-    /// Up to here it was handed out.
+    /// The index of the last entry delivered to the owner.
     delivered: u64,
 
-    /// When a follower asks for votes, or a leader sends its heartbeat, or a new node asks around.
+    /// The time of the next pre-vote (follower), heartbeat (leader) or hello (new node).
     wake_at: Time,
-    /// Of which term, and who.
+    /// The last known leader, with its term.
     leader: Option<(u64, NodeId)>,
-    /// When a follower last heard the leader; at a start it is as if it just had.
+    /// The time of the last message from the leader. Set at startup as if one had just arrived.
     leader_heard: Option<Time>,
-    /// Who would vote, while this node asks.
+    /// The voters that have granted the current pre-vote, if one is running.
     asking: Option<BTreeSet<NodeId>>,
     round: u32,
 
     /// The term that this node leads, and since when.
     leading: Option<(u64, Time)>,
-    /// [`Output::Leads`] was said.
+    /// Whether [`Output::Leads`] has been emitted for this term.
     leads: bool,
     followers: BTreeMap<NodeId, Follower>,
-    /// Acknowledgements of entries that are not durable here.
+    /// Acknowledgements of entries that are not yet durable locally.
     early: BTreeMap<NodeId, Position>,
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
-    /// Stores that are not recorded and would like to be.
+    /// Stores that have requested to join and are not members.
     applicants: BTreeMap<NodeId, Directory>,
 }
 
 impl Quorum {
-    /// Takes up what the store holds.
+    /// Starts a node from the contents of its store.
     pub fn start(now: Time, settings: Settings, found: Found) -> Result<Quorum, Error> {
         let me = Member { node: settings.me, directory: found.directory };
         let election_state = found.election_state.clone();
@@ -252,8 +252,7 @@ impl Quorum {
         Ok(quorum)
     }
 
-    /// Takes a message of a peer. One that is not sound, not for this store or not of this cluster
-    /// is dropped.
+    /// Handles a peer's message. Drops it if it is invalid, or meant for another store or cluster.
     pub fn handle(&mut self, now: Time, from: NodeId, message: Message) {
         if self.stopped.is_some() || from == self.me.node || from.0 < 0 {
             return;
@@ -266,9 +265,9 @@ impl Quorum {
         match body {
             Body::Hello(hello) => self.on_hello(now, from, hello),
             Body::Formed { formation, member } => self.on_formed(now, from, formation, member),
-            // A leader, which need not be one of those that are configured here. If it knows this
-            // store, its formation is all that is missing; if it knew the one that was here before,
-            // it learns that there is another.
+            // The sender is a leader, possibly not a configured voter. If it knows this store, it
+            // replies with the formation. If it knew this node's previous store, it learns of the
+            // new one.
             _ if self.formation.is_none() => self.say_hello(from),
             _ if !self.is_meant(from, mark, &body) => {
                 log::debug!("a quorum message from node {} is addressed to another store", from.0);
@@ -290,7 +289,7 @@ impl Quorum {
         }
     }
 
-    /// The deadline has come.
+    /// Runs the timer that is due at [`Quorum::deadline`].
     pub fn tick(&mut self, now: Time) {
         if self.stopped.is_some() || now < self.wake_at {
             return;
@@ -305,8 +304,8 @@ impl Quorum {
         }
     }
 
-    /// When [`Quorum::tick`] is due. Never once stopped, or while it leads itself alone: a gateway
-    /// by itself sleeps when it is idle.
+    /// The time of the next [`Quorum::tick`]. `None` once stopped, and for the leader of a
+    /// single-member quorum, so that an idle standalone gateway can sleep.
     pub fn deadline(&self) -> Option<Time> {
         let alone = self.leading.is_some() && self.members().all().count() == 1;
         (self.stopped.is_none() && !alone).then_some(self.wake_at)
@@ -319,7 +318,7 @@ impl Quorum {
         self.next_send().or_else(|| self.next_committed())
     }
 
-    /// The leader as this node knows it.
+    /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<NodeId> {
         let (term, leader) = self.leader?;
         (term == self.term()).then_some(leader)
@@ -329,7 +328,7 @@ impl Quorum {
         self.raft.current_term().get()
     }
 
-    /// Whether this node leads its term. It may propose from [`Output::Leads`] on.
+    /// Whether this node leads its term. It may propose only after [`Output::Leads`].
     pub fn is_leader(&self) -> bool {
         self.leading.is_some()
     }
@@ -342,7 +341,7 @@ impl Quorum {
     fn on_hello(&mut self, now: Time, from: NodeId, hello: message::Hello) {
         let Some(formation) = &self.formation else {
             if self.forming.hear(from, hello) {
-                // The others go on as soon as they know what this node makes of it.
+                // The others need this node's updated proposal to make progress.
                 self.tell_forming();
             }
             self.form_if_agreed(now);
@@ -389,7 +388,7 @@ impl Quorum {
         }
     }
 
-    /// There is a cluster, and this node is in it from now on.
+    /// Persists the formation and joins the new cluster.
     fn form(&mut self, now: Time, formation: Formation) {
         if formation.voters.len() > 1 {
             log::info!("cluster {:?} has formed", formation.cluster);
@@ -398,7 +397,7 @@ impl Quorum {
         let election_state = ElectionState { term: 0, vote: None, formation };
         self.ask(Persist::ElectionState(election_state.clone()));
         self.join(now, election_state);
-        // Nobody leads a cluster that begins.
+        // A new cluster has no leader yet.
         self.leader_heard = None;
     }
 
@@ -412,12 +411,12 @@ impl Quorum {
         self.perform(now, Source::None);
         let members = self.journal.latest_members();
         if members.majority(|node| node == self.me.node) {
-            // Alone: there is nobody to wait for.
+            // A sole voter need not wait for an election timeout.
             self.wake_at = now;
         }
     }
 
-    /// Whether a message is of this cluster and for, or from, the store that is recorded.
+    /// Whether a message's mark matches this cluster, this store, or the sender's recorded store.
     fn is_meant(&self, from: NodeId, mark: Mark, body: &Body) -> bool {
         match body {
             Body::PreVote { .. } | Body::Vote { .. } => {
@@ -440,14 +439,14 @@ impl Quorum {
     }
 }
 
-/// The entries of a store behind its snapshot; `None` if the log has to start over there: a crash
-/// may have come between a snapshot and the restart of the log.
+/// The stored entries after the snapshot. `None` if the log must restart at the snapshot, because a
+/// crash may have come between writing the snapshot and restarting the log.
 fn entries_behind(start: Position, found: &Found) -> Result<Option<Vec<Entry>>, Error> {
     let first = found.first_index.max(1);
     if first > start.index + 1 {
         return Err(Error::EntriesMissing);
     }
-    // Of the entries up to the start, the last is the one that the snapshot stands for.
+    // The last skipped entry must be the one at the snapshot's position.
     let skipped = usize::try_from(start.index + 1 - first).unwrap_or(usize::MAX);
     let same = skipped == 0
         || found.entries.get(skipped - 1).is_some_and(|entry| entry.term == start.term);

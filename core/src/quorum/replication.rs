@@ -14,25 +14,25 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use noraft::{LogEntries, LogEntry, LogIndex, Term};
 
-/// What the entries hold that the algorithm appends with the current call.
+/// The contents of the entries that the current `noraft` call appends.
 pub(super) enum Source<'a> {
-    /// Only what the algorithm itself makes.
+    /// Only entries that `noraft` generates itself.
     None,
     Payload(Bytes),
     Members(Members),
-    /// A leader's, from this index on.
+    /// A leader's entries, starting at this index.
     Leader(u64, &'a [Entry]),
 }
 
-/// Something that was asked to be persisted and is not durable yet.
+/// A requested write that is not durable yet.
 #[derive(Debug)]
 pub(super) struct Asked {
     token: Token,
-    /// The log was cut here, and ends there when this is durable.
+    /// The first index that the write replaces, and the last index once it is durable.
     from_to: Option<(u64, u64)>,
 }
 
-/// A message that waits until something is durable.
+/// An outgoing message that waits for earlier writes to become durable.
 #[derive(Debug)]
 pub(super) struct Held {
     after: Token,
@@ -44,7 +44,7 @@ pub(super) struct Held {
 #[derive(Debug)]
 enum Outgoing {
     Body(Body),
-    /// The entries are looked up when it leaves.
+    /// The entries are looked up when the message is sent.
     Append {
         term: u64,
         committed: u64,
@@ -53,17 +53,17 @@ enum Outgoing {
     },
 }
 
-/// What a leader knows of a peer.
+/// The leader's view of a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
     pub heard: Time,
-    /// When it last had everything.
+    /// The last time that the peer had the entire log.
     pub caught_up: Option<Time>,
-    /// Up to where it has confirmed entries.
+    /// The highest index that the peer has confirmed.
     pub confirmed: u64,
-    /// Since when it says that it has less.
+    /// The time since which the peer has reported less than `confirmed`.
     pub short_since: Option<Time>,
-    /// The log end from which it was last sent the entries that it lacks, and when.
+    /// The index after which missing entries were last resent, and the time.
     resent: Option<(u64, Time)>,
 }
 
@@ -87,7 +87,7 @@ impl Quorum {
         Ok(position)
     }
 
-    /// This and everything that was asked for before it is durable.
+    /// Reports that this write and all earlier ones are durable.
     pub fn durable(&mut self, now: Time, token: Token) {
         while self.asked.front().is_some_and(|asked| asked.token <= token) {
             let asked = self.asked.pop_front().expect("there is a first one");
@@ -95,7 +95,7 @@ impl Quorum {
                 self.durable_index = to;
             }
         }
-        // What is cut by something that is on its way does not count any more.
+        // Entries that a pending write truncates no longer count as durable.
         for (from, _) in self.asked.iter().filter_map(|asked| asked.from_to) {
             self.durable_index = self.durable_index.min(from - 1);
         }
@@ -137,10 +137,10 @@ impl Quorum {
         self.perform(now, Source::Leader(previous.index + 1, entries));
     }
 
-    /// A follower's log ends there, durably.
+    /// Handles a follower's report of its durable log end.
     pub(super) fn on_append_reply(&mut self, now: Time, from: NodeId, term: u64, last: Position) {
         if term > self.term() {
-            // It will not follow this node.
+            // Adopt the higher term, which ends this node's leadership.
             return self.on_vote_reply(now, from, term, false);
         }
         if term < self.term() || self.leading.is_none() {
@@ -159,7 +159,7 @@ impl Quorum {
         let follower = Follower { heard: now, caught_up, confirmed, short_since, resent };
         self.followers.insert(from, follower);
         if short_since.is_some_and(|since| since.plus_ms(self.settings.election_max_ms) <= now) {
-            // The algorithm sends nothing again that was confirmed in its term.
+            // `noraft` never resends entries that were confirmed in the current term.
             log::error!(
                 "node {} had confirmed metadata up to {confirmed} but now has only {}: its storage \
                  loses flushed data. It will get the missing entries from the next leader",
@@ -172,7 +172,8 @@ impl Quorum {
         if last.index <= self.durable_index {
             self.acknowledge(now, from, last);
         } else {
-            // The algorithm counts this node's own log as it is in memory.
+            // Hold the acknowledgement back: `noraft` counts the leader's entries before they are
+            // durable.
             let early = self.early.entry(from).or_insert(last);
             *early = if early.index < last.index { last } else { *early };
         }
@@ -187,7 +188,7 @@ impl Quorum {
         });
         self.perform(now, Source::None);
         if self.raft.commit_index() > committed && self.leading.is_some() {
-            // The others learn it now and not a heartbeat later.
+            // Announce the new commit index without waiting for the next heartbeat.
             self.raft.heartbeat();
             self.perform(now, Source::None);
             self.finish_demotions(now);
@@ -200,7 +201,8 @@ impl Quorum {
         }
     }
 
-    /// Does what the algorithm asks for. After each call of it, so that `source` fits.
+    /// Performs the actions that `noraft` requests. Must follow each call into it, so that `source`
+    /// matches the appended entries.
     pub(super) fn perform(&mut self, now: Time, source: Source<'_>) {
         if self.stopped.is_some() {
             return;
@@ -272,7 +274,7 @@ impl Quorum {
         self.hold(to, mark, Outgoing::Body(body));
     }
 
-    /// The oldest message, if what it waits for is durable.
+    /// The oldest outgoing message, once the writes before it are durable.
     pub(super) fn next_send(&mut self) -> Option<Output> {
         while self.outbox.front().is_some_and(|held| held.after <= self.durable_token) {
             let held = self.outbox.pop_front()?;
@@ -291,7 +293,7 @@ impl Quorum {
         None
     }
 
-    /// Hands out what is committed and durable here, one entry a call.
+    /// Delivers the next entry that is committed and locally durable.
     pub(super) fn next_committed(&mut self) -> Option<Output> {
         if self.stopped.is_some() {
             return None;
@@ -354,7 +356,7 @@ impl Quorum {
                     Content::Members(wanted.clone())
                 }
                 (_, LogEntry::ClusterConfig(_)) => {
-                    // The algorithm ends a change by itself.
+                    // `noraft` ends the joint consensus by itself.
                     members.voters = core::mem::take(&mut members.new_voters);
                     Content::Members(members.clone())
                 }
@@ -368,8 +370,8 @@ impl Quorum {
         self.ask(Persist::Entries { from_index, entries });
     }
 
-    /// The algorithm drops what contradicts a leader before the leader's entries come, and does
-    /// not say so. On flash it goes with what is appended next.
+    /// Mirrors a truncation by `noraft`, which silently drops conflicting entries before the
+    /// leader's entries arrive. The next append removes them from flash.
     fn forget_divergence(&mut self) {
         let last = self.last_position().index;
         if self.journal.last_index() > last {
@@ -378,14 +380,14 @@ impl Quorum {
         }
     }
 
-    /// Whether a leader's entries are others than those that are committed here.
+    /// Whether a leader's entries conflict with locally committed ones.
     fn contradicts(&self, previous: Position, entries: &[Entry]) -> bool {
         let committed = self.committed().max(self.delivered);
         let differs = |index: u64, term: u64| {
             index <= committed && self.journal.term(index).is_some_and(|own| own != term)
         };
         let mut theirs = (previous.index + 1..).zip(entries);
-        // A snapshot that differs is the algorithm's to find.
+        // `noraft` itself detects a conflict with the snapshot.
         previous.index > self.journal.start().index && differs(previous.index, previous.term)
             || theirs.any(|(index, entry)| differs(index, entry.term))
     }

@@ -12,13 +12,13 @@ use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A snapshot on its way to a follower.
+/// A snapshot transfer to a follower.
 #[derive(Debug)]
 pub(super) struct Sending {
     snapshot: Snapshot,
     at: u64,
     sent: Time,
-    /// The transfer does not go back again before this time.
+    /// The earliest time at which the transfer may rewind again.
     rewinds_from: Time,
 }
 
@@ -28,7 +28,7 @@ impl Sending {
     }
 }
 
-/// What has come of a snapshot.
+/// The part of a snapshot received so far.
 #[derive(Debug)]
 pub(super) struct Receiving {
     position: Position,
@@ -36,8 +36,8 @@ pub(super) struct Receiving {
 }
 
 impl Quorum {
-    /// The state after the entry at `index`, which was handed out, is `payload`. It takes the place
-    /// of the entries up to there. Says whether it was taken; a node that is being elected may not.
+    /// Replaces the entries up to the delivered `index` with `payload`, the state after that entry.
+    /// Returns whether the snapshot was accepted, which it may not be during an election.
     pub fn snapshot_taken(&mut self, index: u64, payload: Bytes) -> bool {
         if self.stopped.is_some()
             || index > self.delivered
@@ -59,7 +59,7 @@ impl Quorum {
         true
     }
 
-    /// A follower needs entries that are not in the log any more.
+    /// Starts sending the snapshot to a follower that needs entries that are no longer in the log.
     pub(super) fn start_sending(&mut self, now: Time, to: NodeId) {
         if self.sending.contains_key(&to) {
             return;
@@ -102,7 +102,8 @@ impl Quorum {
         self.send_chunk(now, from);
     }
 
-    /// With each heartbeat: what was not answered goes again, to those that are there.
+    /// Resends unanswered chunks, and drops transfers to silent followers. Runs with each
+    /// heartbeat.
     pub(super) fn resend_chunks(&mut self, now: Time) {
         let since = |time: Time, ms: u64| now >= time.plus_ms(ms);
         let (heartbeat, gone) = (self.settings.heartbeat_ms, self.settings.election_max_ms);

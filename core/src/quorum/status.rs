@@ -14,17 +14,17 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Kafka's leader epoch.
     pub term: u64,
-    /// Kafka's high watermark is one offset behind this index: the same number, as offsets begin
-    /// at 0.
+    /// The commit index. It equals Kafka's high watermark, since indexes start at 1 and offsets at
+    /// 0.
     pub committed: u64,
     pub last_index: u64,
     pub snapshot_index: u64,
-    /// Bytes of the entries behind the snapshot, nearly: when to take the next one.
+    /// The approximate size of the entries after the snapshot, for deciding when to take the next.
     pub log_bytes: u64,
     pub members: Members,
-    /// On the leader: how far each member is, itself included.
+    /// The progress of each member, including this node. Empty except on the leader.
     pub replicas: Vec<Replica>,
-    /// Stores that asked to join and are not recorded: new nodes, or those that were wiped.
+    /// Stores that have requested to join and are not members: new or wiped nodes.
     pub applicants: Vec<Member>,
 }
 
@@ -34,19 +34,20 @@ pub enum Stage {
     Forming(Obstacle),
     Voter,
     Observer,
-    /// This store is not recorded in the newest members that it knows.
+    /// This store is not among the newest members that it knows of.
     Removed,
     Stopped(Error),
 }
 
-/// One member as the leader knows it.
+/// The leader's view of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
     pub node: NodeId,
     pub directory: Directory,
-    /// Kafka's log end offset: the index of its last entry, durable; 0 is unknown.
+    /// Kafka's log end offset: the index of the member's last durable entry, or 0 if unknown.
     pub log_end: u64,
-    /// When it was last heard of, and when it last had everything. `None`: not in this term.
+    /// The times when the member last responded and last had the entire log. `None` if not in this
+    /// term.
     pub last_fetch: Option<Time>,
     pub last_caught_up: Option<Time>,
 }
@@ -55,7 +56,7 @@ impl Quorum {
     pub fn status(&self, now: Time) -> Status {
         let asking = self.applicants.iter();
         let asking = asking.map(|(&node, &directory)| Member { node, directory });
-        // One that could not hear its leader may have asked, too.
+        // A member that could not hear its leader may have sent a hello too.
         let applicants = asking.filter(|it| self.members().all().all(|known| known != it));
         Status {
             stage: self.stage(),

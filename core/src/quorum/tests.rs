@@ -34,8 +34,7 @@ fn start(voters: &[i32], found: Found) -> Result<Quorum, Error> {
     Quorum::start(Time(1_000), Settings::new(ME, voters, 7), found)
 }
 
-/// Lets the node speak, with a store that is durable at once, until it is silent or has ticked so
-/// often.
+/// Collects the node's output over `ticks` ticks, completing each write immediately.
 fn run(quorum: &mut Quorum, ticks: usize) -> Vec<Output> {
     let mut said = Vec::new();
     for _ in 0..=ticks {
@@ -45,7 +44,7 @@ fn run(quorum: &mut Quorum, ticks: usize) -> Vec<Output> {
             }
             said.push(output);
         }
-        // A node by itself waits for nothing.
+        // A standalone node has no deadline.
         let Some(deadline) = quorum.deadline() else { continue };
         quorum.tick(deadline);
     }
@@ -113,7 +112,7 @@ fn a_vote_leaves_when_it_is_durable() {
         start(&[1, 2, 3], Found { election_state: Some(election_state), ..found() }).unwrap();
     let body = Body::Vote { term: 5, last: Position { index: 1, term: 4 } };
     let message = Message { mark: ClusterId([9; 16]).into(), body };
-    // At a start it is as if the leader had just been heard.
+    // A node starts as if it had just heard from the leader.
     quorum.handle(Time(1_500), NodeId(2), message.clone());
     assert_eq!(quorum.poll(), None);
     quorum.handle(Time(1_500).plus_ms(1_001), NodeId(2), message);
@@ -148,7 +147,7 @@ fn two_of_three_voters(seed: u64) -> BTreeMap<NodeId, Quorum> {
     BTreeMap::from([voter(1), voter(2)])
 }
 
-/// How long two of three voters take to agree on a leader, in milliseconds.
+/// The milliseconds that two of three voters need to elect a leader.
 fn election_ms(seed: u64, network_ms: u64, flush_ms: u64) -> u64 {
     let elected = elect(&mut two_of_three_voters(seed), network_ms, flush_ms);
     elected.unwrap_or_else(|| panic!("seed {seed}: no leader after a minute")).1
@@ -261,7 +260,7 @@ fn a_store_that_was_forgotten_while_it_was_away_asks_to_be_taken_in() {
         }
     }
     assert_eq!(asked, BTreeSet::from([NodeId(2), NodeId(3)]));
-    // Whoever is recorded is not listed for that.
+    // A hello from a member does not make it an applicant.
     let hello = |node: i32| {
         let voters = [1, 2, 3].map(NodeId).to_vec();
         let hello = Hello { directory: directory(node), voters, old: false, proposes: None };
@@ -278,7 +277,7 @@ fn a_cleared_store_speaks_to_a_leader_that_is_not_configured() {
     while quorum.poll().is_some() {}
     let body =
         Body::Append { term: 4, committed: 0, previous: Position::default(), entries: [].to_vec() };
-    // It knows the store that was here before.
+    // The leader addresses this node's previous store.
     quorum.handle(Time(1_500), NodeId(6), Message { mark: directory(7).into(), body });
     let Some(Output::Send { to, message }) = quorum.poll() else { panic!("it says nothing") };
     assert_eq!(to, NodeId(6));
@@ -365,7 +364,7 @@ fn no_message_makes_a_node_panic() {
             let all = messages();
             let message = &all[rng.below(all.len() as u64) as usize];
             let mut bytes = postcard::to_allocvec(message).unwrap();
-            // The mark stays, or nothing would come through.
+            // Leave the mark intact, or every message would be dropped.
             for _ in 0..rng.below(4) {
                 let at = 8 + rng.below(bytes.len() as u64 - 8) as usize;
                 bytes[at] = [rng.next_u64() as u8, bytes[at] ^ 1 << rng.below(8), 0xff, 0]

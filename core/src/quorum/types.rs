@@ -21,7 +21,7 @@ impl fmt::Debug for Directory {
     }
 }
 
-/// Tells clusters apart: made from the directory ids of the founding voters.
+/// The id of a cluster, derived from the directory ids of its founding voters.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -38,7 +38,7 @@ pub struct Member {
     pub directory: Directory,
 }
 
-/// The place of an entry: its index, from 1, and the term of the leader that made it.
+/// The position of an entry: its index, from 1, and the term of the leader that created it.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     pub index: u64,
@@ -46,21 +46,20 @@ pub struct Position {
 }
 
 impl Position {
-    /// How up to date a log is that ends here (Raft, section 5.4.1).
+    /// Orders logs that end at this position by how up to date they are (Raft, section 5.4.1).
     pub fn rank(self) -> (u64, u64) {
         (self.term, self.index)
     }
 }
 
-/// Who belongs to the quorum.
+/// The members of the quorum.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     pub voters: Vec<Member>,
-    /// Not empty while the voters change: then majorities of both lists are needed (joint
-    /// consensus).
+    /// Non-empty during a voter change, when majorities of both lists are needed (joint consensus).
     pub new_voters: Vec<Member>,
     pub observers: Vec<Member>,
-    /// Leave the voters with this change and become observers when it is done.
+    /// Voters that this change removes, and that become observers when it is complete.
     pub demoted: Vec<Member>,
 }
 
@@ -88,7 +87,7 @@ impl Members {
         !self.new_voters.is_empty()
     }
 
-    /// Whether `yes` holds for a majority, of both lists while they change.
+    /// Whether `yes` holds for a majority, of both lists during a voter change.
     pub fn majority(&self, yes: impl Fn(NodeId) -> bool) -> bool {
         let enough = |list: &[Member]| {
             list.iter().filter(|member| yes(member.node)).count() > list.len() / 2
@@ -96,7 +95,7 @@ impl Members {
         enough(&self.voters) && (self.new_voters.is_empty() || enough(&self.new_voters))
     }
 
-    /// What a peer or a store may say at all.
+    /// Validates members that were read from a peer or from the store.
     pub fn is_sound(&self) -> bool {
         let lists = [&self.voters, &self.new_voters, &self.observers, &self.demoted];
         let unique = |list: &Vec<Member>| {
@@ -113,17 +112,17 @@ impl Members {
     }
 }
 
-/// What an entry of the log holds.
+/// The contents of a log entry.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// A leader begins its term with it.
+    /// The first entry of a leader's term.
     Leader,
     Members(Members),
-    /// What was proposed.
+    /// A proposed payload.
     Payload(Bytes),
 }
 
-/// One entry of the log. Entries of term 0 are those of a gateway that had no quorum yet.
+/// One entry of the log. Term 0 marks entries that a gateway wrote before it used a quorum.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub term: u64,
@@ -131,7 +130,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Bytes that the entry takes in a message, nearly.
+    /// The approximate size of the entry in a message, in bytes.
     pub fn size(&self) -> usize {
         match &self.content {
             Content::Leader => 8,
@@ -141,13 +140,13 @@ impl Entry {
     }
 }
 
-/// What the voters of a new cluster agreed upon before its first election.
+/// The agreement that the voters of a new cluster reach before its first election.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Formation {
     pub cluster: ClusterId,
     pub voters: Vec<Member>,
-    /// The one voter that brought entries of its own: while a log has none of a later term, only
-    /// this one may be elected, so that its entries are in every log.
+    /// The one voter that had entries before the cluster formed. It is the only electable node
+    /// until logs have entries of a later term, so that its entries reach every log.
     pub founder: Option<NodeId>,
 }
 
@@ -157,7 +156,7 @@ impl Formation {
     }
 }
 
-/// What a node must never forget: its term, whom it voted for in it, and which cluster it is of.
+/// The state that a node must never lose: its term, its vote in that term, and its cluster.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ElectionState {
     pub term: u64,
@@ -165,7 +164,7 @@ pub struct ElectionState {
     pub formation: Formation,
 }
 
-/// The state after the entry at `position`, in place of all entries up to it.
+/// The state after the entry at `position`. Replaces all entries up to that one.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     pub position: Position,
@@ -173,57 +172,56 @@ pub struct Snapshot {
     pub payload: Bytes,
 }
 
-/// What a start finds in the store.
+/// The contents of the store at startup.
 ///
 /// | election state | entries | the node is |
 /// |---|---|---|
 /// | none | none | new: it waits for all voters, or joins a cluster that has added it |
 /// | none | of term 0 | a gateway that had no quorum: the founder, if all other voters are new |
-/// | none | of later terms | refused: a store that lost its election state must not vote |
+/// | none | of later terms | rejected: a store that lost its election state must not vote |
 /// | some | any | a member, or was one |
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     pub directory: Directory,
-    /// The newest.
+    /// The newest election state.
     pub election_state: Option<ElectionState>,
-    /// The newest.
+    /// The newest snapshot.
     pub snapshot: Option<Snapshot>,
-    /// Where the log begins, also if it is empty; from 1. Entries up to the snapshot may be
-    /// missing, or still be there.
+    /// The index at which the log starts, from 1, even if it is empty. Entries covered by the
+    /// snapshot may or may not be present.
     pub first_index: u64,
     pub entries: Vec<Entry>,
-    /// The store had entries up to here and may have confirmed them, and has lost some to damage.
-    /// Until a leader has sent as many again, the node does not vote: it could elect somebody who
-    /// lacks what is committed.
+    /// The last index that the store may have confirmed before it lost entries to damage. The node
+    /// does not vote until its log is this long again, because it could elect a candidate that
+    /// lacks committed entries.
     pub confirmed: u64,
 }
 
-/// One thing that was asked to be persisted. Ascending.
+/// Identifies a requested write. Tokens increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
-/// What has to be made durable. In the order of the tokens: what comes later must not be durable
-/// without what came before.
+/// A write to make durable. Writes must become durable in token order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Persist {
-    /// Takes the place of the earlier one.
+    /// Replaces the previous election state.
     ElectionState(ElectionState),
-    /// The log loses everything from `from_index` on, then these are appended.
+    /// Truncates the log from `from_index` on, then appends these entries.
     Entries { from_index: u64, entries: Vec<Entry> },
-    /// Takes the place of the earlier one and, once durable, of the entries up to its position:
-    /// these may be dropped. With `restart` all entries must be dropped after the snapshot is
-    /// durable, and the log goes on behind its position.
+    /// Replaces the previous snapshot. Once it is durable, the entries up to its position may be
+    /// dropped. With `restart`, all entries must then be dropped, and the log continues after the
+    /// snapshot's position.
     Snapshot { snapshot: Snapshot, restart: bool },
 }
 
-/// Why this node's part of the quorum has ended. Only a new store, added as a new voter, helps.
+/// The reason why this node left the quorum. The only fix is to add a new store as a new voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The store has entries of a quorum, and no election state.
+    /// The store has quorum entries but no election state.
     ElectionStateMissing,
-    /// Between the snapshot and the entries some are missing, or terms go back.
+    /// Entries are missing after the snapshot, or their terms decrease.
     EntriesMissing,
-    /// A leader's log differs from this one where this one is committed.
+    /// A leader's log conflicts with locally committed entries.
     CommittedDiffers,
     /// A leader's log differs from this node's snapshot.
     SnapshotDiffers,
@@ -245,22 +243,22 @@ impl fmt::Display for Error {
     }
 }
 
-/// Why a proposal or a change of the members was not taken.
+/// The reason why a proposal or a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
     NotLeader,
-    /// The payload is longer than a message may be.
+    /// The payload does not fit in a message.
     TooLarge,
-    /// Too much is not committed yet; later.
+    /// Too many bytes are uncommitted. Retry later.
     Busy,
-    /// One change at a time.
+    /// Another membership change is not complete yet.
     ChangeInProgress,
-    /// The node is recorded already, as that or under another directory id.
+    /// The node is already a member, with this or another directory id.
     AlreadyMember,
     UnknownMember,
-    /// An observer is promoted when it has what is committed.
+    /// An observer can be promoted only once it has all committed entries.
     NotCaughtUp,
-    /// Without it nobody would vote.
+    /// The only voter cannot be removed.
     LastVoter,
     TooMany,
 }

@@ -7,10 +7,10 @@ use alloc::vec::Vec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerSettings {
-    /// A fetch that is unanswered for so long is sent again. Longer than a leader holds one that
-    /// has nothing to bring.
+    /// An unanswered fetch is resent after this time. Must be longer than the leader delays a fetch
+    /// that has no new data.
     pub timeout: Nanos,
-    /// The pause after the first failure; it doubles with each further one.
+    /// The delay after the first failure. It doubles with each further failure.
     pub backoff: Nanos,
     pub backoff_max: Nanos,
 }
@@ -26,53 +26,56 @@ impl Default for FollowerSettings {
     }
 }
 
-/// What the owner has to do with its log, in this order.
+/// An action that the owner must apply to its log, in the order returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// Drop everything at and above this offset.
     Truncate(Offset),
-    /// Drop everything; the log starts over, empty, at this offset.
+    /// Drop all records and restart the log, empty, at this offset.
     RestartAt(Offset),
-    /// Append the batches that came with the answer.
+    /// Append the batches that came with the response.
     Append,
-    /// The leader's high watermark has moved. Readers here get what is below it and durable.
+    /// The leader's high watermark has moved. Local consumers may read the durable records below
+    /// it.
     HighWatermark(Offset),
 }
 
-/// Follows one leader in one epoch. The owner makes a new one for each epoch and each start.
+/// Follows one leader in one epoch. The owner creates a new one for each epoch and each restart.
 ///
 /// | state | event | next |
 /// |---|---|---|
 /// | unmatched | batches from our log end | matched: the leader found our last epoch in its log |
-/// | unmatched | diverging, out of range | unmatched, log shorter; fetches at once |
+/// | unmatched | diverging, out of range | unmatched, log shorter; fetches immediately |
 /// | matched | batches from our log end | matched, log longer |
-/// | any | refused, broken, timed out | the same; fetches after a pause |
+/// | any | rejected, disconnected, timed out | unchanged; fetches after a backoff |
 ///
-/// While unmatched, only the answer to the last fetch counts: an older one judged a log that has
-/// changed since. Once matched, any batches of this epoch fit that begin at our log end.
+/// While unmatched, only the response to the latest fetch counts, because the log has changed since
+/// earlier ones. Once matched, the follower accepts any batches of this epoch that start at its log
+/// end.
 ///
-/// The first fetch of an epoch is answered at once, also where the partition is quiet: consumers
-/// may read here once the logs match (KIP-392), and the answer says where the leader's log begins.
+/// The leader responds to the first fetch of an epoch immediately, even if the partition is idle:
+/// consumers may read from this replica once the logs match (KIP-392), and the response carries the
+/// leader's log start offset.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Follower {
     settings: FollowerSettings,
     leader_epoch: LeaderEpoch,
     broker_epoch: i64,
-    /// Of the last fetch. Each epoch has its own range of them.
+    /// The sequence number of the latest fetch. Each epoch has its own range of numbers.
     sequence: u64,
     outstanding: Option<Outstanding>,
     matched: bool,
     high_watermark: Offset,
-    /// Where the leader's log began when it answered last.
+    /// The leader's log start offset, from its latest response.
     leader_start: Offset,
     failures: u32,
     not_before: Time,
-    /// Bytes a second that a replica takes while it is being moved here; `None`: no bound. Not for
-    /// one that is in sync, since the high watermark waits for it.
+    /// The rate limit in bytes per second while a reassignment copies the replica here, or `None`.
+    /// Must not be set for an in-sync replica, since the high watermark waits for it.
     pub throttle: Option<u64>,
 }
 
-/// The fetch that is on its way.
+/// The fetch in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Outstanding {
     until: Time,
@@ -81,7 +84,8 @@ struct Outstanding {
 }
 
 impl Follower {
-    /// `high_watermark`: what this gateway knows from the epoch before, or zero.
+    /// Creates a follower. `high_watermark` is this gateway's value from the previous epoch, or
+    /// zero.
     pub fn new(
         leader_epoch: LeaderEpoch,
         broker_epoch: i64,
@@ -107,37 +111,37 @@ impl Follower {
         self.leader_epoch
     }
 
-    /// Whether the leader has found our log to be a beginning of its own.
+    /// Whether the leader has confirmed that our log is a prefix of its own.
     pub fn is_matched(&self) -> bool {
         self.matched
     }
 
-    /// The leader's high watermark as far as it is heard of here.
+    /// The latest high watermark received from the leader.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Where our log should begin by now: the leader has deleted what is below. To be looked at
-    /// after each step and flush, since only what is on flash is trimmed.
+    /// The offset to trim our log to, if the leader has deleted records that we still have. Check
+    /// after each step and flush, since only durable records are trimmed.
     pub fn trim_due(&self, log: &LogState) -> Option<Offset> {
         let to = self.leader_start;
         (self.matched && log.start < to && to <= log.durable).then_some(to)
     }
 
-    /// When [`Follower::next_fetch`] has something at the latest.
+    /// The time by which [`Follower::next_fetch`] must be called again.
     pub fn deadline(&self) -> Time {
         self.outstanding.map_or(Time::ZERO, |sent| sent.until).max(self.not_before)
     }
 
-    /// The fetch that is due: the next one, the last one again, or one that reports a flush while
-    /// the leader holds another. To be called after each step and flush and at the deadline.
+    /// Returns the fetch that is due: a new one, a retry, or one that reports a flush while the
+    /// leader delays the previous fetch. Call after each step and flush, and at the deadline.
     pub fn next_fetch(&mut self, now: Time, log: &LogState) -> Option<Fetch> {
         if now < self.not_before {
             return None;
         }
         if let Some(sent) = self.outstanding {
-            // Also before the first answer of an epoch, which a leader holds that has no news: its
-            // high watermark waits for this.
+            // Report flushes even before the epoch's first response: a leader without new data may
+            // delay that, while its high watermark waits for this report.
             let reports = log.durable > sent.durable || log.durable_start > sent.durable_start;
             if now < sent.until && !reports {
                 return None;
@@ -154,13 +158,13 @@ impl Follower {
             fetch_offset: log.end,
             durable_offset: log.durable,
             last_epoch: log.last_epoch,
-            // A leader answers who knows less than it does.
+            // A high watermark below the leader's makes it respond immediately.
             high_watermark: if self.matched { self.high_watermark } else { Offset::NONE },
             starts: Some(Starts { leader: self.leader_start, own: log.durable_start }),
         })
     }
 
-    /// The fetch could not be sent, or its connection is gone.
+    /// Backs off because the fetch could not be sent or its connection has closed.
     pub fn failed(&mut self, now: Time) {
         let doubled = self.settings.backoff.0 << self.failures.min(16);
         self.failures += 1;
@@ -168,8 +172,8 @@ impl Follower {
         self.not_before = now + Nanos(doubled.min(self.settings.backoff_max.0));
     }
 
-    /// What to do about an answer. `epoch_end` looks into our own log: the last epoch up to the
-    /// given one, and where it ends; `None` if there is none.
+    /// Handles the leader's response and returns the steps to apply. `epoch_end` returns our log's
+    /// highest epoch up to the given one and its end offset, or `None` if there is none.
     pub fn answered(
         &mut self,
         now: Time,
@@ -209,7 +213,7 @@ impl Follower {
         }
     }
 
-    /// Batches that fit, or the news that there are none.
+    /// Handles a response that continues our log, with or without batches.
     fn took(&mut self, now: Time, answer: &Answer, bytes: u64) -> Vec<Step> {
         self.matched = true;
         self.failures = 0;
@@ -226,7 +230,7 @@ impl Follower {
         steps
     }
 
-    /// The logs agree below `to` only, or not even there.
+    /// Handles divergence: the logs match at most up to `to`.
     fn cut(&mut self, now: Time, to: Offset, leader_start: Offset, log: &LogState) -> Vec<Step> {
         self.matched = false;
         self.outstanding = None;
@@ -235,7 +239,7 @@ impl Follower {
             return Vec::from([Step::RestartAt(leader_start)]);
         }
         if to >= log.end {
-            // A leader that contradicts itself is asked again, but not in a tight loop.
+            // The leader contradicts itself. Retry, but not in a tight loop.
             self.failed(now);
             return Vec::new();
         }
@@ -253,7 +257,7 @@ impl Follower {
         Vec::from([Step::Truncate(to)])
     }
 
-    /// How long the throttle makes us wait for the next bytes.
+    /// The delay that the throttle imposes after receiving `bytes`.
     fn pause(&self, bytes: u64) -> Nanos {
         let Some(per_second) = self.throttle else { return Nanos(0) };
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(per_second.max(1));
@@ -261,9 +265,9 @@ impl Follower {
     }
 }
 
-/// Where our log and the leader's may still agree: its epoch up to our last one ends at `end`. If
-/// we know that epoch too, they agree to the lesser of both ends; if not, to where our last epoch
-/// below it ends at most, and the next fetch finds out (KIP-279).
+/// The highest offset up to which our log can match the leader's, whose `epoch` ends at `end`. If
+/// we have that epoch too, the logs match up to the lower of the two end offsets. Otherwise they
+/// match at most to the end of our previous epoch, and the next fetch checks that (KIP-279).
 fn common_end(
     epoch: LeaderEpoch,
     end: Offset,

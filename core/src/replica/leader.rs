@@ -10,13 +10,14 @@ use alloc::vec::Vec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderSettings {
-    /// Kafka's `replica.lag.time.max.ms`: who has not caught up for so long is not in sync.
+    /// Kafka's `replica.lag.time.max.ms`: a follower that has not caught up within this time is out
+    /// of sync.
     pub lag: Nanos,
-    /// The topic's `min.insync.replicas`. More than there are replicas means all of them.
+    /// The topic's `min.insync.replicas`, capped at the number of replicas.
     pub min_insync_replicas: usize,
-    /// A request that is unanswered for so long is sent again.
+    /// An unanswered [`AlterPartition`] request is resent after this time.
     pub alter_timeout: Nanos,
-    /// The pause after a request that was refused.
+    /// The delay after a rejected request.
     pub alter_backoff: Nanos,
 }
 
@@ -31,28 +32,28 @@ impl Default for LeaderSettings {
     }
 }
 
-/// What a fetch deserves.
+/// The result of validating a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// Batches from here on, as soon as there is something to bring ([`Leader::has_news`]).
+    /// Send batches from this offset as soon as [`Leader::has_news`].
     Serve { from: Offset },
-    /// This answer, at once.
+    /// Send this response immediately.
     Say(Content),
-    /// Nothing: a later fetch of this follower has been heard already.
+    /// Drop the fetch: a later one from this follower has already arrived.
     Ignore,
 }
 
-/// What the controller's decision means for this leader.
+/// The effect of a new partition state on this leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Decided {
     Adopted,
-    /// Known, or older than what is known.
+    /// The state is no newer than the current one.
     Old,
-    /// Another epoch has begun: this leader is over and must not be asked any more.
+    /// A later epoch has started. This leader must no longer be used.
     Over,
 }
 
-/// What the leader knows of one follower, for DescribeQuorum-like tools and the console.
+/// The leader's view of one follower, for admin tools and the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerStatus {
     pub node: NodeId,
@@ -60,22 +61,24 @@ pub struct FollowerStatus {
     /// `None` before its first matching fetch of this epoch.
     pub durable: Option<Offset>,
     pub in_sync: bool,
-    /// It knows that its log is a beginning of ours: consumers may read there (KIP-392).
+    /// Whether the follower knows that its log is a prefix of ours, so that consumers may read from
+    /// it (KIP-392).
     pub is_readable: bool,
-    /// The controller takes it for alive.
+    /// Whether the controller considers it alive.
     pub lives: bool,
-    /// How often it came back with less than it had confirmed: its storage lies.
+    /// The number of times it returned with less than it had confirmed, which means that its
+    /// storage loses flushed data.
     pub lies: u32,
 }
 
-/// Leads one partition in one epoch. The owner makes a new one for each epoch.
+/// Leads one partition in one epoch. The owner creates a new one for each epoch.
 ///
 /// | in-sync set | event | next |
 /// |---|---|---|
 /// | committed | a follower's durable end reaches high watermark and `in_sync_from` | requested |
 /// | committed | a member lags too long, or has lost what it confirmed | requested |
 /// | requested | granted, or decided otherwise: a higher partition epoch | committed |
-/// | requested | refused, timed out | requested or committed; who was ever requested still counts |
+/// | requested | rejected, timed out | requested or committed; requested members still count |
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
     pub settings: LeaderSettings,
@@ -83,7 +86,8 @@ pub struct Leader {
     broker_epoch: i64,
     epoch: LeaderEpoch,
     epoch_start: Offset,
-    /// What is below was deleted, here or by an earlier leader: nobody who may lead gives it back.
+    /// Records below this offset were deleted by this or an earlier leader. No replica that could
+    /// become leader may bring them back.
     deleted_below: Offset,
     log: LogState,
     high_watermark: Offset,
@@ -99,8 +103,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Leads from here on: `log.end` is the epoch's start. `high_watermark` is what this gateway
-    /// knows from the epoch before, or zero. `state` names this node as the leader.
+    /// Starts an epoch at `log.end`. `high_watermark` is this gateway's value from the previous
+    /// epoch, or zero. `state` must name this node as the leader.
     pub fn new(
         now: Time,
         me: IsrMember,
@@ -138,8 +142,8 @@ impl Leader {
         self.high_watermark
     }
 
-    /// Whether everything of earlier epochs is committed. Before that the high watermark may be
-    /// less than what an earlier leader has shown: offsets are not told (OFFSET_NOT_AVAILABLE).
+    /// Whether all records of earlier epochs are committed. Until then the high watermark may be
+    /// lower than an earlier leader reported, so offset queries fail with OFFSET_NOT_AVAILABLE.
     pub fn is_settled(&self) -> bool {
         self.high_watermark >= self.epoch_start
     }
@@ -149,7 +153,7 @@ impl Leader {
         &self.isr
     }
 
-    /// Whether a batch with `acks=all` may be appended, by the committed in-sync set.
+    /// Checks that the committed in-sync set is large enough to append with `acks=all`.
     pub fn check_insync(&self) -> Result<(), ErrorCode> {
         if self.is_under_min() { Err(ErrorCode::NOT_ENOUGH_REPLICAS) } else { Ok(()) }
     }
@@ -166,7 +170,7 @@ impl Leader {
         })
     }
 
-    /// The log has grown, was flushed, or was trimmed.
+    /// Records that the log has grown, or was flushed or trimmed.
     pub fn advance(&mut self, now: Time, log: LogState) {
         assert!(log.end >= self.log.end, "a leader's log is only appended to");
         if log.end > self.log.end {
@@ -177,15 +181,15 @@ impl Leader {
         self.raise(now);
     }
 
-    /// Records below `to`, which are committed, are to be deleted on all replicas. The owner trims
-    /// its own log.
+    /// Starts deleting the committed records below `to` on all replicas. The owner trims its own
+    /// log.
     pub fn delete_below(&mut self, to: Offset) {
         self.deleted_below = self.deleted_below.max(to);
     }
 
-    /// Whether nobody who may lead next can bring back what is below `to`, also after a power cut.
-    /// While fewer are in sync than are required, somebody else may lead
-    /// ([`Leader::check_insync`]).
+    /// Whether the records below `to` are durably deleted on every replica that could lead next.
+    /// False while too few replicas are in sync ([`Leader::check_insync`]), because a replica
+    /// outside the set could then be elected.
     pub fn is_deleted_below(&self, to: Offset) -> bool {
         let mut waited_for = self.remotes.iter().filter(|remote| self.is_maximal(remote.node));
         !self.is_under_min()
@@ -193,13 +197,14 @@ impl Leader {
             && waited_for.all(|remote| remote.durable.is_some() && remote.begins_at(to))
     }
 
-    /// Whether a follower has to hear that records were deleted.
+    /// Whether the follower has yet to learn of a deletion.
     pub fn has_new_start(&self, fetch: &Fetch) -> bool {
         let start = self.deleted_below.min(self.log.start);
         fetch.starts.is_some_and(|starts| starts.leader < start)
     }
 
-    /// The incarnations of live gateways that may hold partitions: neither fenced nor draining.
+    /// Updates the broker epochs of the gateways that may hold partitions: neither fenced nor
+    /// draining.
     pub fn registered(&mut self, now: Time, brokers: impl Iterator<Item = (NodeId, i64)>) {
         for remote in &mut self.remotes {
             remote.registered = None;
@@ -212,16 +217,16 @@ impl Leader {
         self.raise(now);
     }
 
-    /// Notes which store a follower fetches with. What it confirmed with another one, such as a
-    /// card that was replaced since, says nothing about this one.
+    /// Records the store that a follower fetches with. Offsets that it confirmed with another
+    /// store, such as a card that has since been replaced, no longer count.
     pub fn note_store(&mut self, node: NodeId, store: [u8; 16]) {
         if let Some(remote) = self.remotes.iter_mut().find(|remote| remote.node == node) {
             remote.note_store(store);
         }
     }
 
-    /// A follower's request. `epoch_end` looks into our log: the last epoch up to the given one,
-    /// and where it ends; `None` if there is none.
+    /// Handles a follower's fetch. `epoch_end` returns our log's highest epoch up to the given one
+    /// and its end offset, or `None` if there is none.
     pub fn fetched(
         &mut self,
         now: Time,
@@ -260,7 +265,7 @@ impl Leader {
         Verdict::Serve { from: fetch.fetch_offset }
     }
 
-    /// Whether this follower's last fetch can be answered with more than silence.
+    /// Whether there are new records or a new high watermark for this follower.
     pub fn has_news(&self, node: NodeId) -> bool {
         let remote = self.remotes.iter().find(|remote| remote.node == node);
         remote.is_some_and(|remote| {
@@ -278,8 +283,8 @@ impl Leader {
         }
     }
 
-    /// The next moment at which [`Leader::alter_partition`] may have something, or the high
-    /// watermark may move though nobody says anything.
+    /// The next time at which [`Leader::alter_partition`] may return a request, or the high
+    /// watermark may advance without any input.
     pub fn deadline(&self, now: Time) -> Option<Time> {
         let lagging = self.remotes.iter().filter_map(|remote| {
             let from = remote.lags_from(self.settings.lag);
@@ -290,8 +295,7 @@ impl Leader {
         lagging.chain(self.needs_alter_partition(now).then_some(due)).min()
     }
 
-    /// The request that is to be sent to the controller now, if any: a new one, or the last one
-    /// again.
+    /// Returns the request to send to the controller now, if any: a new one or a retry.
     pub fn alter_partition(&mut self, now: Time) -> Option<AlterPartition> {
         self.raise(now);
         let due = self.altering_until.unwrap_or(self.alter_not_before);
@@ -312,14 +316,14 @@ impl Leader {
         })
     }
 
-    /// The controller has refused the request. Who was in it still counts until the next partition
-    /// epoch: an earlier copy of the request may be under way yet.
+    /// Backs off after the controller has rejected the request. Its members still count until the
+    /// next partition epoch, because an earlier copy of the request may be in flight.
     pub fn refused(&mut self, now: Time) {
         self.altering_until = None;
         self.alter_not_before = now + self.settings.alter_backoff;
     }
 
-    /// What the controller has decided, in answer to a request or by itself.
+    /// Applies a partition state from the controller, requested or not.
     pub fn decided(&mut self, now: Time, state: &PartitionState) -> Decided {
         if state.leader_epoch > self.epoch.0 {
             return Decided::Over;
@@ -352,8 +356,8 @@ impl Leader {
         self.raise(now);
     }
 
-    /// Fewer replicas are in sync than the topic wants. Then nothing is committed either, so that
-    /// those who left lately keep all that is (KIP-966).
+    /// Whether fewer than `min.insync.replicas` are in sync. The high watermark then stops, so that
+    /// replicas that left the set recently still have all committed records (KIP-966).
     fn is_under_min(&self) -> bool {
         let replicas = self.remotes.len() + 1;
         self.isr.len() < self.settings.min_insync_replicas.min(replicas)
@@ -368,7 +372,7 @@ impl Leader {
         for remote in &self.remotes {
             let joining = remote.is_joining(now, self.log.end, self.settings.lag);
             if self.is_maximal(remote.node) || joining {
-                // A member that is not heard of in this epoch has what it had: it holds all back.
+                // A member that has not fetched in this epoch blocks the high watermark.
                 least = least.min(remote.durable.unwrap_or(Offset::ZERO));
             }
         }
@@ -383,14 +387,15 @@ impl Leader {
         self.is_maximal(remote.node) || remote.may_join()
     }
 
-    /// Whether the set should change, or a replica counts that was requested and is not wanted.
+    /// Whether the in-sync set should change, or an earlier request to add a replica is still
+    /// undecided.
     fn needs_alter_partition(&self, now: Time) -> bool {
         let same = self.wanted(now).count() == self.isr.len()
             && self.wanted(now).all(|member| self.isr.contains(&member.node));
         !same || self.requested.iter().any(|node| !self.isr.contains(node))
     }
 
-    /// The in-sync set as it should be.
+    /// The members that the in-sync set should have now.
     fn wanted(&self, now: Time) -> impl Iterator<Item = IsrMember> {
         let me = IsrMember { node: self.node, broker_epoch: self.broker_epoch };
         let remotes = self.remotes.iter().filter(move |remote| {
@@ -409,7 +414,7 @@ impl Leader {
     }
 }
 
-/// Where the logs part, if they do: the answer to a follower whose log is not a beginning of ours.
+/// The response for a follower whose log is not a prefix of ours, or `None` if it is one.
 fn part(
     log: &LogState,
     fetch: &Fetch,
@@ -423,8 +428,9 @@ fn part(
         && fetch.starts.is_some_and(|starts| starts.own >= fetch.fetch_offset);
     let has_no_epoch = |last| is_empty && epoch_end(last).is_none();
     if let Some(last) = fetch.last_epoch.filter(|last| !has_no_epoch(*last)) {
-        // Without an epoch that old nobody can say where the logs part: some epochs may have begun
-        // and been trimmed since. Kafka lets the follower keep what is below our log's start.
+        // Without an epoch that old, the point of divergence is unknown: entire epochs may have
+        // been trimmed since. Kafka instead lets the follower keep its records below our log start
+        // offset.
         let Some((epoch, end)) = epoch_end(last) else { return Some(Content::OutOfRange) };
         if epoch < last || end < fetch.fetch_offset {
             return Some(Content::Diverging { epoch, end });

@@ -1,4 +1,4 @@
-//! Restores the damaged ranges of one replica from others, a part at a time.
+//! Repairs the damaged ranges of one replica from other replicas, one part at a time.
 
 use super::RangeFetch;
 use crate::batch::{self, BatchError, Header};
@@ -8,35 +8,35 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A request that is unanswered for so long is made again.
+/// An unanswered request is retried after this time.
 const TIMEOUT: Nanos = Nanos(10_000_000_000);
-/// The pause after a failure; it doubles with each further one.
+/// The delay after a failure. It doubles with each further failure.
 const BACKOFF_MS: u64 = 100;
 const BACKOFF_MS_MAX: u64 = 5_000;
 
-/// Offsets from one up to and without another.
+/// A half-open range of offsets.
 type Range = (Offset, Offset);
 
-/// What is lost of one partition, and whom it was asked for.
+/// Tracks the repair of one partition: which source to query for which lost range.
 ///
 /// | state | event | next |
 /// |---|---|---|
-/// | resting | something is lost, and a source is there that was not asked for it | asked |
-/// | asked | batches | resting; the owner puts them in place, then less is lost |
-/// | asked | the source lost it, too, or sent what does not fit | resting; another one is next |
-/// | asked | refused, gone, timed out | resting; asked again after a pause |
-/// | resting | every source has lost what is lost first | nobody has it: the owner decides |
+/// | idle | a range is lost, and a reachable source has not been tried for it | waiting |
+/// | waiting | batches | idle; the owner stores them, which shrinks the range |
+/// | waiting | the source has lost it too, or sent invalid batches | idle; tries the next source |
+/// | waiting | rejected, disconnected, timed out | idle; retries after a backoff |
+/// | idle | every source has lost the first range | unrecoverable: the owner decides |
 ///
-/// What was learnt of a source holds for one leader epoch.
+/// Information about a source is valid for one leader epoch.
 #[derive(Clone, Debug)]
 pub struct Mender {
     epoch: LeaderEpoch,
     asked: Option<Asked>,
-    /// By where a loss begins: who cannot help.
+    /// The sources that cannot supply a range, by the range's first offset.
     without: BTreeMap<Offset, Without>,
-    /// Who did not answer as it should, last: others come first.
+    /// The source that failed last. Other sources are tried first.
     failed_last: Option<NodeId>,
-    /// What they were asked for: what else is lost comes first.
+    /// The first offset of the request that failed last. Other ranges are tried first.
     failed_at: Option<Offset>,
     failures: u32,
     not_before: Time,
@@ -51,26 +51,26 @@ struct Asked {
 
 #[derive(Clone, Debug)]
 struct Without {
-    /// Up to where each of them has lost it.
+    /// All of `nodes` have lost the range at least up to this offset.
     until: Offset,
     nodes: BTreeSet<NodeId>,
-    /// Somebody sent what did not fit.
+    /// Whether a source sent invalid batches.
     unfit: bool,
 }
 
-/// What is to be done about what is lost.
+/// The next step of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing before then.
+    /// Wait until this time.
     Wait(Time),
     Ask(NodeId, RangeFetch),
-    /// All sources were asked for this, and nobody has it. `unfit`: somebody has what does not fit.
+    /// No source has this range. `unfit` is set if one of them sent invalid batches.
     Nobody {
         from: Offset,
         until: Offset,
         unfit: bool,
     },
-    /// Nobody is there who could be asked.
+    /// No untried source is reachable.
     Nowhere,
 }
 
@@ -91,9 +91,9 @@ impl Mender {
         self.epoch
     }
 
-    /// What to do next. `lost` is what is lost now, in order; of `sources`, which are in the order
-    /// in which they are asked, those that are not `reachable` are waited for. `sequence` is a
-    /// number that no request had before.
+    /// Returns the next step. `lost` lists the lost ranges in order. `sources` lists the replicas
+    /// in order of preference, each with whether it is reachable; a range is not given up while an
+    /// unreachable one may have it. `sequence` must be unique to this request.
     pub fn next(
         &mut self,
         now: Time,
@@ -136,23 +136,23 @@ impl Mender {
         nobody.unwrap_or(Next::Nowhere)
     }
 
-    /// Until when an answer is waited for.
+    /// The time at which the request in flight times out.
     pub fn deadline(&self) -> Option<Time> {
         self.asked.map(|asked| asked.until)
     }
 
-    /// The request that was answered, if it is the one that is waited for.
+    /// Completes and returns the request in flight, if this response belongs to it.
     pub fn answered(&mut self, from: NodeId, sequence: u64) -> Option<RangeFetch> {
         let is_it = |asked: &mut Asked| asked.node == from && asked.fetch.sequence == sequence;
         Some(self.asked.take_if(is_it)?.fetch)
     }
 
-    /// A source has lost up to there what was asked for.
+    /// Records that a source has also lost the requested range, up to `until`.
     pub fn lost_too(&mut self, node: NodeId, asked: &RangeFetch, until: Offset) {
         self.is_without(node, asked, until, false);
     }
 
-    /// What a source sent does not fit: it is not asked for that any more.
+    /// Records that a source sent invalid batches, so that it is not tried for this range again.
     pub fn unfit(&mut self, node: NodeId, asked: &RangeFetch) {
         self.is_without(node, asked, asked.until, true);
     }
@@ -165,50 +165,50 @@ impl Mender {
         without.unfit |= unfit;
     }
 
-    /// Part of what is lost was put in place.
+    /// Resets the backoff after part of a range was repaired.
     pub fn got_on(&mut self) {
         (self.failures, self.failed_last, self.failed_at) = (0, None, None);
     }
 
-    /// It could not be put in place now.
+    /// Backs off, for example because the batches cannot be stored now.
     pub fn pause(&mut self, now: Time) {
         let pause_ms = (BACKOFF_MS << self.failures.min(16)).min(BACKOFF_MS_MAX);
         self.failures += 1;
         self.not_before = now.plus_ms(pause_ms);
     }
 
-    /// That source did not answer, or not now.
+    /// Backs off after a source timed out or rejected the request.
     pub fn failed(&mut self, now: Time, node: NodeId, asked: &RangeFetch) {
         self.asked = None;
         (self.failed_last, self.failed_at) = (Some(node), Some(asked.from));
         self.pause(now);
     }
 
-    /// The connection with that gateway is over.
+    /// Fails the request in flight if it went to `node`, whose connection has closed.
     pub fn gone(&mut self, now: Time, node: NodeId) {
         if let Some(asked) = self.asked.filter(|asked| asked.node == node) {
             self.failed(now, node, &asked.fetch);
         }
     }
 
-    /// Whether that gateway has said that it has lost what is lost here below `until`.
+    /// Whether `node` has reported that it also lacks our lost range below `until`.
     pub fn is_known_without(&self, node: NodeId, until: Offset) -> bool {
         let below = self.without.range(..until).next_back();
         below.is_some_and(|(_, without)| until <= without.until && without.nodes.contains(&node))
     }
 }
 
-/// Why what was sent does not take the place of what is lost.
+/// The reason why received batches cannot replace a lost range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfit {
-    /// It claims to be all up to there, which was not asked for.
+    /// The response claims to end at this offset, which is outside the requested range.
     Covers(Offset),
     Malformed(BatchError),
-    /// A batch from one offset up to and without another, in the place of others.
+    /// The batch with this half-open offset range is out of order or out of range.
     Misplaced(Offset, Offset),
-    /// A batch of so many bytes, which no topic allows.
+    /// A batch has this size in bytes, more than any topic allows.
     Large(u32),
-    /// A batch of that leader epoch, lower than the one before it or higher than the leader's.
+    /// A batch's leader epoch is lower than the previous batch's, or higher than the leader's.
     Epoch(Offset, LeaderEpoch),
 }
 
@@ -228,8 +228,8 @@ impl core::fmt::Display for Unfit {
     }
 }
 
-/// Looks at what was sent for a request and is said to be all `until` there: whole batches with
-/// right checksums, in order, that lie where they were asked for.
+/// Validates a repair response that claims to cover the offsets below `until`. The batches must be
+/// complete, have correct checksums, be in order, and lie within the requested range.
 pub fn check_range(
     asked: &RangeFetch,
     until: Offset,
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(mender.next(now, &LOST, &sources, 3), nobody);
         assert!(mender.is_known_without(OTHER, Offset(15)));
         assert!(!mender.is_known_without(OTHER, Offset(20)));
-        // Somebody who is away may have it.
+        // An unreachable source may still have it.
         let away = [sources[0], sources[1], (NodeId(3), false)];
         assert_eq!(mender.next(now, &LOST, &away, 4), Next::Nowhere);
     }
@@ -314,7 +314,7 @@ mod tests {
             // It never answers.
             now = mender.deadline().unwrap();
         }
-        // What else is lost does not wait for it.
+        // Other lost ranges do not wait for this one.
         let two = [LOST[0], (Offset(30), Offset(40))];
         let Next::Wait(until) = mender.next(now, &two, &sources, 3) else { panic!() };
         assert_eq!(asked(mender.next(until, &two, &sources, 3)).1.from, Offset(30));

@@ -48,56 +48,56 @@ use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Where a partition's log stands on one gateway.
+/// The offsets of a partition's log on one gateway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LogState {
     pub start: Offset,
     pub end: Offset,
-    /// What is below is on flash: what a power cut now leaves at least. At most `end`. A truncation
-    /// takes it back at once. When the log has started over ([`Step::RestartAt`]), nothing is
-    /// durable before that itself is on flash: a cut would bring the old log back, which may lack
-    /// records or have others in their place. So until then this is the old log's start, below
-    /// `start`.
+    /// Records below this offset are on flash and survive a power cut. At most `end`, and lowered
+    /// immediately by a truncation. After [`Step::RestartAt`], nothing is durable until the restart
+    /// itself is on flash, because a power cut would bring back the old log, whose records may be
+    /// missing or different. Until then this is the old log's start offset, which is below `start`.
     pub durable: Offset,
-    /// Where the log begins after a power cut now, at least. At most `start`.
+    /// The lowest log start offset that a power cut can leave. At most `start`.
     pub durable_start: Offset,
     /// The epoch of the last record. `None` in a log that never had one.
     pub last_epoch: Option<LeaderEpoch>,
 }
 
-/// A follower's request. It carries what Kafka's `Fetch` does, and the durable end.
+/// A follower's request: the fields of Kafka's `Fetch`, plus the durable end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fetch {
     /// The epoch that the follower follows (KIP-320).
     pub leader_epoch: LeaderEpoch,
     /// The follower's incarnation (KIP-903).
     pub broker_epoch: i64,
-    /// Rises with each fetch of an incarnation, so that a late one is told from a shorter log.
+    /// Increases with each fetch of an incarnation, so that a delayed fetch is not mistaken for a
+    /// log that has shrunk.
     pub sequence: u64,
     /// The follower's log end.
     pub fetch_offset: Offset,
     pub durable_offset: Offset,
     /// The epoch of the follower's last record (KIP-279).
     pub last_epoch: Option<LeaderEpoch>,
-    /// The leader's high watermark as the follower knows it: an answer is due when it has moved.
+    /// The last high watermark that the follower received. The leader responds when it has moved.
     pub high_watermark: Offset,
-    /// `None`: the follower is of a release that does not say. Travels behind the other fields,
-    /// where such a release reads nothing.
+    /// `None` if the follower's release does not send it. Encoded after the other fields, where
+    /// such a release ignores it.
     #[serde(skip)]
     pub starts: Option<Starts>,
 }
 
-/// Where logs begin, as a follower knows it.
+/// Log start offsets, as reported by a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Starts {
-    /// The leader's log, by the last answer: another one is due when more was deleted.
+    /// The leader's, from its last response. The leader responds again when more is deleted.
     pub leader: Offset,
-    /// The follower's own, on flash.
+    /// The follower's durable log start offset.
     pub own: Offset,
 }
 
 impl Fetch {
-    /// The payload of a peer's message.
+    /// Encodes the payload of a peer message.
     pub fn encode(&self, number: PartitionNumber) -> Vec<u8> {
         let encoded = match self.starts {
             Some(starts) => postcard::to_allocvec(&(number, self, starts)),
@@ -116,11 +116,11 @@ impl Fetch {
     }
 }
 
-/// What a leader says to a [`Fetch`]. The batches themselves travel beside it.
+/// A leader's response to a [`Fetch`]. The batches are sent alongside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Answer {
     pub leader_epoch: LeaderEpoch,
-    /// Of the fetch that is answered.
+    /// The sequence number of the fetch.
     pub sequence: u64,
     pub log_start: Offset,
     pub high_watermark: Offset,
@@ -131,28 +131,28 @@ pub struct Answer {
 pub enum Content {
     /// Batches that begin at `from`, the fetch offset; zero bytes when there is nothing new.
     Batches { from: Offset, bytes: u64 },
-    /// The logs part ways at or below `end`, where the leader's last epoch up to the follower's
-    /// last one ends.
+    /// The logs diverge at or below `end`, the end offset of the leader's highest epoch that does
+    /// not exceed the follower's last one.
     Diverging { epoch: LeaderEpoch, end: Offset },
-    /// The leader has nothing that could follow what the follower has.
+    /// The follower's log end is outside the range that the leader can serve.
     OutOfRange,
     /// One of Kafka's error codes.
     Refused(i16),
 }
 
-/// A request for offsets that a replica has lost to damage. Both sides are of one leader epoch, in
-/// which their logs are known to be a beginning of the leader's.
+/// A request for offsets that a replica has lost to damage. Both sides must be in the same leader
+/// epoch, in which both logs are known to be prefixes of the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeFetch {
     pub leader_epoch: LeaderEpoch,
-    /// Of this request, among those of a connection.
+    /// Identifies the request within its connection.
     pub sequence: u64,
-    /// Where a batch begins that is lost, and where one begins that is not.
+    /// The base offset of a lost batch. `until` is that of an intact one.
     pub from: Offset,
     pub until: Offset,
 }
 
-/// What another replica says to a [`RangeFetch`]. The batches travel beside it.
+/// Another replica's response to a [`RangeFetch`]. The batches are sent alongside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeAnswer {
     pub leader_epoch: LeaderEpoch,
@@ -162,9 +162,9 @@ pub struct RangeAnswer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RangeContent {
-    /// All batches below `until`; offsets that are in none have no records any more.
+    /// All batches below `until`. Offsets that no batch covers no longer have records.
     Batches { until: Offset },
-    /// It is lost there, too, or not held, up to there.
+    /// The responder does not have the offsets below `until` either.
     Lost { until: Offset },
     /// One of Kafka's error codes.
     Refused(i16),
@@ -176,16 +176,16 @@ impl Content {
     }
 }
 
-/// A member of an in-sync set, and the incarnation that the leader means (KIP-903).
+/// A member of an in-sync set, with the incarnation that the leader refers to (KIP-903).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IsrMember {
     pub node: NodeId,
-    /// -1: the leader has not heard of it in this epoch, and does not judge.
+    /// -1 if the leader has not heard from the member in this epoch, which skips the check.
     pub broker_epoch: i64,
 }
 
-/// What a leader asks of the controller, Kafka's `AlterPartition`. A controller refuses it unless
-/// both epochs are the current ones and no member is fenced, draining or another incarnation.
+/// A leader's request to change the in-sync set: Kafka's `AlterPartition`. The controller rejects
+/// it unless both epochs are current and no member is fenced, draining or a different incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AlterPartition {
     pub leader_epoch: LeaderEpoch,

@@ -6,33 +6,36 @@ use crate::types::{Nanos, NodeId, Offset, Time};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Remote {
     pub node: NodeId,
-    /// The incarnation that fetched last, and the number of that fetch.
+    /// The broker epoch and sequence number of the latest fetch.
     pub broker_epoch: i64,
     pub sequence: u64,
-    /// The incarnation that the controller knows. `None`: fenced, draining or unknown.
+    /// The broker epoch registered with the controller. `None` if fenced, draining or unknown.
     pub registered: Option<i64>,
-    /// Our log's end when it became a replica, or the epoch began: it joins the in-sync set with
-    /// that on flash. What the only replica has appended may have been relied on before its flush.
+    /// Our log end offset when the replica was added or the epoch started. It must have this much
+    /// on flash to join the in-sync set, because records appended by a sole replica may have been
+    /// relied on before they were flushed.
     pub in_sync_from: Offset,
     pub fetch_offset: Offset,
     /// `None` before the first fetch of this epoch that matched our log.
     pub durable: Option<Offset>,
-    /// The high watermark that it knows.
+    /// The high watermark that the follower last reported.
     pub told: Offset,
-    /// As it said last; `None` also for a release that does not say.
+    /// From the latest fetch. Also `None` if the follower's release does not send it.
     pub starts: Option<Starts>,
-    /// It came back with less than this, which it had confirmed, and has not got there since.
+    /// An offset that the follower confirmed, then lost, and has not reached again.
     pub owes: Option<Offset>,
     pub lies: u32,
-    /// The store that `durable` refers to, if the owner says.
+    /// The store that `durable` refers to, if the owner reports it.
     store: Option<[u8; 16]>,
-    /// It left the in-sync set, or began again, and has not had since what our log had then. Nobody
-    /// waits for it: however short it was away, it may be far behind.
+    /// Whether the follower left the in-sync set or restarted, and has not yet reached our log end
+    /// of that time. The high watermark does not wait for it, since even a short absence can leave
+    /// it far behind.
     is_behind: bool,
-    /// When it last had, on flash, all that was in our log then.
+    /// The latest time whose log end the follower has on flash.
     caught_up: Option<Time>,
-    /// Our log's end at a moment. When its durable end gets there, it had caught up with that
-    /// moment. Kafka compares with the fetch before; a flush takes more than one fetch.
+    /// A time and our log end at that time. Once the follower's durable end reaches the offset, it
+    /// counts as caught up to that time. Kafka compares with the previous fetch instead, but a
+    /// flush spans several fetches.
     mark: (Time, Offset),
 }
 
@@ -57,21 +60,21 @@ impl Remote {
         }
     }
 
-    /// It is in the in-sync set from now on, and has `lag` from now on to stay.
+    /// Marks the follower as in sync, and restarts its lag timer.
     pub fn joined(&mut self, now: Time, log_end: Offset) {
         self.is_behind = false;
         self.caught_up = self.caught_up.max(Some(now));
         self.mark = (now, log_end);
     }
 
-    /// It is not in the in-sync set any more, or another incarnation of it fetches.
+    /// Marks the follower as behind, after it left the in-sync set or restarted.
     pub fn falls_behind(&mut self, now: Time, log_end: Offset) {
         self.is_behind = true;
         self.mark = (now, log_end);
     }
 
-    /// Our log is about to grow. A follower that has all of it is caught up until now, however long
-    /// ago it fetched: on a quiet partition its fetch waits for longer than the lag allows.
+    /// Call before our log grows. A follower that has the entire log counts as caught up until now,
+    /// however old its fetch is: on an idle partition, a fetch can wait longer than the lag limit.
     pub fn before_append(&mut self, now: Time, log_end: Offset) {
         if self.has(log_end) {
             self.caught_up = Some(now);
@@ -84,7 +87,8 @@ impl Remote {
         }
     }
 
-    /// Takes note of a fetch that matched our log. `owed`: what it has to have on flash already.
+    /// Records a fetch that matched our log. `owed` is the offset that the follower must already
+    /// have on flash.
     pub fn confirm(&mut self, now: Time, fetch: &Fetch, log: &LogState, owed: Offset) {
         let log_end = log.end;
         let durable = fetch.durable_offset.min(fetch.fetch_offset);
@@ -120,14 +124,14 @@ impl Remote {
         self.durable.is_some_and(|durable| durable >= end)
     }
 
-    /// Whether it has said that the logs match. A release that does not say where its log begins
-    /// does not hear that they do while the partition is quiet.
+    /// Whether the follower has reported that the logs match. Releases that do not send their log
+    /// start offset never learn this while the partition is idle.
     pub fn is_readable(&self) -> bool {
         self.starts.is_some() && self.told != Offset::NONE
     }
 
-    /// Whether its log begins there, or beyond, on flash. One that does not say is not waited for:
-    /// it trims its log with the next answer.
+    /// Whether the follower's durable log start offset is at least `start`. True for releases that
+    /// do not report it, which trim their log on the next response.
     pub fn begins_at(&self, start: Offset) -> bool {
         self.starts.is_none_or(|starts| starts.own >= start)
     }
@@ -137,23 +141,25 @@ impl Remote {
         !self.has(log_end) && now >= self.lags_from(lag)
     }
 
-    /// From when on it lags, unless it catches up before.
+    /// The time at which the follower starts to lag, unless it catches up first.
     pub fn lags_from(&self, lag: Nanos) -> Time {
         self.caught_up.map_or(Time::ZERO, |caught_up| caught_up + lag)
     }
 
-    /// Whether it is the incarnation that the controller knows as alive.
+    /// Whether the follower may join the in-sync set: its log matches, it has lost nothing, and it
+    /// is the registered incarnation.
     pub fn may_join(&self) -> bool {
         self.durable.is_some() && self.owes.is_none() && self.registered == Some(self.broker_epoch)
     }
 
-    /// Whether it will be in sync soon, so that the high watermark waits for it: it would never get
-    /// there otherwise while records come in all the time.
+    /// Whether the follower is about to join the in-sync set. The high watermark waits for it,
+    /// because it could otherwise never catch up under continuous writes.
     pub fn is_joining(&self, now: Time, log_end: Offset, lag: Nanos) -> bool {
         self.may_join() && !self.is_behind && !self.lags(now, log_end, lag)
     }
 
-    /// The incarnation in a request: the one that fetches, or the one that the controller knows.
+    /// The broker epoch to send to the controller: that of the latest fetch, or else the registered
+    /// one.
     pub fn incarnation(&self) -> i64 {
         if self.broker_epoch >= 0 { self.broker_epoch } else { self.registered.unwrap_or(-1) }
     }

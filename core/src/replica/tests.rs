@@ -21,7 +21,7 @@ fn log(start: i64, end: i64, durable: i64, last_epoch: i32) -> LogState {
     LogState { start, end, durable, durable_start: start, last_epoch }
 }
 
-/// Looks into a log given by where its epochs begin, and its end.
+/// The epoch lookup for a log with these epoch start offsets and this end.
 fn epochs(
     starts: &[(i32, i64)],
     end: i64,
@@ -83,7 +83,7 @@ impl Site {
         self.leader.fetched(now, NodeId(node), &fetch, epochs(&[(4, 0), (5, 10)], 1_000))
     }
 
-    /// A follower's fetch that has to match, and the high watermark after it.
+    /// Sends a fetch that must match, and returns the resulting high watermark.
     fn confirms(&mut self, now: Time, node: i32, end: i64, durable: i64) -> i64 {
         let fetch = self.fetch(end, durable, if end > 10 { 5 } else { 4 });
         assert_eq!(self.says(now, node, fetch), Verdict::Serve { from: Offset(end) });
@@ -140,7 +140,7 @@ fn a_leader_says_where_its_log_and_a_followers_part() {
     };
     check(12, 4, diverging(4, 10));
     check(25, 6, diverging(5, 1_000));
-    // What came between epochs 2 and 4 may have been trimmed.
+    // Epoch 3 may have existed and been trimmed.
     check(3, 2, Verdict::Say(Content::OutOfRange));
     check(30, -1, Verdict::Say(Content::OutOfRange));
     check(0, -1, Verdict::Serve { from: Offset(0) });
@@ -206,7 +206,7 @@ fn nobody_waits_for_who_comes_back_far_behind_however_short_it_was_away() {
     for node in [2, 3] {
         site.confirms(NOW, node, 20, 20);
     }
-    // The third is started again, and not in sync meanwhile.
+    // The third replica restarts, and drops out of the in-sync set.
     site.leader.decided(NOW, &state(&[1, 2], 8));
     site.grows(500, 500);
     assert_eq!(site.confirms(at(1), 2, 500, 500), 500);
@@ -218,7 +218,7 @@ fn nobody_waits_for_who_comes_back_far_behind_however_short_it_was_away() {
     comes_back(&mut site, 20);
     site.grows(600, 600);
     assert_eq!(site.confirms(at(2), 2, 600, 600), 600);
-    // Once it has what was there when it came back, it is about to join.
+    // Once it reaches the log end from the time of its return, it is about to join.
     comes_back(&mut site, 500);
     site.grows(700, 700);
     assert_eq!(site.confirms(at(3), 2, 700, 700), 600);
@@ -270,7 +270,7 @@ fn with_too_few_in_sync_nothing_is_taken_or_committed() {
     assert_eq!(site.leader.decided(NOW, &state(&[1], 8)), Decided::Old);
 }
 
-/// A follower of epoch 5 on a log of the given epochs, and what it does about an answer.
+/// A follower in epoch 5, with a log of the given epochs.
 struct Replica {
     follower: Follower,
     log: LogState,
@@ -320,7 +320,7 @@ fn a_follower_truncates_to_the_common_epoch() {
     check(&[(1, 0), (3, 7)], 12, (1, 9), 7);
     check(&[(1, 0), (3, 7)], 12, (3, 9), 9);
     check(&[(1, 0), (3, 7)], 12, (1, 6), 6);
-    // It does not know epoch 2: down to the end of its epoch 1, and then it asks with that.
+    // It has no epoch 2, so it truncates to the end of its epoch 1 and fetches from there.
     check(&[(1, 0), (3, 7)], 12, (2, 20), 7);
     check(&[(3, 0)], 12, (2, 20), 0);
 }
@@ -420,7 +420,7 @@ fn deleted_records_are_gone_when_they_are_on_no_flash_of_the_in_sync_set() {
     site.leader.advance(NOW, trimmed(Offset(7)));
     assert!(!begins(&mut site, 2, 6));
     assert!(begins(&mut site, 2, 7));
-    // Whoever joins has to begin there, too.
+    // A joining replica must have applied the deletion too.
     assert!(begins(&mut site, 3, 6));
     assert_eq!(site.requests(NOW), None);
     assert!(begins(&mut site, 3, 7));
@@ -472,7 +472,7 @@ fn what_gateways_say_survives_postcard() {
     let (number, fetch) = (PartitionNumber(300), Site::new(&[1]).fetch(3, 2, 1));
     let bytes = fetch.encode(number);
     assert_eq!(Fetch::decode(&bytes).unwrap(), (number, fetch));
-    // Releases that do not know where logs begin write less, and read no more than that.
+    // Releases without log start offsets write a prefix of the message, and read only that prefix.
     let older = Fetch { starts: None, ..fetch };
     let short = older.encode(number);
     assert!(bytes.starts_with(&short));

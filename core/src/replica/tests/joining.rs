@@ -19,7 +19,7 @@ fn a_follower_joins_with_high_watermark_and_epoch_start_on_flash() {
     assert_eq!(site.requests(NOW), None);
 }
 
-/// What the only replica has appended may have been relied on before it was on flash.
+/// Records appended by a sole replica may have been relied on before they were flushed.
 #[test]
 fn a_replica_that_is_added_joins_with_what_was_in_the_log_then() {
     let mut site = Site::new(&[1, 2]);
