@@ -1,7 +1,7 @@
 //! The syntax of MQTT topic filters, which ACL files and the broker both check.
 
-/// Whether a topic filter is one that MQTT allows: `+` and `#` only as a whole level, `#` only as
-/// the last, and not empty.
+/// Whether a topic filter is valid: it is not empty, `+` and `#` occupy an entire level, and `#` is
+/// the last level.
 pub fn filter_is_valid(filter: &str) -> bool {
     if filter.is_empty() {
         return false;

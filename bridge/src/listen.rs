@@ -28,25 +28,25 @@ use std::time::{Duration, Instant};
 
 /// A flood of clients must not become a flood of log lines.
 const REFUSED_EVERY: Duration = Duration::from_secs(10);
-/// How often connections that are held back are checked.
+/// The interval at which held connections are checked.
 const HELD_EVERY: Duration = Duration::from_millis(10);
 
-/// How one protocol's clients come in.
+/// Accepts the clients of one protocol.
 #[derive(Debug)]
 pub struct Listener {
-    /// Of the protocol, for the log.
+    /// The protocol's name, for log messages.
     name: &'static str,
-    /// Of a listener that speaks TLS.
+    /// Set if the listener uses TLS.
     acceptor: Option<Arc<Acceptor>>,
     held: RefCell<Held>,
     refused_at: Cell<Option<Instant>>,
 }
 
-/// A client that may say who it is.
+/// A connection that may proceed to authenticate.
 #[derive(Debug)]
 pub struct Admitted {
     pub tls: MaybeTls,
-    /// Its place among those of its address that have not logged in, if it is one.
+    /// The permit of a connection that must still log in.
     pub place: Option<Permit>,
 }
 
@@ -55,7 +55,7 @@ impl Listener {
         Listener { name, acceptor, held: RefCell::default(), refused_at: Cell::new(None) }
     }
 
-    /// The next connection. `readable` waits until there may be one.
+    /// Accepts the next connection. `readable` waits until the socket may have one.
     pub async fn accept(
         &self,
         socket: &TcpListener,
@@ -75,8 +75,8 @@ impl Listener {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => readable().await,
                 Err(error) => {
-                    // Out of file descriptors or memory, or the client is gone already: none lasts
-                    // long.
+                    // Out of file descriptors or memory, or the client has disconnected. All are
+                    // transient.
                     log::warn!("{}: cannot accept a connection: {error}", self.name);
                     Timer::after(Duration::from_millis(100)).await;
                 }
@@ -84,13 +84,13 @@ impl Listener {
         }
     }
 
-    /// The same, on an executor of smol.
+    /// Like [`Listener::accept`], for a smol executor.
     pub async fn next(&self, socket: &Async<TcpListener>) -> (TcpStream, SocketAddr) {
         self.accept(socket.get_ref(), async || _ = socket.readable().await).await
     }
 
-    /// Makes a connection ready to be served, or refuses it. `awaits_login`: the client has to
-    /// prove who it is.
+    /// Prepares a connection to be served, or rejects it. `awaits_login` is true if the client must
+    /// authenticate.
     pub fn admit(
         &self,
         (socket, from): (&TcpStream, SocketAddr),
@@ -117,7 +117,7 @@ impl Listener {
         }
     }
 
-    /// Says why a connection is not served.
+    /// Logs why a connection is rejected, with a rate limit.
     pub fn refuse(&self, from: SocketAddr, why: &str) {
         if self.refused_at.get().is_none_or(|at| at.elapsed() >= REFUSED_EVERY) {
             self.refused_at.set(Some(Instant::now()));

@@ -106,7 +106,7 @@ fn decode_as(bytes: &[u8], encoding: Option<Utf16>) -> Result<Cow<'_, str>, Stri
     }
 }
 
-/// What a byte sequence most likely is that is no UTF-8.
+/// Describes invalid UTF-8 and its most likely cause.
 pub const NOT_UTF8: &str = "not UTF-8 (perhaps a Windows code page such as 1252)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

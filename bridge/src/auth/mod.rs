@@ -27,36 +27,36 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use weir_core::auth::Rights;
 use weir_core::auth::scram::{Credential, Exchange, Failed, ITERATIONS_MIN, Mechanism};
 
-/// Users whose last password is remembered, about 100 bytes each.
+/// The most users whose last password is cached. An entry takes about 100 bytes.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Linux's `nice`: such a thread runs when no other one wants to.
+/// The highest `nice` value of Linux, which is the lowest priority.
 const PRIORITY_LEAST: i32 = 19;
 
-/// See the module.
+/// The users, permissions and password checks that all listeners share.
 pub struct Authority {
     rights: RwLock<Arc<Rights>>,
-    /// Counts the rights there have been.
+    /// Incremented whenever `rights` is replaced.
     version: AtomicU64,
     /// Holds a message while there is a change that `changed` has not reported.
     changes: (Sender<()>, Receiver<()>),
     key: hmac::Key,
-    /// By user: the MAC of the secret and the password that were right last.
+    /// The MAC of the secret and the last correct password, by user.
     remembered: Mutex<HashMap<String, hmac::Tag>>,
     files: OnceLock<Arc<Files>>,
-    /// What no password fits. It takes the place of the secret of users that there are not, so that
-    /// the time of an answer tells nobody which names there are.
+    /// A secret that no password matches. It is checked for unknown users, so that response times
+    /// do not reveal which users exist.
     nobody: Secret,
-    /// Checks of the usual kind under way, one for each core.
+    /// Permits for ordinary password checks, one per core.
     checks: Arc<Semaphore>,
-    /// Those that take tens of megabytes.
+    /// The permit for Argon2 checks, which take tens of megabytes.
     large_checks: Arc<Semaphore>,
     renewals: Arc<Semaphore>,
     pending: Arc<PendingLogins>,
 }
 
 impl Authority {
-    /// `key`: random, of this run.
+    /// Creates an authority. `key` must be random, and new for each process.
     pub fn new(key: &[u8; 32]) -> Arc<Authority> {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
         Arc::new(Authority {
@@ -74,7 +74,8 @@ impl Authority {
         })
     }
 
-    /// The password file knows users of whom the rights know only the name. Said once.
+    /// Sets the source of the password file's hashes, which [`Rights`] may lack. Only the first
+    /// call has an effect.
     pub fn set_files(&self, files: Arc<Files>) {
         let _ = self.files.set(files);
     }
@@ -94,17 +95,18 @@ impl Authority {
         let _ = self.changes.1.recv().await;
     }
 
-    /// Changes with the rights: who holds them asks this before each decision.
+    /// Returns a number that changes with [`Authority::rights`]. A caller that caches them checks
+    /// it before each decision.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Clients of all listeners that have not logged in yet.
+    /// The unauthenticated connections of all listeners.
     pub fn pending(&self) -> &Arc<PendingLogins> {
         &self.pending
     }
 
-    /// Takes the first message of a client that logs in by SCRAM; returns the answer, too.
+    /// Handles a client's first SCRAM message. Returns the exchange and the server's first message.
     pub fn begin_scram(
         &self,
         mechanism: Mechanism,
@@ -127,7 +129,7 @@ impl Authority {
             Secret::Argon2id(..) => &self.large_checks,
             _ => &self.checks,
         };
-        // The check ends with its thread, whether or not somebody still waits for it.
+        // The thread holds the permit, because it keeps running if this future is dropped.
         let under_way = checks.acquire_arc().await;
         let given = password.to_vec();
         let is_right = runtime::unblock(move || {
@@ -145,9 +147,9 @@ impl Authority {
         is_right
     }
 
-    /// Has the password file's user get SCRAM's credentials, when nobody waits to be let in: after
-    /// a power cut all devices log in at once, and few of them ever need these. One at a time: who
-    /// comes meanwhile gets them at the next login.
+    /// Derives SCRAM credentials for a user of the password file, at the lowest priority: after a
+    /// power cut all devices log in together, and few of them ever use SCRAM. One derivation runs
+    /// at a time, and a user who logs in meanwhile gets credentials at the next login.
     fn renew(&self, user: &str, password: &[u8]) {
         let files = self.files.get().filter(|files| files.wants_renewal(user));
         let Some(files) = files.filter(|_| !self.rights().access().users.contains_key(user)) else {
@@ -157,7 +159,8 @@ impl Authority {
             let (files, user, password) = (files.clone(), user.to_string(), password.to_vec());
             let renewal = move || {
                 let _under_way = under_way;
-                // It cannot be raised again, so this is none of the threads that check passwords.
+                // The priority cannot be raised again, so this does not run in the pool that checks
+                // passwords.
                 let _ = setpriority_process(None, PRIORITY_LEAST);
                 files.renew(&user, &password);
             };
@@ -168,8 +171,8 @@ impl Authority {
         }
     }
 
-    /// What the user's password is checked with: the site's word counts, then that of the file,
-    /// which stays the same when the password is renewed.
+    /// Returns the secret to check a password against. A site user takes precedence over the
+    /// password file. The file's secret does not change when SCRAM credentials are derived.
     fn secret(&self, user: &str) -> Option<Secret> {
         let rights = self.rights();
         if !rights.access().users.contains_key(user)

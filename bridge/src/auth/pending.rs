@@ -12,21 +12,20 @@ use weir_core::auth::{Failures, network};
 use weir_core::limits::PENDING_LOGINS_MAX;
 use weir_core::types::Time;
 
-/// Time for the login, TLS included.
+/// The time allowed for a login, including the TLS handshake.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Counts unauthenticated connections and failed logins.
 #[derive(Debug)]
 pub struct PendingLogins {
     /// Connections that have not logged in, by address.
     counts: Mutex<HashMap<IpAddr, u32>>,
-    /// Those of MQTT and HTTP. The node has its own for Kafka, as it counts by its own clock.
+    /// Failed MQTT and HTTP logins. The node counts Kafka's separately, with its own clock.
     failures: Mutex<Failures>,
     begun: Instant,
 }
 
-/// A connection's place among those of its address that have not logged in. Others get it when it
-/// is dropped.
+/// One of an address's permits for unauthenticated connections. Dropping it releases it.
 #[derive(Debug)]
 pub struct Permit {
     pending: Arc<PendingLogins>,
@@ -41,7 +40,7 @@ impl Default for PendingLogins {
 }
 
 impl PendingLogins {
-    /// A place for one more connection of an address; `None`: it has too many.
+    /// Acquires a permit for a connection from `address`. Returns `None` if it has too many.
     pub fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
         let address = Some(network(address)).filter(|address| !address.is_loopback());
         if let Some(address) = address {
@@ -55,7 +54,7 @@ impl PendingLogins {
         Some(Permit { pending: self.clone(), address })
     }
 
-    /// Somebody has tried to log in: how long the answer waits.
+    /// Records a login attempt, and returns how long to delay the response.
     pub fn judged(
         &self,
         address: Option<IpAddr>,
@@ -105,7 +104,7 @@ mod tests {
         for address in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
             places.extend((0..50).map(|_| enter(address).unwrap()));
         }
-        // Everybody with IPv6 has many addresses.
+        // Every IPv6 host has many addresses.
         places.extend((0..20).map(|host| enter(&format!("fd00::{host}")).unwrap()));
         assert!(enter("fd00::99").is_none() && enter("fd00:1::99").is_some());
         drop(places);

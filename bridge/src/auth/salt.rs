@@ -6,7 +6,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use std::num::NonZeroU32;
 use weir_core::auth::scram::{Credential, Mechanism};
 
-/// The salted password. Takes milliseconds.
+/// Returns the salted password. Takes milliseconds.
 pub fn salted(mechanism: Mechanism, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -32,7 +32,7 @@ pub fn nonce() -> String {
     Base64::encode_string(&bytes)
 }
 
-/// Credentials of a password for both mechanisms.
+/// Derives a password's credentials for both mechanisms.
 pub(super) fn credentials(password: &[u8], iterations: u32) -> Result<[Credential; 2], String> {
     let salts = [random_salt()?, random_salt()?];
     let mut salts = salts.iter();

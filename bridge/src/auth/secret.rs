@@ -65,7 +65,7 @@ impl Secret {
         }
     }
 
-    /// Whether it is of this password. Takes milliseconds, or more.
+    /// Whether `password` matches. Takes milliseconds or longer.
     pub fn is_of(&self, password: &[u8]) -> bool {
         match self {
             Secret::Scram(credential) => {
@@ -87,7 +87,7 @@ impl Secret {
         }
     }
 
-    /// Differs for each secret.
+    /// Returns bytes that identify this secret.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Secret::Scram(credential) => &credential.stored_key,

@@ -13,14 +13,14 @@ use base64ct::{Base64UrlUnpadded, Encoding};
 use ring::hmac;
 
 impl Authority {
-    /// `expires`: by the clock that [`Authority::user_of`] is asked with.
+    /// Issues a token. `expires` uses the same clock as `now` in [`Authority::user_of`].
     pub fn token(&self, user: &str, expires: u64) -> String {
         let mac = hmac::sign(&self.key, &self.signed(user, expires));
         let encode = Base64UrlUnpadded::encode_string;
         format!("{expires}.{}.{}", encode(mac.as_ref()), encode(user.as_bytes()))
     }
 
-    /// Whose token this is, if it holds.
+    /// Returns the user of a token, if the token is valid.
     pub fn user_of(&self, token: &str, now: u64) -> Option<String> {
         let mut parts = token.split('.');
         let expires = parts.next()?.parse().ok().filter(|expires| *expires > now)?;
@@ -31,8 +31,9 @@ impl Authority {
         self.rights().has_user(&user).then_some(user)
     }
 
-    /// With what the password is checked by, so that a new password ends old tokens. SCRAM's
-    /// credentials would not do: a user of the password file gets them after the first login.
+    /// Returns the bytes to sign. They include the user's secret, so that a new password
+    /// invalidates old tokens. SCRAM credentials would not work, because a user of the password
+    /// file gets them only after the first login.
     fn signed(&self, user: &str, expires: u64) -> Vec<u8> {
         let secret = self.secret(user);
         let secret = secret.as_ref().map_or(&[][..], Secret::bytes);

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use super::lock;
 use super::socket::Shared;
 
-/// The traffic that may follow a pause at once: 4 % of a 10 s window.
+/// The largest burst after a pause, as time at the full rate: 4 % of a 10 s window.
 const BURST: Duration = Duration::from_millis(400);
-/// A paced connection waits until it may move this much, so that it wakes rarely.
+/// A paced connection waits for this much time's worth of tokens, so that it wakes rarely.
 const STEP: Duration = Duration::from_millis(20);
 /// At low rates it waits up to this long for a full segment, because each one costs headers.
 const STEP_MAX: Duration = Duration::from_millis(300);
@@ -109,7 +109,7 @@ impl Bucket {
         Bucket { rate: bytes_per_second as f64, tokens: f64::INFINITY, filled: now }
     }
 
-    /// Returns how many of `wanted` bytes may pass now, or else when to ask again.
+    /// Returns how many of `wanted` bytes may be transferred now, or else when to try again.
     pub fn allowance(&mut self, wanted: usize, now: Instant) -> Result<usize, Instant> {
         let worth = |time: Duration| self.rate * time.as_secs_f64();
         let earned = worth(now.saturating_duration_since(self.filled));

@@ -1,4 +1,4 @@
-//! Simulated time for one test thread: it advances only when the test says so.
+//! Simulated time for one test thread. It advances only when the test advances it.
 
 use async_channel::{Receiver, Sender};
 use smol::Executor;
@@ -123,7 +123,7 @@ impl Drop for Sleep {
     }
 }
 
-/// `None` outside a simulation, here and below.
+/// Returns the simulated time. Like the functions below, returns `None` outside a simulation.
 pub(crate) fn now() -> Option<Instant> {
     with(|state| state.now)
 }

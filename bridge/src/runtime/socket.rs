@@ -55,7 +55,7 @@ struct Tally {
     segments: u64,
     /// The kernel's 32-bit count when `segments` was updated.
     segments_sampled: u32,
-    /// The bytes that the meter has been told of.
+    /// The bytes already added to the meter.
     reported: u64,
 }
 
@@ -198,7 +198,7 @@ impl Drop for Shared {
         if !lock(&self.tally).is_connected {
             return;
         }
-        // The kernel would go on sending an abandoned request, uncounted and unpaced.
+        // The kernel would keep sending an abandoned request, uncounted and unpaced.
         let is_sending = tcp_info::read(self.stream.as_fd()).is_some_and(|info| info.unacked > 0);
         let is_reset =
             is_sending && sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO)).is_ok();

@@ -23,7 +23,7 @@ const HANDSHAKE_DELAY: Duration = Duration::from_secs(3);
 const DNS_MESSAGE_BYTES: usize = 46;
 const DNS_ANSWER_BYTES: usize = 28;
 
-/// Opens one connection and keeps the time for its timeouts. Clones stand for the same connection.
+/// Opens one connection and tracks its timeouts. Clones refer to the same connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dialer {
     meter: Option<Meter>,
@@ -41,7 +41,7 @@ impl Dialer {
         Dialer::new(self.meter.clone(), self.tunnel.clone())
     }
 
-    /// Returns the same, but without a proxy that runs on another machine.
+    /// Like [`Dialer::another`], but drops a proxy that runs on another machine.
     pub fn for_loopback(&self) -> Dialer {
         let is_local = |tunnel: &Tunnel| match tunnel.address.parse::<SocketAddr>() {
             Ok(address) => address.ip().is_loopback(),
@@ -78,8 +78,8 @@ impl Dialer {
         let unreachable = |error| failed(self.at_first_hop(error));
         let rounds = addresses.len();
         let untried = smol::lock::Mutex::new(addresses);
-        // Each round takes the first untried address that accepts. An error comes with its rank:
-        // that of a handshake says most.
+        // Each round uses the first untried address that accepts. Errors are ranked, and a
+        // handshake's is the most informative.
         let round = || async {
             let mut untried = untried.lock().await;
             let addresses = std::mem::take(&mut *untried);

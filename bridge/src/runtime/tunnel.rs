@@ -16,7 +16,7 @@ pub(crate) struct Tunnel {
     pub authorization: Option<String>,
 }
 
-/// A proxy's refusal that only an operator can fix. It is the payload of an [`io::Error`].
+/// A rejection by the proxy that only an operator can fix. It is the payload of an [`io::Error`].
 #[derive(Debug)]
 pub(crate) struct ProxyRefusal(String);
 

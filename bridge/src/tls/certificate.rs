@@ -19,7 +19,7 @@ const DNS_NAME: u8 = 0x82;
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const RSA_KEY_BYTES_MIN: usize = 2048 / 8;
 
-/// Each part as it stands in the certificate, with its type and length (RFC 5280, 4.1).
+/// The DER encoding of each field, including its tag and length (RFC 5280, 4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Certificate<'a> {
     pub issuer: &'a [u8],

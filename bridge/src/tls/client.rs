@@ -18,25 +18,25 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// Where Debian and its relatives, Alpine and Arch keep the CAs that everybody trusts.
+/// The system's CA bundle on Debian and its derivatives, Alpine and Arch.
 pub const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// More than any system trusts, and few enough for the memory of a gateway.
+/// More than any system trusts, and few enough for a gateway's memory.
 const CERTIFICATES_MAX: usize = 1_000;
 
-/// What a client trusts and shows.
+/// The files with a client's trusted CAs and its own certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientTls {
-    /// CA certificates in PEM form; `None`: [`SYSTEM_CA`].
+    /// CA certificates in PEM format. Defaults to [`SYSTEM_CA`].
     pub ca: Option<PathBuf>,
-    /// The client's certificate, with those between it and its CA behind it.
+    /// The client certificate, followed by any intermediate certificates.
     pub certificate: Option<PathBuf>,
-    /// `None`: the key stands in the certificate's file.
+    /// The private key, unless it is in the certificate's file.
     pub key: Option<PathBuf>,
 }
 
 impl ClientTls {
-    /// Reads the files.
+    /// Reads the files and builds the configuration for rustls.
     pub fn config(&self) -> Result<Arc<ClientConfig>, String> {
         let builder = ClientConfig::builder_with_details(super::provider(), Arc::new(Clock))
             .with_safe_default_protocol_versions()
@@ -66,7 +66,8 @@ impl ClientTls {
         for certificate in CertificateDer::pem_reader_iter(file).take(CERTIFICATES_MAX) {
             let certificate = certificate.map_err(|error| named(files::pem_problem(&error)))?;
             configured.extend(self.ca.as_ref().map(|_| certificate.clone()));
-            // Systems have some that are too old to be read; one of them alone is an error.
+            // System bundles contain certificates too old to parse, so only one in a configured
+            // file is an error.
             if roots.add(certificate).is_err() && self.ca.is_some() {
                 return Err(named("a certificate is damaged".into()));
             }
@@ -77,7 +78,7 @@ impl ClientTls {
         Ok(ServerVerifier::new(roots, configured))
     }
 
-    /// When the files, or their owners or permissions, were last changed.
+    /// Returns when the files, or their owners or permissions, last changed.
     pub fn changed(&self) -> Changed {
         let ca = self.ca.as_deref().unwrap_or(Path::new(SYSTEM_CA));
         let files = [Some(ca), self.certificate.as_deref(), self.key.as_deref()];
@@ -91,8 +92,9 @@ impl ClientTls {
 
 pub type Changed = [Option<SystemTime>; 3];
 
-/// The same, read. The files are looked at for each connection, so that certificates can be
-/// exchanged; as long as they stay, sessions are resumed, which saves most of a handshake.
+/// A cached [`ClientTls::config`]. The files are checked for each connection, so that certificates
+/// can be replaced. While they are unchanged, sessions are resumed, which saves most of a
+/// handshake.
 #[derive(Debug)]
 pub struct Trust {
     settings: ClientTls,
@@ -104,7 +106,7 @@ impl Trust {
         Trust { settings, read: Mutex::default() }
     }
 
-    /// An error is a sentence that names the setting and the file.
+    /// Returns the current configuration. An error message names the setting and the file.
     pub fn config(&self) -> Result<Arc<ClientConfig>, String> {
         let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = self.settings.changed();
@@ -122,13 +124,13 @@ impl Trust {
 const NO_CERTIFICATE: &str = "it contains no certificate in PEM format (convert a DER file with \
                               `openssl x509 -inform der -in FILE`)";
 
-/// The name that a server has to have in its certificate.
+/// Returns the name that the server's certificate must contain.
 pub fn server_name(host: &str) -> Result<ServerName<'static>, String> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(bare.to_string()).map_err(|_| format!("{host} is not a valid host name"))
 }
 
-/// A file behind its byte-order mark, read in pieces: the system's CAs take 200 KiB.
+/// Opens a file for streaming, since the system's CAs take 200 KiB, and skips its byte-order mark.
 fn open(path: &Path) -> Result<impl Read + use<>, String> {
     let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
     let begin = file.fill_buf().map_err(|error| error.to_string())?;
@@ -138,16 +140,16 @@ fn open(path: &Path) -> Result<impl Read + use<>, String> {
     if begin.starts_with(UTF8_MARK) {
         file.consume(UTF8_MARK.len());
     }
-    // A file without a last line end is whole all the same.
+    // Accept a file without a final line end.
     Ok(file.chain(Cursor::new(b"\n")))
 }
 
-/// What an operator has to do when TLS with a server fails; `None` when the link is to blame.
+/// Returns advice for the operator on a TLS error, or `None` if the network is at fault.
 pub fn advice(error: &rustls::Error) -> Option<String> {
     use CertificateError as Wrong;
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
     let advice = match error {
-        // A CA that was made again has the name of the old one, and another key.
+        // A regenerated CA has the old name and a different key.
         InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature) => {
             "its certificate was issued by an untrusted CA: set ca to that CA's certificate file, \
              or to the certificate itself if it is self-signed"
@@ -187,7 +189,7 @@ fn is_about_certificate(alert: AlertDescription) -> bool {
         Alert::CertificateUnknown,
         Alert::UnknownCA,
         Alert::AccessDenied,
-        // From a CA that has the name of one that it trusts.
+        // Sent if the issuer has the name of a trusted CA, but a different key.
         Alert::DecryptError,
     ]
     .contains(&alert)

@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use weir_core::types::WallTime;
 
-/// The latest date of a file, in seconds since 1970. There is one for the whole process.
+/// The latest file modification time reported in this process, in seconds since 1970.
 static FLOOR_SECONDS: AtomicU64 = AtomicU64::new(0);
 
-/// For every [`rustls::ServerConfig`] and [`rustls::ClientConfig`].
+/// The time provider of every [`rustls::ServerConfig`] and [`rustls::ClientConfig`].
 #[derive(Clone, Copy, Debug)]
 pub struct Clock;
 

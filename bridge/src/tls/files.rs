@@ -15,14 +15,14 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Larger than all certificates of a system together; revocation lists may have as much.
+/// Larger than a system's entire CA bundle. Revocation lists can reach this size.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 const KEYS: &str = "it must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519";
 const NEW_KEY: &str = "Create one with openssl genrsa -out FILE 2048, and a certificate for it";
 
-/// A certificate, what stands between it and its CA, and its private key. `key`: none if that
-/// stands in the certificate's file.
+/// Reads a certificate, its intermediates and its private key. Without `key`, the key is read from
+/// the certificate's file.
 pub fn identity(certificate: &Path, key: Option<&Path>) -> Result<CertifiedKey, String> {
     let key_path = key.unwrap_or(certificate);
     let key = signing_key(key_path)?;
@@ -33,7 +33,7 @@ pub fn identity(certificate: &Path, key: Option<&Path>) -> Result<CertifiedKey, 
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// All certificates of a file; at least one.
+/// Reads all certificates in a file. Fails if it has none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Vec<CertificateDer<'static>> = sections(path, &read(path)?)?;
     if let Some(bad) = found.iter().position(|der| Certificate::read(der).is_none()) {
@@ -48,7 +48,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
     }
 }
 
-/// All revocation lists of a file; at least one.
+/// Reads all revocation lists in a file. Fails if it has none.
 pub fn revocations(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
     let found: Vec<CertificateRevocationListDer<'static>> = sections(path, &read(path)?)?;
     match found.is_empty() {
@@ -79,7 +79,7 @@ fn signing_key(path: &Path) -> Result<Arc<dyn SigningKey>, String> {
         .map_err(|_| format!("the key in {shown} cannot be used: {KEYS}. {NEW_KEY}"))
 }
 
-/// The text of a PEM file, its lines without what stands around them.
+/// Reads a PEM file and trims each line.
 fn read(path: &Path) -> Result<String, String> {
     let shown = path.display();
     let fail = |error: std::io::Error| {
@@ -102,14 +102,14 @@ fn read(path: &Path) -> Result<String, String> {
              {shown}, or, for a .p12 or .pfx file, with openssl pkcs12 -nodes -in {shown}"
         ));
     }
-    // What stands beside the sections may be in any code page.
+    // Text between the sections may be in any code page.
     let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
     let text = text.replace('\r', "\n").replace("BEGIN X509 CERT", "BEGIN CERT");
     let text = text.replace("END X509 CERT", "END CERT");
     Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
 }
 
-/// All sections of one kind.
+/// Parses all sections of type `T`.
 fn sections<T: PemObject>(path: &Path, text: &str) -> Result<Vec<T>, String> {
     let all = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes());
     let mut found = Vec::new();
@@ -132,8 +132,8 @@ pub(super) fn pem_problem(error: &pem::Error) -> String {
     }
 }
 
-/// The certificate of this key first, then each one that signed the one before. `None` if there is
-/// none of this key.
+/// Builds the chain: the certificate for `key`, followed by each certificate's issuer. Returns
+/// `None` if no certificate matches the key.
 fn order(
     mut certificates: Vec<CertificateDer<'static>>,
     key: &dyn SigningKey,

@@ -1,7 +1,7 @@
 //! Holds back new connections that need the RSA certificate while its key is being generated.
 //!
-//! That takes seconds on a small board, and happens once. The ClientHello is only peeked at, so
-//! other clients pass as soon as they have sent theirs, and no event loop is blocked.
+//! Generating it takes seconds on a small board, and happens once. The ClientHello is only peeked
+//! at, so other clients proceed as soon as they have sent theirs, and no event loop is blocked.
 
 use super::Acceptor;
 use super::hello::{Hello, RECORD_BYTES_MAX};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// Further connections are served without waiting.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a client may take to send its ClientHello, and how long it then waits for the key.
+/// The time allowed for a client's ClientHello, and the time that it then waits for the key.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -80,7 +80,7 @@ impl Hello {
         })
     }
 
-    /// The value for rustls's `max_fragment_size`, if the handshake has to be split as well.
+    /// The value for rustls's `max_fragment_size`, if the handshake must be split as well.
     ///
     /// A TLS 1.2 handshake is not split. BearSSL reads unencrypted records of any length, and Mbed
     /// TLS 2.28 cannot reassemble a handshake message from several records.

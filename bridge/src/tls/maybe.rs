@@ -5,7 +5,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
 use weir_core::auth::Principal;
 
-/// The socket does not block, and stays with whoever waits for it.
+/// The TLS state of a connection, if it has any. The caller owns and polls the non-blocking socket.
 #[derive(Debug, Default)]
 pub struct MaybeTls(Option<Box<Session>>);
 
@@ -18,17 +18,18 @@ impl MaybeTls {
         self.0.is_some()
     }
 
-    /// Until this is over nobody knows who the client is.
+    /// Whether the handshake is incomplete, in which case the client's identity is not yet known.
     pub fn is_handshaking(&self) -> bool {
         self.0.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// Who the other side is by its certificate.
+    /// Returns the principal that the peer's certificate names.
     pub fn principal(&self) -> Principal {
         self.0.as_ref().map_or(Principal::Anonymous, |tls| tls.principal())
     }
 
-    /// The name that a TLS client has asked for, or else the address that it has reached.
+    /// Returns the server name that a TLS client requested, or else the local address that it
+    /// reached.
     pub fn dialed_host(&self, socket: &TcpStream) -> Option<String> {
         match self.0.as_ref()?.server_name() {
             Some(name) => Some(name.into()),
@@ -36,7 +37,7 @@ impl MaybeTls {
         }
     }
 
-    /// Reads what is there. Fewer bytes than there is room for: there were no more.
+    /// Reads the available bytes. A short read means that the socket is drained.
     pub fn read(&mut self, mut socket: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
         match &mut self.0 {
             Some(tls) => tls.read(socket, bytes),
@@ -44,7 +45,7 @@ impl MaybeTls {
         }
     }
 
-    /// Writes some of it, which may be on its way still: [`MaybeTls::flush`].
+    /// Writes a prefix of the data, which may stay buffered until [`MaybeTls::flush`].
     pub fn write(&mut self, mut socket: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         match (&mut self.0, pieces) {
             (Some(tls), _) => tls.write(socket, pieces),
@@ -54,17 +55,17 @@ impl MaybeTls {
         }
     }
 
-    /// Whether something is left that the socket did not take.
+    /// Whether encrypted data is still buffered.
     pub fn wants_write(&self) -> bool {
         self.0.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
-    /// Sends what is left; `WouldBlock`: the socket did not take all of it.
+    /// Sends the buffered data. Fails with `WouldBlock` if the socket did not accept all of it.
     pub fn flush(&mut self, socket: &TcpStream) -> io::Result<()> {
         self.0.as_mut().map_or(Ok(()), |tls| tls.flush(socket))
     }
 
-    /// Says that nothing more comes, as far as the socket takes it.
+    /// Sends `close_notify`, if the socket accepts it.
     pub fn close(&mut self, socket: &TcpStream) {
         if let Some(tls) = &mut self.0 {
             tls.close(socket);

@@ -30,10 +30,10 @@ use rustls::crypto::CryptoProvider;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread::Thread;
 
-/// Encrypted bytes that a slow client may leave behind.
+/// The most encrypted bytes that are buffered for a slow client.
 const UNSENT_BYTES_MAX: usize = 64 << 10;
 
-/// What computes for TLS: ring.
+/// Returns the process's crypto provider, ring.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum algorithms, which rustls wants to be known"
@@ -43,8 +43,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }
 
-/// What listeners answer TLS with. It may change while they run: connections that are open stay as
-/// they are.
+/// The TLS configuration of the listeners. Replacing it does not affect open connections.
 #[derive(Debug)]
 pub struct Acceptor {
     config: RwLock<Arc<ServerConfig>>,
@@ -64,8 +63,8 @@ impl Acceptor {
         self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Names the thread that is going to add an RSA certificate. Clients that need one unpark it,
-    /// and wait until this is called with `None`.
+    /// Registers the thread that will add an RSA certificate. Clients that need one unpark it, and
+    /// wait until this is called with `None`.
     pub fn set_rsa_generator(&self, thread: Option<Thread>) {
         *self.rsa_generator.write().unwrap_or_else(PoisonError::into_inner) = thread;
     }
@@ -74,7 +73,7 @@ impl Acceptor {
         self.rsa_generator.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The server's side of a new connection.
+    /// Creates the server side of a new connection.
     pub fn session(&self) -> Result<Session, rustls::Error> {
         Session::accept(self.config())
     }

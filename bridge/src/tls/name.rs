@@ -19,13 +19,13 @@ const VERSION: u8 = 0xa0;
 /// 2.5.4.3
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
-/// Whom Kafka's ACLs name so: those who have not logged in.
+/// The name of unauthenticated clients in Kafka's ACLs.
 const ANONYMOUS: &str = "ANONYMOUS";
 
-/// UTF8String, PrintableString and IA5String, which are UTF-8 all.
+/// UTF8String, PrintableString and IA5String, all of which are valid UTF-8.
 const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
 
-/// The user that a certificate names. `None`: none that could be one.
+/// Returns the subject's common name, or `None` if it has none that is a valid user name.
 pub fn common_name(certificate: &[u8]) -> Option<&str> {
     let (SEQUENCE, certificate, _) = element(certificate)? else { return None };
     let (SEQUENCE, mut rest, _) = element(certificate)? else { return None };
@@ -59,7 +59,7 @@ pub fn common_name(certificate: &[u8]) -> Option<&str> {
     found.filter(is_user)
 }
 
-/// The first element of DER: its type, what is in it, and what follows.
+/// Splits off the first DER element. Returns its tag, its contents and the remaining bytes.
 pub(super) fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (kind, rest) = bytes.split_first()?;
     let (first, mut rest) = rest.split_first()?;

@@ -21,15 +21,15 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use weir_core::auth::Principal;
 
-/// Encrypted bytes that are read at once.
+/// The most encrypted bytes in one read from the socket.
 const READ_BYTES_MAX: usize = 64 << 10;
-/// What a record takes beside its bytes, and more.
+/// An upper bound on the overhead of a TLS record.
 const RECORD_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub struct Session {
     tls: Connection,
-    /// What was read from the socket, and how much of it rustls has.
+    /// Bytes read from the socket, and how many of them rustls has consumed.
     encrypted: Vec<u8>,
     taken: usize,
     has_ended: bool,
@@ -40,7 +40,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// `unsent_bytes_max`: encrypted bytes that may wait for the socket.
+    /// Creates a session that buffers up to `unsent_bytes_max` encrypted bytes for the socket.
     pub fn new(tls: impl Into<Connection>, unsent_bytes_max: usize) -> Session {
         let mut tls = tls.into();
         tls.set_buffer_limit(Some(unsent_bytes_max));
@@ -54,13 +54,13 @@ impl Session {
         }
     }
 
-    /// The server's side of a new connection.
+    /// Creates the server side of a new connection.
     pub(super) fn accept(config: Arc<ServerConfig>) -> Result<Session, rustls::Error> {
         let session = Session::new(ServerConnection::new(config.clone())?, UNSENT_BYTES_MAX);
         Ok(Session { awaits_hello: Some(config), ..session })
     }
 
-    /// The host name that the client has asked for (SNI).
+    /// The host name that the client requested (SNI).
     pub fn server_name(&self) -> Option<&str> {
         match &self.tls {
             Connection::Server(server) => server.server_name(),
@@ -68,23 +68,23 @@ impl Session {
         }
     }
 
-    /// Until this is over nobody knows who the client is.
+    /// Whether the handshake is incomplete, in which case the client's identity is not yet known.
     pub fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
     }
 
-    /// The certificate that the client has shown, if any.
+    /// The certificate that the client presented, if any.
     pub fn client_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.tls.peer_certificates()?.first()
     }
 
-    /// The user that it names.
+    /// Returns the principal that the client's certificate names.
     pub fn principal(&self) -> Principal {
         let name = self.client_certificate().and_then(|certificate| common_name(certificate));
         name.map_or(Principal::Anonymous, |name| Principal::User(name.into()))
     }
 
-    /// Reads until `bytes` is full or the socket has no more; 0 is the end.
+    /// Reads until `bytes` is full or the socket is drained. Returns 0 at the end of the stream.
     pub fn read(&mut self, socket: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
         let mut read = 0;
         loop {
@@ -93,7 +93,8 @@ impl Session {
                     Ok(0) => return Ok(read),
                     Ok(more) => read += more,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    // The socket ended without TLS saying so: what came before counts.
+                    // The socket closed without `close_notify`. The data before that is still
+                    // valid.
                     Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(read),
                     Err(error) => return Err(error),
                 }
@@ -109,7 +110,7 @@ impl Session {
                 Err(error) => return Err(error),
             }
             let processed = self.tls.process_new_packets();
-            // The handshake's answers, or why there is none.
+            // Send the handshake's next messages, or the alert that ends it.
             match self.flush(socket) {
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
                 _ => {}
@@ -120,9 +121,9 @@ impl Session {
         }
     }
 
-    /// Gives rustls the next bytes, and reads more if there are none; 0 is the end. No more are
-    /// read than there is room for what is in them, or a client could leave them here before its
-    /// login.
+    /// Passes the next bytes to rustls, reading from the socket if none are buffered. Returns 0 at
+    /// the end of the stream. Reads only as much as the caller can consume, so that an
+    /// unauthenticated client cannot fill this buffer.
     fn take(&mut self, socket: &TcpStream, bytes_max: usize) -> io::Result<usize> {
         if self.awaits_hello.is_some() && !self.read_hello(socket)? {
             return Ok(0);
@@ -167,7 +168,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Takes as much as there is room for, and sends what the socket takes.
+    /// Encrypts as much as fits in the buffer, and sends as much as the socket accepts.
     pub fn write(&mut self, socket: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush(socket)?;
         let written = match self.payload_bytes_max {
@@ -198,12 +199,12 @@ impl Session {
         }
     }
 
-    /// Whether something is left that the socket did not take.
+    /// Whether encrypted data is still buffered.
     pub fn wants_write(&self) -> bool {
         self.tls.wants_write()
     }
 
-    /// Sends everything; `WouldBlock`: the socket did not take all of it.
+    /// Sends the buffered data. Fails with `WouldBlock` if the socket did not accept all of it.
     pub fn flush(&mut self, mut socket: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut socket) {
@@ -215,7 +216,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the client that nothing more comes, so that it knows that nothing was cut off.
+    /// Sends `close_notify`, so that the peer knows that the stream was not truncated.
     pub fn close(&mut self, socket: &TcpStream) {
         self.tls.send_close_notify();
         let _ = self.flush(socket);

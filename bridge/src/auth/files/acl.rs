@@ -26,7 +26,7 @@ pub struct Contents {
     pub remarks: Vec<String>,
 }
 
-/// Parses a file, or says what is wrong, in one sentence per line.
+/// Parses a file, or returns one error message per invalid line.
 pub fn read(text: &str) -> Result<Contents, Vec<String>> {
     let mut users = BTreeSet::new();
     let (mut rules, mut remarks, mut errors) = (Vec::new(), Vec::new(), Vec::new());
@@ -54,7 +54,8 @@ pub fn read(text: &str) -> Result<Contents, Vec<String>> {
         };
         match read {
             Err(why) => errors.push(format!("line {number}: {why}")),
-            // They are no topics of anybody, and must not become rights to those of a user.
+            // Only `pattern` lines substitute these. Keeping the rule would grant access to a
+            // user's topics.
             Ok(rule) if rule.principal.is_some() && has_place(&rule.filter) => remarks.push(format!(
                 "line {number} has no effect: %u and %c are only substituted in lines that start \
                  with \"pattern\""

@@ -24,19 +24,20 @@ const NAME: &str = "logins";
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct Kept {
-    /// By path: the last content that could be used.
+    /// The last valid contents of each file, by path.
     pub contents: BTreeMap<String, Vec<u8>>,
-    /// By user.
+    /// Derived credentials, by user.
     pub renewed: BTreeMap<String, Renewed>,
     /// The users that the ACL file names, or has named.
     #[serde(skip)]
     pub acl_users: BTreeSet<String>,
 }
 
-/// A user's password in the form that every client of Kafka's takes, made when he logged in.
+/// SCRAM credentials that every Kafka client supports, derived when the user logged in.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub struct Renewed {
-    /// [`hash_of`] the secret in the password file: with another one this is worth nothing.
+    /// The [`hash_of`] the secret in the password file. The credentials are invalid once it
+    /// changes.
     pub of: [u8; 32],
     pub credentials: Vec<Credential>,
 }
@@ -55,11 +56,11 @@ impl Kept {
         Kept { acl_users: postcard::from_bytes(rest).unwrap_or_default(), ..kept }
     }
 
-    /// Durably and at once: after a cut the folder has the old content or this.
+    /// Writes the file atomically and durably: a power cut leaves the old or the new contents.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
         let body = postcard::to_allocvec(&(self, &self.acl_users)).map_err(io::Error::other)?;
         let new = folder.join("logins.new");
-        // One that a cut has left behind may have been made readable.
+        // A file left by a power cut may have been made readable since.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(&hash_of(&body))?;

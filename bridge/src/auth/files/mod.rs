@@ -31,19 +31,19 @@ use std::time::{Duration, Instant};
 use weir_core::auth::scram::{Credential, ITERATIONS_MIN};
 use weir_core::auth::{AclFile, Local, Mapping, Permission};
 
-/// A change is seen at the first look after it and taken at the second: who writes a file in place,
-/// as `mosquitto_passwd` does, has finished by then.
+/// A change is detected at one poll and loaded at the next. By then, a program that writes the file
+/// in place, as `mosquitto_passwd` does, has finished.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// 80,000 lines of `mosquitto_passwd`.
+/// Enough for 80,000 lines written by `mosquitto_passwd`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// Renewed passwords are written together: 10,000 devices may log in at once.
+/// Derived credentials are written in batches, because 10,000 devices may log in together.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// Users who are remembered after their `user` line was removed from the ACL file.
+/// The most users that are remembered after their `user` line was removed from the ACL file.
 const FORMER_USERS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Whether who does not log in may do something.
+    /// Whether clients may connect without logging in.
     pub anonymous: bool,
     /// The permission for resources without an ACL.
     pub default: Permission,
@@ -55,11 +55,12 @@ pub struct Settings {
     pub folder: Option<PathBuf>,
 }
 
-/// See the module.
+/// The loaded password file and ACL file.
 pub struct Files {
     settings: Settings,
     state: Mutex<State>,
-    /// Locked while it is called, so that it never gets an older [`Local`] after a newer one.
+    /// Locked during each call, so that the listener never gets an older [`Local`] after a newer
+    /// one.
     listener: Mutex<Option<Listener>>,
 }
 
@@ -69,18 +70,18 @@ struct State {
     users: BTreeMap<String, Secret>,
     mqtt: Option<AclFile>,
     mapping: Mapping,
-    /// Until [`Files::watch`] takes them.
+    /// The files to poll, until [`Files::watch`] moves them to its thread.
     watched: Vec<Watched>,
     kept: Kept,
-    /// When `kept` was written last, and whether it has changed since.
+    /// When `kept` was last written, and whether it has changed since.
     written_at: Option<Instant>,
     is_unwritten: bool,
-    /// [`Files::local`] would say something new.
+    /// Whether the result of [`Files::local`] has changed since its last call.
     is_new: bool,
 }
 
 impl Files {
-    /// Reads the files. An error is a sentence for the operator.
+    /// Reads the files. The error is a message for the operator.
     pub fn open(settings: Settings) -> Result<Arc<Files>, String> {
         let mut kept = settings.folder.as_deref().map(Kept::read).unwrap_or_default();
         let paths: Vec<&PathBuf> =
@@ -115,7 +116,7 @@ impl Files {
         Ok(Arc::new(files))
     }
 
-    /// What the files say of users and rights.
+    /// Returns the users and permissions that the files define.
     pub fn local(&self) -> Arc<Local> {
         let mut state = self.state();
         state.is_new = false;
@@ -138,8 +139,8 @@ impl Files {
         })
     }
 
-    /// Looks for changes on a thread of its own, as a folder may be on a network that hangs, and
-    /// tells them until the files are dropped.
+    /// Polls the files and reports changes to the callback, until `self` is dropped. It uses its
+    /// own thread, because the files may be on a network mount that hangs.
     pub fn watch(self: &Arc<Files>, tell: impl Fn(Arc<Local>) + Send + 'static) -> io::Result<()> {
         *self.listener.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(tell));
         let mut watched = std::mem::take(&mut self.state().watched);
@@ -163,19 +164,19 @@ impl Files {
         std::thread::Builder::new().name("weir-logins".into()).spawn(look).map(drop)
     }
 
-    /// What a user's password is checked with by the file alone.
+    /// Returns a user's secret from the password file.
     pub(super) fn secret(&self, user: &str) -> Option<Secret> {
         self.state().users.get(user).cloned()
     }
 
-    /// Whether a user of the file has no credentials yet that every client of Kafka's takes.
+    /// Whether a user of the file still lacks credentials that every Kafka client supports.
     pub(super) fn wants_renewal(&self, user: &str) -> bool {
         let state = self.state();
         state.users.get(user).is_some_and(|secret| state.renewed(user, secret).is_none())
     }
 
-    /// Makes SCRAM's credentials of a password that was right, if clients of Kafka's need them.
-    /// Takes milliseconds.
+    /// Derives SCRAM credentials from a verified password, unless the user has them. Takes
+    /// milliseconds.
     pub(super) fn renew(&self, user: &str, password: &[u8]) {
         let of = {
             let state = self.state();
@@ -197,7 +198,7 @@ impl Files {
         state.is_new = true;
     }
 
-    /// Passes on what has changed.
+    /// Calls the listener if anything has changed.
     fn notify(&self) {
         let listener = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
         let is_new = self.state().is_new;
@@ -213,7 +214,7 @@ impl Files {
         }
     }
 
-    /// Reads a file and, if it can be used, puts it in force.
+    /// Reads a file, and applies it if it is valid.
     fn take(&self, path: &Path) -> Result<(), String> {
         let bytes = text::read_bytes(path, FILE_BYTES_MAX);
         let bytes = bytes.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
@@ -229,7 +230,7 @@ impl Files {
 
     fn parse(&self, path: &Path, bytes: &[u8]) -> Result<(), String> {
         let name = path.display();
-        // A comment in a code page is no reason to refuse a file; names in one are found.
+        // A comment in a code page must not invalidate the file. The parsers report names in one.
         let text = text::clean_lossy(bytes).map_err(|why| format!("{name}: {why}"))?;
         let remarks = if self.settings.password_file.as_deref() == Some(path) {
             let (users, problems) = passwords::read(&text);
@@ -251,7 +252,7 @@ impl Files {
         Ok(())
     }
 
-    /// Writes what is to be kept, if it has changed and was not written just now.
+    /// Writes the stored state if it has changed, at most once per [`WRITE_EVERY`].
     fn write(&self) {
         let is_due = self.state().written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY);
         if is_due {
@@ -272,7 +273,7 @@ impl Files {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing in here is left half changed by a panic.
+        // A panic cannot leave the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -284,7 +285,7 @@ impl Drop for Files {
 }
 
 impl Authority {
-    /// Tells the node how the MQTT side maps topics from now on.
+    /// Passes the MQTT broker's new topic mapping to the node.
     pub fn set_mapping(&self, mapping: Mapping) {
         let Some(files) = self.files.get() else { return };
         {
@@ -324,14 +325,14 @@ fn name_of(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// A file that somebody may change.
+/// A file that is polled for changes.
 struct Watched {
     path: PathBuf,
     taken: Looks,
     seen: Looks,
 }
 
-/// Inode, size, and when content and rights were changed last; `None`: there is no such file.
+/// The inode, size, mtime and ctime of a file, or `None` if it does not exist.
 type Looks = Option<[i64; 6]>;
 
 impl Watched {
@@ -349,7 +350,7 @@ impl Watched {
         Some([places[0], places[1], written, data.mtime_nsec(), changed, data.ctime_nsec()])
     }
 
-    /// Whether the file is another one than at the last change, and nobody writes it any more.
+    /// Whether the file differs from the loaded version, and is unchanged since the previous poll.
     fn has_changed(&mut self) -> bool {
         let looks = self.looks();
         let is_quiet = std::mem::replace(&mut self.seen, looks) == looks;

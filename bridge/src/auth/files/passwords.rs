@@ -9,7 +9,7 @@ use crate::text::NOT_UTF8;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// The users, and what is wrong with the file: a sentence a line.
+/// Returns the users, and one error message per invalid line.
 pub fn read(text: &str) -> (BTreeMap<String, Secret>, Vec<String>) {
     let (mut users, mut problems) = (BTreeMap::new(), Vec::new());
     for (number, line) in (1..).zip(text.lines()) {

@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use weir_core::auth::scram::Mechanism;
 use weir_core::auth::{Client, MqttAction, Principal, Rights};
 
-/// Everybody's password is `s3cret`.
+/// Every user's password is `s3cret`.
 const PASSWORDS: &str = "\
 # users of plant 7
 ann:$argon2id$v=19$m=47104,t=1,p=1$pU3KGCUwux1tEyze1iN7LtkeP3IfyxlxF0SU1kk8nVw0YL4xIB5p/tqg7ui5mX\
@@ -24,7 +24,7 @@ dora:$7$101$Lt0cgeFxOLyx5FKM$nY03vm0+rR1SMik4hIqojXFYkf+b5JOS2N2vB8LG1Z+zMei/NhA
 U9izUnbn0lMD/mlKxQ==
 ";
 
-/// A data folder with the two files in it. It goes with the test.
+/// A data directory with the two files. Dropping it deletes it.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -88,14 +88,14 @@ fn a_password_of_every_form_is_renewed_for_scram_when_it_was_right_once() {
         assert_eq!(iterations(&files, user), before);
         assert!(check(user, b"s3cret"), "{user}");
         let token = authority.token(user, 1);
-        // Until the renewal has ended: a login before that would get none.
+        // Wait for the renewal to finish, because a login during it would not start another.
         drop(smol::block_on(authority.renewals.acquire()));
         assert_eq!(iterations(&files, user), both, "{user} is not renewed beside the login");
         authority.set_rights(Arc::new(Rights::new(Arc::default(), files.local())));
         assert_eq!(authority.user_of(&token, 0).as_deref(), Some(user), "the session ended");
     }
     assert!(!check("eve", b"s3cret"));
-    // It is kept, and bound to the line.
+    // The credentials are stored, and tied to the user's line.
     drop(authority);
     // The last renewal's thread may still hold the files, which are written when they are dropped.
     let give_up_at = Instant::now() + Duration::from_secs(60);
@@ -219,7 +219,7 @@ fn what_could_be_used_last_holds_until_the_file_is_mended() {
     folder.write("acl", "topic reed x\ntopic read y\ntopic read z");
     assert!(files.take(&folder.0.join("acl")).is_err());
     assert_eq!(rules(files.local()), 1);
-    // A start in between finds it broken, too.
+    // A restart meanwhile also finds the file invalid.
     assert_eq!(rules(folder.open().unwrap().local()), 1);
     folder.write("acl", "topic read x\ntopic read y");
     assert_eq!(next(), 2);
