@@ -1,9 +1,10 @@
-//! Values that are empty most of the time.
+//! A lazily allocated box, for values that are usually empty.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 
-/// Takes up a pointer until it is changed: there are as many of these as there are devices.
+/// A value that occupies only a pointer until it is first modified. Used for per-device state, of
+/// which there are many instances.
 #[derive(Debug)]
 pub(crate) struct Rare<T>(Option<Box<T>>);
 
@@ -24,7 +25,7 @@ impl<K: Ord + 'static, V: 'static> Empty for BTreeMap<K, V> {
 }
 
 impl<T> Rare<T> {
-    /// For changes that an empty value does not need: this allocates nothing.
+    /// Returns the value for modification if it is allocated. Never allocates.
     pub fn existing(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-/// A place in a [`Slab`] and how often the place was given out. An `Option` of it is no larger.
+/// The index of a slot in a [`Slab`], and the slot's generation. `Option<Key>` has the same size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     index: u32,
@@ -20,8 +20,8 @@ impl Key {
     }
 }
 
-/// Values have memory of their own, which goes back when they leave: ten thousand devices that have
-/// gone cost next to nothing.
+/// Values are boxed, so removing one frees its memory: ten thousand disconnected devices cost
+/// almost nothing.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     places: Vec<(NonZeroU32, Option<Box<T>>)>,

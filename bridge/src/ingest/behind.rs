@@ -19,7 +19,7 @@ use weir_core::batch::{self, Builder, HEADER_BYTES, Header};
 #[derive(Debug, Default)]
 pub(super) struct Behind {
     waiting: VecDeque<Waiting>,
-    /// How many there are, by partition and the hash of their key.
+    /// Number of deferred records for each partition and key hash.
     keys: HashMap<(usize, u32), usize>,
 }
 
@@ -27,9 +27,10 @@ pub(super) struct Behind {
 struct Waiting {
     number: usize,
     key: u32,
-    /// So many records of that partition have to be done first.
+    /// The partition that this record waits for, and the number of its records that must complete
+    /// first.
     first: (PartitionHandle, u64),
-    /// A batch of the one record.
+    /// The record, encoded as a batch of one.
     batch: Vec<u8>,
     ticket: Ticket,
 }
@@ -41,8 +42,8 @@ impl Behind {
 }
 
 impl Ingest {
-    /// Appends a record that follows the one that was pushed last to the partition `first`.
-    /// `is_alone`: no other gateway has a part in either.
+    /// Appends a record that must be stored after the last record pushed to `first`. `is_alone`
+    /// means that no other gateway is involved in either partition.
     pub fn push_behind(
         &mut self,
         first: PartitionHandle,
@@ -61,7 +62,7 @@ impl Ingest {
         }
     }
 
-    /// After which records one with this key has to come, if after any.
+    /// Returns the records that a new record with this key must wait for, if any.
     pub(super) fn is_behind(
         &self,
         place: PartitionHandle,
@@ -88,7 +89,7 @@ impl Ingest {
         self.behind.waiting.push_back(Waiting { number, key, first, batch, ticket });
     }
 
-    /// Appends what has waited long enough.
+    /// Appends the deferred records whose predecessors have completed.
     pub(super) fn release(&mut self, now: Instant) {
         while let Some(Waiting { first: (place, count), .. }) = self.behind.waiting.front()
             && self.done(*place) >= *count
@@ -107,7 +108,7 @@ impl Ingest {
         }
     }
 
-    /// Appends the records of a batch to the partitions of a topic, by their keys.
+    /// Appends the records of a batch to a topic, partitioning them by key.
     pub(super) fn push_batch(
         &mut self,
         bytes: &[u8],
@@ -127,7 +128,7 @@ impl Ingest {
         }
     }
 
-    /// Other bytes wait for a partition here.
+    /// Updates the number of deferred bytes that count against a partition.
     fn holds(&mut self, number: usize, change: impl FnOnce(usize) -> usize) {
         let partition: &mut Partition = &mut self.partitions[number];
         let before = partition.queued_bytes();

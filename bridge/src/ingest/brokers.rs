@@ -15,29 +15,30 @@ use std::time::{Duration, Instant};
 use weir_core::limits::REQUESTS_IN_FLIGHT_MAX;
 use weir_core::types::NodeId;
 
-/// The queue of this gateway.
+/// Index of the local gateway's queue.
 pub(crate) const LOCAL: usize = 0;
 
-/// An answer that takes longer makes one look whether somebody else leads by now: a machine that
-/// lost its power does not say so.
+/// Response time after which the leaders are looked up again. A gateway that has lost power does
+/// not close its connections.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// An answer that takes much longer than a leader waits for its followers does not come.
+/// Time after which a response is considered lost. It is much longer than a leader waits for its
+/// followers.
 const ANSWER_MAX: Duration = Duration::from_secs(40);
 
 #[derive(Debug)]
 pub(super) struct BrokerQueue {
     pub node: NodeId,
-    /// Partitions that have something to send.
+    /// Partitions that have a batch to send.
     pub listed: Vec<usize>,
-    /// Requests without an answer, oldest first.
+    /// Requests in flight, oldest first.
     pub requests: VecDeque<Sent>,
-    /// Somebody else leads what is in flight here.
+    /// Whether a partition with batches in flight here has moved to another leader.
     pub deserted: bool,
     pub pace: Pace,
 }
 
-/// A request without an answer.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub correlation_id: i32,
@@ -53,13 +54,14 @@ impl BrokerQueue {
         BrokerQueue { node, listed, requests, deserted: false, pace: Pace::default() }
     }
 
-    /// Whoever leads would not read one more, and what is not read may be taken late.
+    /// Whether the limit of requests in flight is reached. The leader would not read another
+    /// request, and an unread one could be processed late.
     pub fn is_full(&self) -> bool {
         self.requests.len() >= REQUESTS_IN_FLIGHT_MAX
     }
 }
 
-/// Lists a partition in the queue of its leader if it has something to send.
+/// Adds a partition to its leader's send list if it has a batch to send.
 pub(super) fn list(partition: &mut Partition, number: usize, brokers: &mut [BrokerQueue]) {
     if !partition.listed && partition.is_ready() {
         partition.listed = true;
@@ -71,12 +73,13 @@ pub(super) fn list(partition: &mut Partition, number: usize, brokers: &mut [Brok
 }
 
 impl Ingest {
-    /// This gateway.
+    /// Returns the id of the local gateway.
     pub fn node(&self) -> NodeId {
         self.brokers[LOCAL].node
     }
 
-    /// The gateways that have a queue. Their number never falls; a site has few.
+    /// Returns the gateways that have a queue. Queues are never removed, since a site has few
+    /// gateways.
     pub fn brokers(&self) -> impl ExactSizeIterator<Item = NodeId> {
         self.brokers.iter().map(|broker| broker.node)
     }
@@ -87,7 +90,7 @@ impl Ingest {
             && self.brokers[broker].listed.iter().any(|number| self.partitions[*number].is_ready())
     }
 
-    /// How long new records can be left unread without delaying any request or response.
+    /// Returns how long new records can be left unread without delaying any request or response.
     pub fn read_pause(&self, now: Instant) -> Duration {
         let pause = |broker: &BrokerQueue| match broker.requests.is_empty() {
             true => broker.pace.read_pause(now),
@@ -96,7 +99,7 @@ impl Ingest {
         self.brokers.iter().map(pause).min().unwrap_or_default()
     }
 
-    /// The connection to a broker has ended: everything in flight there is sent again.
+    /// Handles a closed connection to a broker. All batches in flight on it will be resent.
     pub fn disconnected(&mut self, broker: usize, now: Instant) {
         self.brokers[broker].requests.clear();
         self.brokers[broker].deserted = false;
@@ -111,8 +114,8 @@ impl Ingest {
         }
     }
 
-    /// Whether the connection to a broker is to be closed. If the broker is slow, leaders are
-    /// sought.
+    /// Returns whether the connection to a broker should be closed. Also schedules leader lookups
+    /// if the broker is slow.
     pub fn look_at(&mut self, broker: usize, now: Instant) -> bool {
         let BrokerQueue { requests, listed, deserted, .. } = &self.brokers[broker];
         let oldest = requests.front().map(|sent| now.saturating_duration_since(sent.at));
@@ -136,14 +139,15 @@ impl Ingest {
         !self.sought.is_empty()
     }
 
-    /// Topics whose leaders somebody has to learn; then [`Ingest::found`], whatever comes of it.
+    /// Returns the topics that need a leader lookup. The caller must call [`Ingest::found`] for
+    /// each, even if the lookup fails.
     pub fn take_sought(&mut self) -> Vec<(TopicNumber, String)> {
         let sought = std::mem::take(&mut self.sought);
         let name = |topic: &TopicNumber| self.topics[topic.0].wanted.name.clone();
         sought.iter().map(|topic| (*topic, name(topic))).collect()
     }
 
-    /// Who leads the partitions of a topic, as far as was learnt: by index.
+    /// Applies the result of a leader lookup, given as pairs of partition index and leader.
     pub fn found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
         self.topics[topic.0].seeking = false;
         if leaders.len() > self.topics[topic.0].partitions.len() {
@@ -158,7 +162,8 @@ impl Ingest {
         }
     }
 
-    /// Moves a partition to the queue of its leader. A negative one stands for none: it stays.
+    /// Moves a partition to its leader's queue. A negative id means that there is no leader, and
+    /// the partition stays where it is.
     pub(super) fn led_by(&mut self, number: usize, leader: NodeId, now: Instant) {
         let partition = &mut self.partitions[number];
         if leader.0 < 0 || self.brokers[partition.broker].node == leader {

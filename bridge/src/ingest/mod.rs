@@ -42,26 +42,26 @@ use weir_core::error::ErrorCode;
 use weir_core::types::NodeId;
 use weir_core::wire::{Frame, decode_response, produce};
 
-/// For how long no new session is taken after the node said that its storage is full.
+/// Time for which new sessions are rejected after the node reports that its storage is full.
 const FULL_FOR: Duration = Duration::from_secs(1);
 
-/// A Produce request takes no further batch once it has this many bytes. Its batches are in memory
-/// twice while it is encoded.
+/// Size at which no further batch is added to a Produce request. Its batches are in memory twice
+/// while it is encoded.
 const REQUEST_BYTES: usize = 2 << 20;
 
 const PRODUCE_VERSION: i16 = 11;
 
-/// The header of a record whose value is too large and was left out: how many bytes it had.
+/// Record header that holds the original size of a value that was dropped as too large.
 pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
 
-/// Whom to tell that a record is durable or was refused.
+/// Identifies the sender to notify when a record becomes durable or is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ticket {
     Nobody,
     /// A QoS 0 publish on a standalone gateway. Nothing depends on its being durable, so it counts
     /// as done once the node has accepted it, and the node may flush it lazily.
     Lazy,
-    /// A QoS 1 publish: its number among the connection's publishes.
+    /// A QoS 1 publish, identified by its sequence number on the connection.
     Publish {
         connection: Key,
         number: u32,
@@ -71,7 +71,7 @@ pub(crate) enum Ticket {
         session: Key,
         packet_identifier: u16,
     },
-    /// A session's record, and which of its versions.
+    /// One version of a session's record.
     Session {
         session: Key,
         version: u32,
@@ -80,7 +80,7 @@ pub(crate) enum Ticket {
     Will {
         session: Key,
     },
-    /// The record of a source, which waits for it with its connection.
+    /// The state record of a source, whose connection waits for it.
     Source {
         connection: Key,
     },
@@ -88,14 +88,14 @@ pub(crate) enum Ticket {
     Receipt(Key),
 }
 
-/// What became of a record.
+/// The result of producing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Durable,
     Refused(ErrorCode),
 }
 
-/// A record on its way into a batch.
+/// A record to append to a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {
     /// Milliseconds since 1970.
@@ -105,11 +105,11 @@ pub(crate) struct Record<'a> {
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
 }
 
-/// A topic's number in an [`Ingest`].
+/// Index of a topic in an [`Ingest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TopicNumber(usize);
 
-/// A partition's number in an [`Ingest`].
+/// Index of a partition in an [`Ingest`], unique across topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PartitionHandle(u32);
 
@@ -128,56 +128,56 @@ pub(crate) struct Ingest {
     topics: Vec<Topic>,
     by_name: HashMap<String, TopicNumber>,
     partitions: Vec<Partition>,
-    /// The first leads to this gateway.
+    /// Request queues, starting with the local gateway's.
     brokers: Vec<BrokerQueue>,
-    /// Partitions that wait for a pause to end.
+    /// Partitions that are backing off.
     paused: Vec<usize>,
     wanted: Vec<TopicNumber>,
-    /// Takes the records of topics that cannot be used.
+    /// Fallback topic for the records of unusable topics.
     default: Option<TopicNumber>,
-    /// Topics whose leaders have to be learnt.
+    /// Topics that need a leader lookup.
     sought: Vec<TopicNumber>,
     correlation_id: i32,
     producer: ProducerStamp,
     room: Room,
     /// Partitions whose last records were sent lazily, and may not be durable yet.
     unflushed: Vec<usize>,
-    /// Records that wait until others are durable.
+    /// Records that are deferred until others are durable.
     behind: Behind,
     full_until: Option<Instant>,
 }
 
-/// What an answer brought, beside tickets.
+/// The results of a Produce response, apart from the outcomes of its records.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
-    /// Since when a batch that is durable now was open, and how many records it has.
+    /// Creation time and record count of each batch that became durable.
     pub durable: Vec<(Instant, usize)>,
     pub left_out: Vec<LeftOut>,
 }
 
-/// A record whose value was left out, because the topic does not take it.
+/// A record whose value was dropped because it exceeds the topic's size limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeftOut {
     pub mqtt_topic: String,
-    /// Of the value.
+    /// Size of the dropped value.
     pub bytes: usize,
     pub topic: String,
 }
 
 impl Ingest {
-    /// On this gateway, with the producer id that it gave out.
+    /// Creates the producer of gateway `node`, with a producer id that the gateway allocated.
     pub fn new(node: NodeId, producer_id: i64, producer_epoch: i16) -> Ingest {
         let producer =
             ProducerStamp { producer_id, producer_epoch, base_sequence: 0, transactional: false };
         Ingest { producer, brokers: vec![BrokerQueue::new(node)], ..Ingest::default() }
     }
 
-    /// Whether the node said a moment ago that its storage is full.
+    /// Whether the node recently reported that its storage is full.
     pub fn is_full(&self, now: Instant) -> bool {
         self.full_until.is_some_and(|until| now < until)
     }
 
-    /// Which partition of an open topic a key belongs to.
+    /// Maps a key to a partition of an open topic.
     pub fn place(&self, topic: TopicNumber, key: &[u8]) -> PartitionHandle {
         let partitions = &self.topics[topic.0].partitions;
         let index = murmur::partition_of_key(key, partitions.len() as u32);
@@ -208,27 +208,28 @@ impl Ingest {
         brokers::list(partition, place.index(), &mut self.brokers);
     }
 
-    /// The client of the record that is pushed next to a partition waits for it, and does nothing
-    /// else meanwhile.
+    /// Sends the partition's next request without delay, because a client is blocked on the next
+    /// record.
     pub fn hurry(&mut self, place: PartitionHandle) {
         let broker = self.partitions[place.index()].broker;
         self.brokers[broker].pace.hurry();
     }
 
-    /// When the next request to a broker should be sent, so that others share it. `None`: at once.
+    /// Returns the time until which a broker's next request should wait for more records, or `None`
+    /// to send it immediately.
     pub fn sends_at(&self, broker: usize) -> Option<Instant> {
         let BrokerQueue { pace, requests, .. } = &self.brokers[broker];
         pace.next(requests.len())
     }
 
-    /// Whether nothing is queued and nothing waits for an answer.
+    /// Whether no record is queued or in flight.
     pub fn is_idle(&self) -> bool {
         let answered = self.brokers.iter().all(|broker| broker.requests.is_empty());
         answered && self.behind.is_empty() && self.partitions.iter().all(Partition::is_empty)
     }
 
-    /// The next Produce request to a broker, without its size. It holds one batch of each partition
-    /// that is ready.
+    /// Builds a broker's next Produce request, without the size prefix. It holds one batch from
+    /// each partition that is ready.
     pub fn request(&mut self, broker: usize, now: Instant) -> Option<Bytes> {
         if self.brokers[broker].is_full() {
             return None;
@@ -267,8 +268,8 @@ impl Ingest {
         Some(request)
     }
 
-    /// Takes a broker's answer to its oldest request. `Err`: it is none, and the connection must be
-    /// replaced.
+    /// Handles a broker's response to its oldest request. On `Err` the frame is not that response,
+    /// and the connection must be replaced.
     pub fn reply(
         &mut self,
         broker: usize,
@@ -313,7 +314,8 @@ impl Ingest {
         Ok(answer)
     }
 
-    /// Tracks which records are known to be durable. Lazy ones are, as soon as any later one is.
+    /// Tracks which records are known to be durable. Lazily flushed records become durable with any
+    /// later record that is flushed.
     fn accepted(&mut self, number: usize, is_lazy: bool) {
         if !is_lazy {
             for number in self.unflushed.drain(..).chain([number]) {
@@ -367,12 +369,12 @@ impl Ingest {
         }
     }
 
-    /// When the next pause ends.
+    /// Returns the time at which the next backoff ends.
     pub fn deadline(&self) -> Option<Instant> {
         self.paused.iter().filter_map(|number| self.partitions[*number].deadline()).min()
     }
 
-    /// Ends the pauses that are over.
+    /// Resumes the partitions whose backoff has expired.
     pub fn resume(&mut self, now: Instant) {
         let Ingest { partitions, brokers, paused, .. } = self;
         paused.retain(|number| {
@@ -384,7 +386,7 @@ impl Ingest {
         });
     }
 
-    /// Puts a partition on the lists where it belongs: it has something to send, or a pause.
+    /// Adds a partition to its broker's send list or to the backoff list, as needed.
     fn list(&mut self, number: usize) {
         let partition = &mut self.partitions[number];
         brokers::list(partition, number, &mut self.brokers);
@@ -394,7 +396,7 @@ impl Ingest {
     }
 }
 
-/// The node answered something that is no answer to what it was asked.
+/// The node sent a frame that is not the response to the oldest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotAnAnswer;
 

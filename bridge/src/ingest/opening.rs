@@ -20,31 +20,31 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 use weir_core::types::{NodeId, TopicId, is_reserved};
 
-/// How long the default topic takes the records of another one before that is tried again.
+/// Time for which an unusable topic's records go to the default topic before it is retried.
 const UNUSABLE_FOR: Duration = Duration::from_secs(60);
 
-/// How often the partitions of a topic that is in use are counted. Kafka's producers do it every
-/// five minutes (`metadata.max.age.ms`), over a network.
+/// Interval at which the partition count of a topic in use is refreshed. Kafka's producers, which
+/// need the network for it, use five minutes (`metadata.max.age.ms`).
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 
-/// What is known of a topic's configs is believed for so long where it matters.
+/// Maximum age of a topic's cached `cleanup.policy`.
 const CONFIGS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A topic that has to be opened: created if it is missing, and its partitions counted.
+/// A topic to open, which means creating it if it is missing and reading its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub topic: TopicNumber,
     pub name: String,
-    /// If it has to be created.
+    /// Partition count to use if the topic must be created.
     pub partitions: u32,
     pub kind: Kind,
-    /// The largest batch that it has to take, if that is more than Kafka's default.
+    /// The largest batch that the topic must accept, if that exceeds Kafka's default.
     pub batch_bytes: Option<usize>,
     /// Whether [`Found::batch_bytes_max`] is needed.
     pub needs_size_limit: bool,
 }
 
-/// The configs that a topic gets.
+/// Selects the configs of a new topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Plain,
@@ -55,11 +55,11 @@ pub(crate) enum Kind {
     },
 }
 
-/// A topic as the cluster has it.
+/// A topic's metadata, as reported by the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Found {
     pub id: TopicId,
-    /// By index.
+    /// Indexed by partition.
     pub partitions: Vec<FoundPartition>,
     /// Its `cleanup.policy` contains "compact".
     pub compacted: bool,
@@ -76,21 +76,21 @@ pub(crate) struct FoundPartition {
 #[derive(Debug)]
 pub(super) struct Topic {
     pub wanted: Wanted,
-    /// Of the topic that had this name when it was opened last.
+    /// The topic's id when it was last opened.
     pub id: TopicId,
-    /// Numbers of its partitions, by index; empty before it is open.
+    /// Indexes into `Ingest::partitions`, in partition order. Empty until the topic is open.
     pub partitions: Vec<usize>,
     compacted: bool,
     size_limit: SizeLimit,
     state: State,
-    /// The default topic takes its records until then.
+    /// Time until which its records go to the default topic.
     unusable_until: Option<Instant>,
-    /// That it cannot be used was said already.
+    /// Whether the warning that the topic is unusable has been logged.
     said: bool,
-    /// When it was opened last, and when its partitions are counted again.
+    /// Times of the last opening and of the next refresh of the partition count.
     opened_at: Option<Instant>,
     recount_at: Option<Instant>,
-    /// Somebody is asked who leads its partitions.
+    /// Whether a leader lookup is pending.
     pub seeking: bool,
 }
 
@@ -102,8 +102,9 @@ enum State {
 }
 
 impl Ingest {
-    /// Returns the topic's number; a new one is not open yet. If the topic must be created, it gets
-    /// the most partitions that any caller has asked for: callers that only read it ask for one.
+    /// Registers a topic, without opening it, and returns its index. If the topic must be created,
+    /// it gets the highest partition count that any caller has requested. Callers that only read it
+    /// request one.
     pub fn topic(&mut self, name: &str, partitions: u32, kind: Kind) -> TopicNumber {
         if let Some(number) = self.by_name.get(name) {
             let wanted = &mut self.topics[number.0].wanted;
@@ -136,7 +137,7 @@ impl Ingest {
         topic
     }
 
-    /// Names the topic that takes the records of those that cannot be used.
+    /// Sets the fallback topic for the records of unusable topics.
     pub fn set_default(&mut self, topic: TopicNumber) {
         self.default = Some(topic);
     }
@@ -149,7 +150,7 @@ impl Ingest {
         self.by_name.contains_key(name)
     }
 
-    /// Whether records can be pushed. If not, the topic is going to be opened.
+    /// Whether records can be pushed to a topic. If not, schedules it to be opened.
     pub fn is_open(&mut self, topic: TopicNumber) -> bool {
         let known = !self.topics[topic.0].partitions.is_empty();
         if !known {
@@ -158,8 +159,8 @@ impl Ingest {
         known
     }
 
-    /// The topic that takes the records of `topic` now: itself, or the default topic. `None`: it is
-    /// going to be opened.
+    /// Returns the topic that currently receives the records of `topic`: itself or the default
+    /// topic. `None` means that it must be opened first, which is scheduled.
     pub fn taken_by(&mut self, topic: TopicNumber, now: Instant) -> Option<TopicNumber> {
         if let Some(until) = self.topics[topic.0].unusable_until {
             if until <= now {
@@ -178,16 +179,16 @@ impl Ingest {
         Some(topic)
     }
 
-    /// The default topic, if it is open and may stand in for this one. It never does for the
-    /// gateway's own topics, whose records its readers must not see.
+    /// Returns the default topic if it is open and may replace `topic`. It never replaces the
+    /// gateway's internal topics, whose records its consumers must not see.
     fn default_for(&self, topic: TopicNumber) -> Option<TopicNumber> {
         let default =
             self.default.filter(|it| *it != topic && !is_reserved(self.name_of(topic)))?;
         (!self.topics[default.0].partitions.is_empty()).then_some(default)
     }
 
-    /// Whether an open topic is compacted. `None`: somebody looks, and it is going to be opened
-    /// again.
+    /// Whether an open topic is compacted. Returns `None` if the cached config is too old, and
+    /// schedules the topic to be reopened.
     pub fn is_compacted(&mut self, topic: TopicNumber, now: Instant) -> Option<bool> {
         let known = &self.topics[topic.0];
         let fresh = known.opened_at.is_some_and(|at| now < at + CONFIGS_AGE_MAX);
@@ -198,8 +199,8 @@ impl Ingest {
         None
     }
 
-    /// The size limit of a partition's topic, for a batch of `bytes`. `None`: the topic is going
-    /// to be opened again to find out.
+    /// Returns the size limit of a partition's topic for a batch of `bytes`. Returns `None` if the
+    /// limit must be read first, and schedules the topic to be reopened.
     pub fn batch_bytes_max(
         &mut self,
         place: PartitionHandle,
@@ -224,17 +225,18 @@ impl Ingest {
         }
     }
 
-    /// What has to be there for a topic.
+    /// Returns the settings with which a topic is opened.
     pub fn wanted(&self, topic: TopicNumber) -> Wanted {
         self.topics[topic.0].wanted.clone()
     }
 
-    /// A topic that somebody has to open; then [`Ingest::opened`] or [`Ingest::unusable`].
+    /// Returns the next topic to open. The caller reports the result with [`Ingest::opened`] or
+    /// [`Ingest::unusable`].
     pub fn next_wanted(&mut self) -> Option<Wanted> {
         self.wanted.pop().map(|topic| self.topics[topic.0].wanted.clone())
     }
 
-    /// The topic is there.
+    /// Applies the metadata of a topic that has been opened.
     pub fn opened(&mut self, topic: TopicNumber, found: &Found, now: Instant) {
         let known = std::mem::take(&mut self.topics[topic.0].partitions);
         let before = std::mem::replace(&mut self.topics[topic.0].id, found.id);
@@ -269,7 +271,8 @@ impl Ingest {
         }
     }
 
-    /// The cluster did not answer when the topic was looked at. Whether it can be used as it was.
+    /// Handles a failure to refresh a topic's metadata. Returns whether the topic remains usable
+    /// with its cached metadata.
     pub fn goes_on(&mut self, topic: TopicNumber, now: Instant) -> bool {
         let known = &mut self.topics[topic.0];
         let waits = |number: &usize| self.partitions[*number].waits_for_topic();
@@ -283,9 +286,9 @@ impl Ingest {
         goes_on
     }
 
-    /// The topic could not be opened, or refuses records for good. The default topic takes what
-    /// waits for it, and what comes within a minute; `false`: there is none, so somebody has to try
-    /// again.
+    /// Handles a topic that cannot be opened or permanently rejects records. Its queued records,
+    /// and those of the next minute, go to the default topic. Returns `false` if there is no
+    /// default topic, in which case the caller must retry.
     pub fn unusable(&mut self, topic: TopicNumber, why: &dyn Display, now: Instant) -> bool {
         let Some(default) = self.default_for(topic) else { return false };
         if !std::mem::replace(&mut self.topics[topic.0].said, true) {
@@ -304,7 +307,7 @@ impl Ingest {
         true
     }
 
-    /// Gives what waits for a partition to another topic, by the records' keys.
+    /// Moves a partition's queued records to another topic, partitioning them by key.
     fn transfer(&mut self, number: usize, to: TopicNumber, now: Instant) {
         let before = self.partitions[number].queued_bytes();
         let waiting = self.partitions[number].take_waiting();

@@ -21,24 +21,24 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a request waits for more records. With a flush it is what a publish takes at most. At
-/// 2,000 publishes a second, 5 ms would need almost half as much CPU again, and each flush that is
-/// saved spares the flash 4 KiB.
+/// Time that a request waits for more records. Together with one flush, it bounds the latency of a
+/// publish. At 2,000 publishes a second, 5 ms would need almost 50 % more CPU, and each flush
+/// avoided saves 4 KiB of flash writes.
 const GATHER: Duration = Duration::from_millis(15);
 
 /// The longest that sockets go unread, which is also how late a record's timestamp can be.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 
-/// So many records are company enough.
+/// Number of records at which a request no longer waits for more.
 const MANY: usize = 32;
 
-/// Requests in flight that hold up nobody.
+/// Number of requests in flight up to which an urgent request is sent immediately.
 const FEW_IN_FLIGHT: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     sent: Option<Instant>,
-    /// How long answers took of late.
+    /// Recent response time, as a decaying maximum.
     answer: Duration,
     /// Records since the last request.
     records: usize,
@@ -60,7 +60,7 @@ impl Pace {
         self.has_full_batch = true;
     }
 
-    /// A request has left; there may be more than it could take.
+    /// Notes that a request was sent. `has_more` means that some batches did not fit into it.
     pub fn sent(&mut self, now: Instant, has_more: bool) {
         *self = Pace { sent: Some(now), answer: self.answer, ..Pace::default() };
         self.is_waited_for = has_more;
@@ -70,8 +70,9 @@ impl Pace {
         self.answer = after.max(self.answer * 7 / 8);
     }
 
-    /// How long to leave the sockets unread, if no request is in flight. A pause costs a wake-up
-    /// itself, so there is none unless the records so far suggest that it will collect several.
+    /// Returns how long to leave the sockets unread while no request is in flight. A pause costs a
+    /// wake-up itself, so there is none unless the recent rate suggests that it will collect
+    /// several records.
     pub fn read_pause(&self, now: Instant) -> Duration {
         let Some((sent, next)) = self.sent.zip(self.next(0)) else { return Duration::ZERO };
         let waited = now.saturating_duration_since(sent);
@@ -81,7 +82,8 @@ impl Pace {
         }
     }
 
-    /// When the next request may leave, beside so many in flight. `None`: at once.
+    /// Returns the earliest time for the next request, given the number in flight. `None` means
+    /// immediately.
     pub fn next(&self, in_flight: usize) -> Option<Instant> {
         let hurries = self.is_waited_for || self.records >= MANY;
         let gap = match in_flight {
@@ -102,8 +104,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Sends what devices publish every `every`, to a node whose flushes begin every `period` and
-    /// take a millisecond; gives requests and the longest time to an answer after the first few.
+    /// Simulates a publish every `every`, and a node that starts a 1 ms flush every `period`.
+    /// Returns the number of requests and the longest response time, ignoring the first few.
     fn play(every: Duration, period: Duration, is_waited_for: bool) -> (usize, Duration) {
         let (begin, end) = (Instant::now(), Duration::from_secs(2));
         let (mut pace, mut now, mut requests) = (Pace::default(), Duration::ZERO, 0);

@@ -1,12 +1,12 @@
 //! The producer state of one partition: its open batch, its batches in flight, and error recovery.
 //!
 //! ```text
-//! state       event                                  next
-//! well        a batch is sent                        well; at most five are in flight
-//! well        response: durable                      its tickets are completed
-//! well        response: an error                     troubled; nothing more is sent
-//! troubled    the last batch in flight is answered   the error is handled, a backoff starts
-//! troubled    the backoff ends                       well; the rest is resent in order
+//! state     event                               next
+//! healthy   a batch is sent                     healthy; at most five are in flight
+//! healthy   response: durable                   its senders are notified
+//! healthy   response: an error                  retrying; nothing more is sent
+//! retrying  the last batch in flight completes  the error is handled, a backoff starts
+//! retrying  the backoff ends                    healthy; the rest is resent in order
 //! ```
 //!
 //! An idempotent producer preserves order: when a batch fails, the node rejects the later ones. A
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use weir_core::batch::{Builder, ProducerStamp};
 use weir_core::error::ErrorCode;
 
-/// The batch is sealed and the next one opened when it has this many bytes.
+/// Size at which the open batch is sealed.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Kafka keeps the sequences of five batches of each producer.
@@ -36,49 +36,50 @@ const IN_FLIGHT_MAX: usize = 5;
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// So often a batch is sent again whose timestamps are refused: the clocks of a site are set one
-/// after the other. That takes three seconds.
+/// Number of times a batch is resent after its timestamps are rejected, since the gateways of a
+/// site set their clocks at different times. The retries take three seconds.
 const TIMESTAMPS_TRIED_MAX: u32 = 6;
 
-/// Whoever leads is asked for within memory, and clients wait.
+/// Maximum backoff before a leader lookup. It is short, because the lookup is local and clients are
+/// waiting.
 const SEEK_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Partition {
     pub topic: usize,
     pub index: i32,
-    /// Already on the list of those that have something to send.
+    /// Whether the partition is on its broker's send list.
     pub listed: bool,
-    /// The leader's queue, as far as the leader is known.
+    /// Index of the queue of the last known leader.
     pub broker: usize,
-    /// Every record below is durable; every record that is not acknowledged yet lies above.
+    /// Offset below which all records are durable. Unacknowledged records lie at or above it.
     pub end: i64,
-    /// The same, including the records that the node may still flush lazily.
+    /// Like `end`, but including records that the node has accepted and may not have flushed yet.
     pub accepted_end: i64,
-    /// Records that were pushed since the start.
+    /// Number of records pushed since startup.
     pub pushed: u64,
     open: Builder,
     tickets: Vec<Ticket>,
     since: Option<Instant>,
-    /// In order: those in flight, then those that are not sent.
+    /// Sealed batches in order: first the ones in flight, then the unsent ones.
     queue: VecDeque<Batch>,
     in_flight: usize,
     producer: ProducerStamp,
-    /// A batch of this epoch is in the log. Before, one batch is in flight at a time: a partition
-    /// that does not know a producer takes any sequence from it, so a second batch could
+    /// Whether a batch of the current epoch is in the log. Until then only one batch may be in
+    /// flight: a partition accepts any sequence from an unknown producer, so a second batch could
     /// overtake the first.
     known: bool,
     trouble: Option<Trouble>,
     pause: Duration,
-    /// How often the oldest batch was refused for its timestamps.
+    /// Number of times the oldest batch was rejected for its timestamps.
     timestamps_tried: u32,
-    /// The topic was asked to take batches of so many bytes.
+    /// The largest batch size for which a higher topic limit has been requested.
     asked_bytes: usize,
     /// The size of the largest recent batch, as a guess for the next.
     batch_bytes: usize,
-    /// Of the batches in the queue.
+    /// Total size of the batches in `queue`.
     sealed_bytes: usize,
-    /// Of records for it that wait until others are durable.
+    /// Total size of this partition's records that are deferred until others are durable.
     pub held_bytes: usize,
 }
 
@@ -92,27 +93,28 @@ struct Batch {
 #[derive(Debug)]
 struct Trouble {
     error: ErrorCode,
-    /// Batches at the front of the queue that were answered with an error.
+    /// Number of batches at the front of the queue that have failed.
     failed: usize,
-    /// When to go on; `None` while batches are in flight, or until the topic is there again.
+    /// End of the backoff. `None` while batches are in flight, or until the topic is reopened.
     until: Option<Instant>,
 }
 
-/// What [`Partition::answered`] leaves to the caller.
+/// Follow-up work for the caller of [`Partition::answered`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Answered {
-    /// Since when the batch that is durable now was open, and how many records it has.
+    /// Creation time and record count of the batch that became durable.
     pub durable: Option<(Instant, usize)>,
-    /// The topic has to be opened again.
+    /// The topic must be reopened.
     pub reopen: bool,
-    /// Whoever leads the partition now has to be found.
+    /// The partition's leader must be looked up.
     pub seek: bool,
     pub storage_full: bool,
-    /// The topic has to be opened again, and to take batches of so many bytes.
+    /// The topic must be reopened, with its limit raised to fit a batch of this size.
     pub larger: Option<usize>,
-    /// The topic takes no such records: another one has to, or [`Partition::refuse`] them.
+    /// The topic rejects these records. The caller must move them to another topic or call
+    /// [`Partition::refuse`].
     pub refused: bool,
-    /// The MQTT topic of a record whose value was left out, and how many bytes that had.
+    /// MQTT topic and original size of a record whose value was dropped.
     pub left_out: Option<(String, usize)>,
 }
 
@@ -157,13 +159,13 @@ impl Partition {
         self.pushed += 1;
     }
 
-    /// Records that wait to be sent or answered.
+    /// Returns the number of records that are queued or in flight.
     pub fn records_waiting(&self) -> usize {
         let sealed: usize = self.queue.iter().map(|batch| batch.tickets.len()).sum();
         sealed + self.tickets.len()
     }
 
-    /// Bytes that wait to be sent or answered.
+    /// Returns the number of bytes that are queued or in flight.
     pub fn queued_bytes(&self) -> usize {
         let open = if self.open.is_empty() { 0 } else { self.open.len() };
         self.sealed_bytes + open + self.held_bytes
@@ -189,17 +191,17 @@ impl Partition {
             && (self.queue.len() > self.in_flight || !self.open.is_empty())
     }
 
-    /// Whether the next batch to be sent takes no more records.
+    /// Whether the next batch to be sent is full or sealed.
     pub fn has_full_batch(&self) -> bool {
         self.queue.len() > self.in_flight || self.open.len() >= BATCH_BYTES
     }
 
-    /// Whether the next batch has everything that is not sent.
+    /// Whether the next batch contains all unsent records.
     pub fn sends_all(&self) -> bool {
         self.is_ready() && self.queue.len() == self.in_flight
     }
 
-    /// Whether nothing waits to be sent or answered.
+    /// Whether no record is queued or in flight.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.open.is_empty()
     }
@@ -218,7 +220,8 @@ impl Partition {
         });
     }
 
-    /// The stamp of a batch of so many records; the next one follows it.
+    /// Returns the producer stamp for a batch of `records_count` records, and advances the
+    /// sequence.
     fn next_stamp(&mut self, records_count: i32) -> Option<ProducerStamp> {
         let stamp = self.producer;
         self.producer.base_sequence =
@@ -226,13 +229,11 @@ impl Partition {
         (stamp.producer_id >= 0).then_some(stamp)
     }
 
-    /// Whether batches are without an answer.
     pub fn is_in_flight(&self) -> bool {
         self.in_flight > 0
     }
 
-    /// Marks the next batch as sent; it is there to be read then. Call [`Partition::is_ready`]
-    /// first.
+    /// Marks the next batch as in flight and returns it. Call [`Partition::is_ready`] first.
     pub fn send(&mut self) -> &[u8] {
         if self.queue.len() == self.in_flight {
             self.close();
@@ -260,7 +261,7 @@ impl Partition {
         self.end = self.accepted_end;
     }
 
-    /// The oldest batch in flight was answered.
+    /// Handles the response for the oldest batch in flight.
     pub fn answered(
         &mut self,
         error: ErrorCode,
@@ -274,8 +275,8 @@ impl Partition {
         }
         self.in_flight -= 1;
         if error == ErrorCode::NONE || error == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
-            // Behind failed batches nothing succeeds; if a node ever answers so, this is that
-            // batch.
+            // No batch should succeed after a failed one. If one does, it is the first after the
+            // failed ones.
             let at = self.failed();
             let batch = self.queue.remove(at).expect("a batch in flight is in the queue");
             if base_offset >= 0 {
@@ -298,7 +299,7 @@ impl Partition {
         answered
     }
 
-    /// The connection is gone: nothing in flight will be answered.
+    /// Handles a closed connection, on which the batches in flight will get no response.
     pub fn disconnected(&mut self, now: Instant) {
         self.in_flight = 0;
         if !self.queue.is_empty() {
@@ -307,7 +308,7 @@ impl Partition {
         }
     }
 
-    /// Nothing is in flight any more: deals with the error that the oldest batch met.
+    /// Handles the error of the oldest batch, once no batch is in flight.
     fn settle(&mut self, now: Instant, answered: &mut Answered) {
         let Some(trouble) = &self.trouble else { return };
         let error = trouble.error;
@@ -333,7 +334,7 @@ impl Partition {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    /// The oldest batch is larger than the topic takes.
+    /// Handles an oldest batch that exceeds the topic's size limit.
     fn shrink(&mut self, answered: &mut Answered) {
         let batch = &mut self.queue[0];
         let bytes = batch.bytes.len();
@@ -358,7 +359,8 @@ impl Partition {
         self.renew();
     }
 
-    /// Gives up the oldest batch. Whoever sent its records is told, and sends them again.
+    /// Drops the oldest batch and reports the error to the senders of its records, which resend
+    /// them.
     pub fn refuse(&mut self, error: ErrorCode, now: Instant, done: &mut Vec<(Ticket, Outcome)>) {
         let Some(batch) = self.queue.pop_front() else { return };
         log::warn!("mqtt: {} records refused: {error}", batch.tickets.len());
@@ -371,7 +373,8 @@ impl Partition {
         }
     }
 
-    /// Hands over everything that waits, unless some of it may be appended yet.
+    /// Removes and returns all queued batches. Returns none while any is in flight, since it may
+    /// still be appended.
     pub fn take_waiting(&mut self) -> Vec<(Sealed, Vec<Ticket>)> {
         if self.in_flight > 0 {
             return Vec::new();
@@ -387,7 +390,7 @@ impl Partition {
         waiting
     }
 
-    /// Whether something waits until the topic is there again.
+    /// Whether batches are waiting for the topic to be reopened.
     pub fn waits_for_topic(&self) -> bool {
         self.trouble.as_ref().is_some_and(|trouble| trouble.until.is_none()) && self.in_flight == 0
     }
@@ -403,9 +406,9 @@ impl Partition {
         self.queue.push_front(Batch { bytes: first, ..batch });
     }
 
-    /// Stamps everything that waits with a new epoch, from sequence 0 (KIP-360). The epoch is this
-    /// partition's own: a node compares it with what this partition had. When 32,767 of them are
-    /// used up, batches go out without a stamp.
+    /// Restamps all queued batches with a new epoch, starting at sequence 0 (KIP-360). Each
+    /// partition has its own epoch, since the node compares epochs per partition. Once all 32,767
+    /// epochs are used up, batches are sent without a producer id.
     fn renew(&mut self) {
         match self.producer.producer_epoch.checked_add(1) {
             Some(epoch) => self.producer.producer_epoch = epoch,
@@ -419,8 +422,9 @@ impl Partition {
         }
     }
 
-    /// The topic is there again. With an end it is another one of the same name, which knows no
-    /// sequences. The same one still has its records, also those whose answer was lost.
+    /// Resumes after the topic was reopened. `end` is given if the topic was recreated and so has
+    /// no producer state. Otherwise it still has its records, including any whose response was
+    /// lost.
     pub fn reopened(&mut self, end: Option<i64>, now: Instant) {
         if let Some(end) = end {
             (self.end, self.accepted_end) = (end, end);
@@ -433,7 +437,7 @@ impl Partition {
         }
     }
 
-    /// Ends a pause at once.
+    /// Ends the backoff immediately.
     pub fn hurry(&mut self, now: Instant) {
         if let Some(trouble) = &mut self.trouble {
             trouble.until = Some(now);
@@ -445,7 +449,7 @@ impl Partition {
         self.trouble.as_ref().map_or(0, |trouble| trouble.failed)
     }
 
-    /// Takes over what waits in another partition, which is no longer there.
+    /// Takes over the queued batches of a partition that no longer exists.
     pub fn adopt(&mut self, other: &mut Partition) {
         for partition in [&mut *self, &mut *other] {
             if !partition.open.is_empty() {
@@ -462,12 +466,12 @@ impl Partition {
         other.count_sealed();
     }
 
-    /// When a pause ends.
+    /// Returns the time at which the backoff ends.
     pub fn deadline(&self) -> Option<Instant> {
         self.trouble.as_ref().and_then(|trouble| trouble.until)
     }
 
-    /// Ends a pause that is over. Whether it did.
+    /// Ends the backoff if it has expired. Returns whether it did.
     pub fn resume(&mut self, now: Instant) -> bool {
         let over = self.deadline().is_some_and(|until| until <= now);
         if over {

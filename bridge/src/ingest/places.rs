@@ -4,7 +4,7 @@ use super::{Ingest, PartitionHandle, TopicNumber};
 use weir_core::types::TopicId;
 
 impl Ingest {
-    /// The partitions of a topic; none before it is open.
+    /// Returns the partitions of a topic, or none if it is not open yet.
     pub fn places(&self, topic: TopicNumber) -> impl Iterator<Item = PartitionHandle> + use<'_> {
         self.topics[topic.0].partitions.iter().copied().map(PartitionHandle::new)
     }
@@ -20,19 +20,19 @@ impl Ingest {
         self.topics[self.partitions[place.index()].topic].id
     }
 
-    /// Records that are not acknowledged yet have this offset or a higher one.
+    /// Returns the lowest offset that an unacknowledged record can have.
     pub fn end(&self, place: PartitionHandle) -> i64 {
         self.partitions[place.index()].end
     }
 
-    /// Where the records end that the node has accepted. Those from [`Ingest::end`] on may be
-    /// waiting for a lazy flush.
+    /// Returns the end offset of the records that the node has accepted. Records from
+    /// [`Ingest::end`] onward may be waiting for a lazy flush.
     pub fn accepted_end(&self, place: PartitionHandle) -> i64 {
         self.partitions[place.index()].accepted_end
     }
 
-    /// How many records were pushed to a partition since the start, and how many of them the log
-    /// has answered, in their order.
+    /// Returns the number of records pushed to a partition since startup. They complete in order,
+    /// and [`Ingest::done`] counts the completed ones.
     pub fn pushed(&self, place: PartitionHandle) -> u64 {
         self.partitions[place.index()].pushed
     }

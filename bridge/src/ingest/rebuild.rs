@@ -5,13 +5,14 @@ use super::sealed::Sealed;
 use crate::headers::{ORIGINAL, TOPIC, is_metadata};
 use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp};
 
-/// The batch again, with another stamp.
+/// Copies a batch with another producer stamp.
 pub(super) fn restamped(bytes: &[u8], stamp: Option<ProducerStamp>) -> Sealed {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     batch::seal(header, Codec::None, &bytes[HEADER_BYTES..], stamp).into()
 }
 
-/// The batch again, with no record's timestamp, which its leader takes from any clock.
+/// Copies a batch without its records' timestamps, so that the leader accepts it regardless of its
+/// clock.
 pub(super) fn untimed(bytes: &[u8]) -> Sealed {
     const NO_TIMESTAMP: i64 = -1;
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
@@ -23,8 +24,8 @@ pub(super) fn untimed(bytes: &[u8]) -> Sealed {
     builder.build(None).into()
 }
 
-/// The batch's only record without its value and its user properties, its MQTT topic, and how many
-/// bytes the value had; `None` if they are left out already.
+/// Copies a batch of one record without the value and the user properties. Also returns the
+/// record's MQTT topic and the size of the value. Returns `None` if the value was already dropped.
 pub(super) fn without_value(bytes: &[u8]) -> Option<(Sealed, (String, usize))> {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
@@ -44,7 +45,7 @@ pub(super) fn without_value(bytes: &[u8]) -> Option<(Sealed, (String, usize))> {
     Some((builder.build(None).into(), (topic, left_out)))
 }
 
-/// The batch again, with those records only whose number `keep` says.
+/// Copies a batch with only the records for whose index `keep` returns true.
 pub(super) fn rebuilt(bytes: &[u8], keep: impl Fn(usize) -> bool) -> Sealed {
     let header = Header::parse(bytes).expect("a batch that was built here has a header");
     let mut builder = Builder::with_capacity(bytes.len());

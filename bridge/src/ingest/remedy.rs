@@ -2,23 +2,24 @@
 
 use weir_core::error::ErrorCode;
 
-/// What an error asks for.
+/// The way to recover from a Produce error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
-    /// Send the same again after a pause.
+    /// Resend after a backoff.
     Retry,
-    /// The same, to whoever leads the partition then.
+    /// Look up the partition's leader, then resend.
     Seek,
-    /// The same, once the topic is there again.
+    /// Reopen the topic, then resend.
     Reopen,
-    /// The batch is too large: split it, ask the topic to take more, or leave out the value of its
-    /// only record.
+    /// The batch is too large. Split it, raise the topic's limit, or drop the value of its only
+    /// record.
     Shrink,
-    /// The sequence is not what the node expects: start over.
+    /// The node expects another sequence. Start a new producer epoch.
     Renew,
-    /// The leader's clock is another one: send the same again, at last without timestamps.
+    /// The leader's clock disagrees with the timestamps. Resend, and eventually drop the
+    /// timestamps.
     Untime,
-    /// The topic takes no such records.
+    /// The topic permanently rejects these records.
     Refuse,
 }
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use weir_core::node::MQTT_CLIENT_ID;
 use weir_core::wire::ApiKey;
 
-/// How long a leader waits for its followers before it answers. Answers come in order, so what one
-/// partition waits for keeps those of all others that it leads; what is sent again is appended
-/// once. A follower that has died is no longer waited for after a second or two.
+/// Time that a leader waits for its followers before it responds. Responses arrive in order, so one
+/// stalled partition delays all others of that leader, while a resent batch is appended only once.
+/// The leader stops waiting for a dead follower after a second or two.
 const ANSWERED_WITHIN_MS: i32 = 5_000;
 
 const ACKS_ALL: i16 = -1;
@@ -20,7 +20,8 @@ const ACKS_ALL: i16 = -1;
 const ACKS_LAZY: i16 = 1;
 
 impl Ingest {
-    /// A request with the batch that each of these partitions, sorted by topic, has sent last.
+    /// Encodes a request with the batch last marked as sent in each of these partitions, which must
+    /// be sorted by topic.
     pub(super) fn encode(&mut self, taken: &[usize], batches_bytes: usize, is_lazy: bool) -> Bytes {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let mut first = self.partitions[taken[0]].sent_mut().take_buffer();

@@ -22,38 +22,38 @@
 
 use super::{Ingest, PartitionHandle};
 
-/// Bytes that may wait, beside the last record of each partition.
+/// Maximum number of queued bytes, not counting the last record of each partition.
 pub(crate) const QUEUED_BYTES_MAX: usize = 8 << 20;
 
-/// Of them, those that are divided among the partitions, and those that are not.
+/// The halves of that limit: the partitions' reserved shares, and the common pool.
 const SHARES_BYTES: usize = QUEUED_BYTES_MAX / 2;
 const COMMON_BYTES: usize = QUEUED_BYTES_MAX - SHARES_BYTES;
 
-/// What lazy records may queue for a partition that is keeping up, and for all partitions together.
+/// Limits for lazy records: for a partition that is keeping up, and for all partitions together.
 const LAZY_PARTITION_BYTES: usize = 64 << 10;
 const LAZY_BYTES: usize = 512 << 10;
 
-/// The size from which a record takes turns with others like it.
+/// Size from which a record counts as large. See [`Ingest::is_busy_for`].
 const LARGE_BYTES: usize = QUEUED_BYTES_MAX / 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Room {
     queued_bytes: usize,
-    /// Of one partition.
+    /// Size of each partition's share.
     share_bytes: usize,
-    /// What partitions have queued beyond their shares.
+    /// Total bytes that partitions have queued beyond their shares.
     beyond_bytes: usize,
 }
 
 impl Room {
-    /// Divides the shares again, among partitions that have so much queued.
+    /// Recomputes the shares, given the bytes that each partition has queued.
     pub fn divide(&mut self, queued: impl ExactSizeIterator<Item = usize>) {
         let share_bytes = (SHARES_BYTES / queued.len().max(1)).max(1);
         *self = Room { share_bytes, ..Room::default() };
         queued.for_each(|bytes| self.changed(0, bytes));
     }
 
-    /// A partition has another number of bytes queued.
+    /// Accounts for a change in a partition's queued bytes.
     pub fn changed(&mut self, before: usize, after: usize) {
         let beyond = |bytes: usize| bytes.saturating_sub(self.share_bytes);
         self.beyond_bytes = self.beyond_bytes + beyond(after) - beyond(before);
@@ -66,7 +66,8 @@ impl Room {
 }
 
 impl Ingest {
-    /// Whether more may be pushed to a partition; if not, stop reading where it comes from.
+    /// Whether more records may be pushed to a partition. If not, the caller must stop reading from
+    /// the publisher.
     pub fn has_room(&self, place: PartitionHandle) -> bool {
         let bytes = self.partitions[place.index()].queued_bytes();
         let room = &self.room;
@@ -83,16 +84,16 @@ impl Ingest {
             && partition.is_moving()
     }
 
-    /// Whether a record of this size should wait because it is large, and two large ones are on
-    /// their way already. That keeps the disk busy, and more would only take up memory.
+    /// Whether a record of this size should wait because it is large and two large batches are
+    /// already queued or in flight. Two keep the disk busy, and more would only use memory.
     pub fn is_busy_for(&self, bytes: usize) -> bool {
         let moving = self.partitions.iter().filter(|partition| partition.is_moving());
         let mut large = moving.flat_map(|it| it.batch_sizes()).filter(|it| *it >= LARGE_BYTES);
         bytes >= LARGE_BYTES && large.nth(1).is_some()
     }
 
-    /// Whether those who found no room shall try again. That is so when there is more than a
-    /// little, lest all of them do so for each answer.
+    /// Whether publishers that are blocked on a partition should retry. This requires a fair amount
+    /// of free memory, so that they do not all wake up for every response.
     pub fn has_room_again(&self, place: PartitionHandle) -> bool {
         let bytes = self.partitions[place.index()].queued_bytes();
         let room = &self.room;
@@ -123,12 +124,11 @@ mod tests {
 
     type HasRoom = fn(&Ingest, PartitionHandle) -> bool;
 
-    /// Partitions of which some have no leader for a while, and clients that push as much to each
-    /// as there is room for.
+    /// Partitions, some temporarily without a leader, and clients that fill each to its limit.
     struct World {
         ingest: Ingest,
         places: Vec<PartitionHandle>,
-        /// By partition.
+        /// Whether each partition is without a leader.
         away: Vec<bool>,
         pushed: Vec<usize>,
         durable: usize,
@@ -161,8 +161,8 @@ mod tests {
             }
         }
 
-        /// Each client pushes what there is room for, up to so many records; who does not move has
-        /// the most to say.
+        /// Pushes a random number of records to each partition, within its limit. Stalled
+        /// partitions get the most.
         fn push(&mut self) {
             for at in 0..self.places.len() {
                 let most = if self.away[at] { 10_000 } else { 10 };
@@ -179,7 +179,7 @@ mod tests {
             }
         }
 
-        /// Everything that can be sent is, and answered.
+        /// Sends all possible requests and responds to them.
         fn answer(&mut self) {
             self.now += Duration::from_secs(3);
             for topic in self.ingest.take_sought() {
@@ -215,7 +215,7 @@ mod tests {
             encode_response(&response, ApiKey::Produce, PRODUCE_VERSION, header.correlation_id)
         }
 
-        /// The promises: what moves has room whatever does not, and memory has a bound.
+        /// Checks that stalled partitions never starve the others, and that memory is bounded.
         fn check(&self) -> Result<(), String> {
             let moving = self.places.iter().zip(&self.away).filter(|(_, away)| !**away);
             for (place, _) in moving {

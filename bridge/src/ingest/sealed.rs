@@ -1,4 +1,4 @@
-//! The bytes of a batch that takes no more records.
+//! The bytes of a sealed batch.
 //!
 //! A large batch is built with free space in front of it, so that its buffer can become the Produce
 //! request without a copy.

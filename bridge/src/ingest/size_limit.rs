@@ -15,7 +15,7 @@ pub(super) struct SizeLimit {
     read_at: Option<Instant>,
     /// The limit is trusted for batches up to this size.
     checked_bytes: usize,
-    /// The same once the limit has been read again.
+    /// The value of `checked_bytes` after the limit is next read.
     requested_bytes: usize,
 }
 

@@ -12,26 +12,26 @@ use weir_core::wire::{ApiKey, Message, encode_response};
 
 const HERE: NodeId = NodeId(1);
 
-/// An empty topic with this id, by the leaders of its partitions.
+/// Metadata of an empty topic with this id and these partition leaders.
 fn found(id: u8, leaders: &[NodeId]) -> Found {
     let partitions = leaders.iter().map(|leader| FoundPartition { end: 0, leader: *leader });
     Found { id: TopicId([id; 16]), partitions: partitions.collect(), ..Found::default() }
 }
 
-/// One partition of a node that checks sequences as a node does.
+/// A mock node with one partition, which checks sequences like a real one.
 #[derive(Default)]
 struct Node {
     /// Values of the records, in the order of the log.
     log: Vec<String>,
     producers: batch::Producers,
-    /// With the brokers that they were sent to.
+    /// Requests in flight, each with the broker that it was sent to.
     requests: VecDeque<(usize, i32, produce::ProduceRequest)>,
 }
 
 struct World {
     ingest: Ingest,
     node: Node,
-    /// Who leads; the others say that they do not.
+    /// The partition's leader. Other brokers return NOT_LEADER_OR_FOLLOWER.
     leader: NodeId,
     place: PartitionHandle,
     now: Instant,
@@ -87,7 +87,7 @@ impl World {
         true
     }
 
-    /// The node answers its oldest request: with this error, or as its log says.
+    /// Responds to the oldest request, with `error` if given or else with the result of the append.
     fn answer(&mut self, error: Option<ErrorCode>) {
         let (broker, correlation_id, request) = self.node.requests.pop_front().unwrap();
         let leads = self.ingest.brokers().nth(broker) == Some(self.leader);
@@ -118,14 +118,14 @@ impl World {
         self.ingest.reply(broker, frame, self.now, &mut self.done).unwrap();
     }
 
-    /// Whoever leads is found.
+    /// Completes the pending leader lookups.
     fn seek(&mut self) {
         for (topic, _) in self.ingest.take_sought() {
             self.ingest.found(topic, &[(0, self.leader)], self.now);
         }
     }
 
-    /// Time passes, and everything is sent and answered until nothing is left.
+    /// Advances time and exchanges requests and responses until no record is left.
     fn finish(&mut self) {
         for _ in 0..100 {
             self.now += Duration::from_secs(3);
@@ -288,7 +288,8 @@ fn a_batch_that_is_too_large_is_split_and_the_topic_asked_to_take_the_record_tha
     world.send();
     world.answer(Some(ErrorCode::MESSAGE_TOO_LARGE));
     world.answer(None);
-    // Two of five are in the first half, then it is one; what is behind waits.
+    // The first split leaves two of the five records, and the second leaves one. Later batches
+    // wait.
     for _ in 0..2 {
         world.now += Duration::from_secs(3);
         world.ingest.resume(world.now);
@@ -400,7 +401,8 @@ fn batches_that_reached_a_leader_which_then_died_are_not_appended_again() {
     world.seek();
     world.ingest.resume(world.now);
     assert!(world.send());
-    // The next leader has no space; what it may have already must be neither refused nor changed.
+    // The next leader is full. Batches that it may already have must be neither rejected nor
+    // modified.
     world.answer(Some(ErrorCode::KAFKA_STORAGE_ERROR));
     world.push(5);
     world.finish();

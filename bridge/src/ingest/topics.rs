@@ -16,8 +16,8 @@ use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, Dele
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a topic may take that the cluster does not refuse: a controller may be elected
-/// meanwhile.
+/// Time for which retriable errors are retried when opening a topic. It allows for a controller
+/// election.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Kafka's `ConfigResource.Type.TOPIC`.
@@ -26,8 +26,8 @@ const RESOURCE_TOPIC: i8 = 2;
 const RETENTION_MS: &str = "retention.ms";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
-/// Makes sure that a topic is there, and all its partitions. An error: the cluster refuses it, or
-/// does not answer for ten seconds.
+/// Creates a topic if it is missing, and returns its metadata. Fails if the cluster rejects the
+/// topic or is unavailable for ten seconds.
 pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
     let (start, mut pause) = (runtime::now(), PAUSE);
     loop {
@@ -42,7 +42,7 @@ pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Erro
     }
 }
 
-/// The same for a topic that nothing goes without.
+/// Like [`open`], but retries forever. For topics that the broker cannot run without.
 pub(crate) async fn open_by_all_means(client: &Client, wanted: &Wanted) -> Found {
     loop {
         match open(client, wanted).await {
@@ -79,8 +79,8 @@ async fn open_once(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
         let chosen = chosen_batch_bytes_max(client, &wanted.name).await?;
         batch_bytes_max = Some(chosen.unwrap_or(MESSAGE_BYTES_MAX as usize));
     }
-    // Where nobody leads at this moment the end counts as 0: it says from where on QoS 2 publishes
-    // are looked for after a cut.
+    // A partition without a leader gets end offset 0. The offset marks where the search for QoS 2
+    // publishes starts after a crash.
     let led = topic.partitions.iter().filter(|partition| partition.leader >= 0);
     let ends: Vec<_> = led.map(|p| (wanted.name.clone(), p.index, LATEST)).collect();
     let ends = client.list_offsets(&ends).await?;
@@ -118,7 +118,8 @@ async fn chosen_batch_bytes_max(client: &Client, name: &str) -> Result<Option<us
     }))
 }
 
-/// Lets a topic take batches of this size, unless its `max.message.bytes` was set explicitly.
+/// Raises a topic's limit to fit a batch of this size, unless its `max.message.bytes` was set
+/// explicitly.
 async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<(), Error> {
     let chosen = chosen_batch_bytes_max(client, name).await?;
     if chosen.is_some() || bytes > MESSAGE_BYTES_MAX as usize {
@@ -132,7 +133,7 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
     Ok(())
 }
 
-/// Who leads the partitions of topics, by index; an empty list where that was not learnt.
+/// Looks up the partition leaders of topics. A topic's list is empty if the lookup failed.
 pub(crate) async fn leaders(
     client: &Client,
     sought: Vec<(TopicNumber, String)>,
@@ -183,7 +184,7 @@ pub(crate) async fn set_config(
 }
 
 async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {
-    // "delete" beside "compact", without a time or a size, allows to delete records by offset.
+    // Adding "delete" to "compact", with unlimited retention, allows deleting records by offset.
     let compacted =
         [("cleanup.policy", "compact,delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")];
     let configs: Vec<(&str, String)> = match wanted.kind {

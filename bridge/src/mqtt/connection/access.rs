@@ -22,14 +22,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use weir_core::auth::{ANY_HOST, Client, Decision, MqttAction, Operation, Principal, Rights};
 
-/// Answers that are remembered: about 100 bytes each, with their topics.
+/// Maximum number of cached decisions. Each needs about 100 bytes, including its topic.
 const REMEMBERED_MAX: usize = 50_000;
 
 /// The user that a session belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub user: Box<str>,
-    /// It was a certificate that named him: he exists without a password.
+    /// The user was identified by a certificate, and so need not have a password.
     pub has_certificate: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Access {
     authority: Arc<Authority>,
     rights: Arc<Rights>,
     version: u64,
-    /// The version that [`Access::has_changed`] has told of.
+    /// The version that [`Access::has_changed`] last reported.
     told: u64,
     is_open: bool,
     remembered: HashMap<Box<str>, HashMap<(Key, MqttAction), bool>>,
@@ -54,7 +54,7 @@ pub(crate) struct Viewer {
 }
 
 impl Default for Access {
-    /// Everybody may do everything.
+    /// Allows everything.
     fn default() -> Access {
         Access::new(Authority::new(&[0; 32]))
     }
@@ -67,13 +67,13 @@ impl std::fmt::Debug for Access {
 }
 
 impl Owner {
-    /// Whoever is at the other end of a connection, if he has logged in.
+    /// Returns the user of a connection, if it has logged in.
     pub fn of(peer: &Peer) -> Option<Owner> {
         let Principal::User(name) = &peer.principal else { return None };
         Some(Owner { user: (**name).into(), has_certificate: peer.has_certificate })
     }
 
-    /// Whether there is such a user.
+    /// Whether the user still exists.
     pub fn exists(&self, rights: &Rights) -> bool {
         self.has_certificate || rights.has_user(&self.user)
     }
@@ -109,17 +109,17 @@ impl Access {
         &self.authority
     }
 
-    /// The rights as they are now.
+    /// Returns the current permissions.
     pub fn rights(&mut self) -> Arc<Rights> {
         self.refresh();
         self.rights.clone()
     }
 
-    /// Takes in the rights that are new.
+    /// Loads the permissions if they have changed.
     pub fn refresh(&mut self) {
         let version = self.authority.version();
         if version != self.version {
-            // Should they change right now, the version says so next time.
+            // If they change again in between, the next call sees a newer version.
             (self.version, self.rights) = (version, self.authority.rights());
             self.is_open = self.rights.is_mqtt_open();
             if Guard::NewRights.holds() {
@@ -133,7 +133,7 @@ impl Access {
         self.remembered_count = 0;
     }
 
-    /// Whether the rights are other ones than when this was asked last.
+    /// Whether the permissions have changed since the last call.
     pub fn has_changed(&mut self) -> bool {
         self.refresh();
         std::mem::replace(&mut self.told, self.version) != self.version
@@ -145,7 +145,7 @@ impl Access {
         self.is_open && !self.rights.has_topic_denials()
     }
 
-    /// Whether a connected client may do this with a topic.
+    /// Whether a connected client may perform `action` on a topic.
     fn allows(
         &mut self,
         (key, connection): (Key, &Connection),
@@ -195,8 +195,8 @@ impl Access {
         }
     }
 
-    /// Whether a client may get a message. One that is gone gets none. `stored_in` is the Kafka
-    /// topic with its record, unless that is the topic of its rule.
+    /// Whether a client may receive a message. Returns `false` if it has disconnected. `stored_in`
+    /// is the Kafka topic of the message's record, unless that is the topic of its rule.
     pub fn allows_copy(
         &mut self,
         connections: &Connections,
@@ -269,8 +269,8 @@ impl Access {
         rules.topic_of_dead_letter(message, stored_in)
     }
 
-    /// Whether a client may subscribe to a filter: it can match something that the client may have.
-    /// Call [`Access::refresh`] before.
+    /// Whether a client may subscribe to a filter, which requires that it can match a message that
+    /// the client may receive. Call [`Access::refresh`] first.
     pub fn allows_filter(&self, connection: &Connection, filter: &str) -> bool {
         if self.is_open {
             return true;
@@ -327,7 +327,7 @@ impl Viewer {
             && stored_in.into_iter().chain(other.as_deref()).all(|it| self.may_read(it))
     }
 
-    /// Whether a filter may be shown: it can match a message that may be.
+    /// Whether a filter may be shown, which requires that it can match a visible message.
     pub fn may_see_filter(&self, filter: &str) -> bool {
         if self.sees_everything() {
             return true;

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 /// A packet up to this size is buffered without a reservation.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// For how long it is counted how often connections with one client identifier replace each other.
+/// Window in which takeovers of a client identifier are counted.
 const TAKEOVERS_AGE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     all: Slab<Connection>,
-    /// Connections that have something to do, in the order in which that came.
+    /// Connections that have work to do, in the order in which they became ready.
     ready: VecDeque<Key>,
     waker: Option<Waker>,
     /// Connections with output that has not been offered to their sockets yet.
@@ -27,9 +27,9 @@ pub(crate) struct Connections {
     input: InputMemory,
     /// The time of the log's last response.
     answered: Option<Instant>,
-    /// When any socket was last written to.
+    /// Time of the last write to any socket.
     written_at: Option<Instant>,
-    /// How often connections of a client have replaced each other, and since when.
+    /// Number of takeovers of each client identifier, and the start of its window.
     takeovers: HashMap<Rc<str>, (u32, Instant)>,
     /// The client identifier of connections that have not sent CONNECT yet.
     nameless: Rc<str>,
@@ -74,7 +74,7 @@ impl Connections {
         &mut self.receipts
     }
 
-    /// Notes that a connection has something to do.
+    /// Schedules a connection to be served.
     pub fn wake(&mut self, key: Key) {
         let Some(connection) = self.all.get_mut(key) else { return };
         let waker = match &mut connection.server {
@@ -89,7 +89,7 @@ impl Connections {
         waker.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until a connection has something to do.
+    /// Waits until a connection is ready to be served.
     pub fn poll_ready(&mut self, cx: &Context<'_>) -> Poll<()> {
         if !self.ready.is_empty() {
             return Poll::Ready(());
@@ -108,7 +108,7 @@ impl Connections {
         }
     }
 
-    /// The bytes that wait for a connection's socket.
+    /// Returns the size of a connection's unsent output.
     pub fn unwritten(&self, key: Key) -> usize {
         self.get(key).map_or(usize::MAX, |connection| connection.out.len())
     }
@@ -118,7 +118,7 @@ impl Connections {
         self.mark_dirty(key).filter(|connection| !connection.has_ended())
     }
 
-    /// Has a connection's output written.
+    /// Schedules a connection's output to be written.
     pub fn mark_dirty(&mut self, key: Key) -> Option<&mut Connection> {
         let connection = self.all.get_mut(key)?;
         if !std::mem::replace(&mut connection.dirty, true) {
@@ -195,7 +195,7 @@ impl Connections {
         self.is_stopping
     }
 
-    /// Blocks all connections for good.
+    /// Blocks all connections permanently.
     pub fn stop_reading(&mut self) {
         self.is_stopping = true;
         self.all.iter_mut().for_each(|(_, it)| it.blocked = Some(Blocked::Stopping));
@@ -206,8 +206,8 @@ impl Connections {
         self.input.used()
     }
 
-    /// Reserves memory for the whole of a large packet, so that a client that has begun one can
-    /// always finish it.
+    /// Reserves memory for an entire large packet, so that a client that has started one can always
+    /// finish it.
     pub fn reserve_input(&mut self, key: Key, whole: usize, max: usize) -> bool {
         let Some(connection) = self.all.get_mut(key) else { return true };
         if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
@@ -225,7 +225,7 @@ impl Connections {
         true
     }
 
-    /// Counts the bytes that a blocked connection has read already, unless they are few.
+    /// Accounts for the input that a blocked connection has buffered, unless it is small.
     pub fn hold_input(&mut self, key: Key, bytes: usize) {
         let Some(connection) = self.all.get_mut(key) else { return };
         if bytes > SMALL_BYTES.max(connection.extras.partial_bytes) {

@@ -9,27 +9,27 @@ use std::time::Instant;
 
 #[derive(Debug, Default)]
 pub(crate) struct Extras {
-    /// The connection leads to the broker of this source, and this side is the client.
+    /// Index of the source, if this is an outgoing connection to another broker.
     pub source: Option<usize>,
-    /// MQTT 5's topic aliases, by their number less 1.
+    /// Incoming topic aliases (MQTT 5), indexed by alias minus 1.
     pub aliases: Vec<Option<Rc<str>>>,
-    /// The aliases that the client was given, by topic.
+    /// Outgoing topic aliases, by topic.
     pub(super) given_aliases: BTreeMap<Box<str>, u16>,
-    /// Of the large messages that the client has not taken yet.
+    /// Total size of the large messages that the client has not read yet.
     pub large_bytes: usize,
     /// Bytes that went straight to the socket, and are not in the statistics yet.
     pub(super) sent_bytes: usize,
-    /// Until when its CONNECT waits, because of a rival.
+    /// Time until which its CONNECT is delayed because of a duplicate client identifier.
     pub slowed_until: Option<Instant>,
-    /// Until when the answer to its login waits, because of failed ones.
+    /// Time until which its login response is delayed because of failed logins.
     pub login_paused_until: Option<Instant>,
     /// The sync that its SUBSCRIBE waits for; 0 if there is none.
     pub sync: u64,
-    /// The memory that is reserved for a packet that is incomplete or has to wait.
+    /// Memory reserved for a packet that is incomplete or blocked.
     pub partial_bytes: usize,
-    /// A packet that is too large, while it comes.
+    /// An oversized packet that is being received.
     pub oversize: Option<Box<Oversize>>,
-    /// The beginning of a packet, until the rest of it comes.
+    /// Buffered input, such as the start of an incomplete packet.
     pub(super) kept: Vec<u8>,
     /// The task that waits for the client to hang up.
     pub lingering: Option<Waker>,
@@ -37,7 +37,7 @@ pub(crate) struct Extras {
     pub applicant: Option<Box<Applicant>>,
 }
 
-/// The names that a client has given. They are not verified, and serve only to report a refusal.
+/// The names in a client's CONNECT. They are unverified, and only used to report a rejection.
 #[derive(Debug)]
 pub(crate) struct Applicant {
     pub client_id: Rc<str>,

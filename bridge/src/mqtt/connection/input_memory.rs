@@ -1,4 +1,4 @@
-//! Shares out the memory for large packets that are incomplete or have to wait.
+//! Allocates the memory for large packets that are incomplete or blocked.
 //!
 //! If memory went to any packet that fits, a steady stream of smaller packets would keep a larger
 //! one waiting forever. In a strict queue, that packet would instead hold up all others for as long
@@ -30,8 +30,8 @@ impl InputMemory {
         self.used
     }
 
-    /// Changes a connection's reservation from `held` to `whole` bytes, unless it has to wait. One
-    /// packet alone may exceed `max`.
+    /// Changes a connection's reservation from `held` to `whole` bytes. Returns `false` if it must
+    /// wait. A packet may exceed `max` if it is the only one.
     pub fn reserve(&mut self, key: Key, held: usize, whole: usize, max: usize) -> bool {
         let others = self.used - held;
         let fits = others == 0 || others + whole <= max;

@@ -8,22 +8,23 @@ use weir_core::auth::scram::{Exchange, Mechanism};
 use weir_core::auth::{Client, Principal, Rights};
 use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
 
-/// Of what a client may take up that has not logged in, a password, or an AUTH packet.
+/// The part of the pre-login memory limit that is reserved for a password or an AUTH packet.
 pub(crate) const PROOF_BYTES_MAX: usize = 4 << 10;
 
-/// Who is at the other end of a connection.
+/// The client at the other end of a connection.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub principal: Principal,
     pub login: Login,
-    /// Its user is named by a certificate, and need not have a password.
+    /// The user was identified by a certificate, and need not have a password.
     pub has_certificate: bool,
     /// `None` in tests, and for brokers that this gateway connects to.
     pub address: Option<IpAddr>,
     pub is_encrypted: bool,
-    /// It has to log in, and has not: its place among those of its address.
+    /// Held while a required login is outstanding. It counts towards the limit for the client's
+    /// address.
     pub place: Option<Box<Permit>>,
-    /// It logs in by AUTH packets.
+    /// Set if the client authenticates with AUTH packets.
     pub scram: Option<Box<Scram>>,
 }
 
@@ -31,22 +32,22 @@ pub(crate) struct Peer {
 pub(crate) enum Login {
     Unknown,
     Asked,
-    /// The password was checked, and the answer waits.
+    /// The password was checked, and the response is delayed.
     Right,
     Wrong,
     Refused,
     Known,
 }
 
-/// How far a client is that logs in by AUTH packets.
+/// The state of a SCRAM exchange in AUTH packets.
 #[derive(Debug)]
 pub(crate) struct Scram {
     pub mechanism: Mechanism,
-    /// Between the client's two messages.
+    /// Set between the client's two messages.
     pub exchange: Option<Exchange>,
-    /// What proves that the gateway knows the password, too.
+    /// The server's final message, which proves that the gateway also knows the password.
     pub answer: Vec<u8>,
-    /// What the client wants, until it is let in.
+    /// The client's CONNECT, held until the login succeeds.
     pub connect: Option<Box<Connect>>,
 }
 
@@ -63,18 +64,18 @@ impl Peer {
         }
     }
 
-    /// As rules name its address.
+    /// Returns the address in the form that ACLs use.
     pub fn host(&self) -> String {
         self.address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
     }
 
-    /// Whether it has to log in, and has not.
+    /// Whether a required login is outstanding.
     pub fn awaits_login(&self) -> bool {
         self.place.is_some()
     }
 
-    /// Bytes that a client may send before it has logged in, and of a password that it tells.
-    /// Both are kept while the password is checked, or until SCRAM is over.
+    /// Returns the packet size limit before login. The packet and the password both stay in memory
+    /// while the password is checked, or until SCRAM completes.
     pub fn bytes_max(&self) -> Option<usize> {
         let is_begun = self.scram.is_some();
         let rest =
@@ -82,25 +83,25 @@ impl Peer {
         self.awaits_login().then_some(rest)
     }
 
-    /// It has proved to be this user.
+    /// Notes a successful login as `user`.
     pub fn has_proved(&mut self, user: Arc<str>) {
         (self.principal, self.login, self.place) = (Principal::User(user), Login::Known, None);
         self.has_certificate = false;
     }
 
-    /// It has shown a certificate that the TLS library has checked: it is the user whom that names,
-    /// whatever its CONNECT says.
+    /// Notes that the TLS library has verified a client certificate for `user`. It overrides the
+    /// user name in CONNECT.
     pub fn has_shown(&mut self, user: Arc<str>) {
         self.has_proved(user);
         self.has_certificate = true;
     }
 
-    /// Whether its password is being checked, or the answer waits.
+    /// Whether its password is being checked, or the response is delayed.
     pub fn is_waiting(&self) -> bool {
         matches!(self.login, Login::Asked | Login::Right | Login::Wrong)
     }
 
-    /// Whether it may stay, as the rights are now.
+    /// Whether the client may stay connected under these permissions.
     pub fn is_let_in(&self, rights: &Rights) -> bool {
         match &self.principal {
             Principal::User(name) if !self.has_certificate => rights.has_user(name),

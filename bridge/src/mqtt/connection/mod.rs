@@ -28,10 +28,11 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Output that a client does not take. When there is more, its packets are not read either.
+/// Limit on a connection's unsent output. Above it, the client's packets are not read either.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
-/// There are as many as devices: a field that most of them do not need belongs in [`Extras`].
+/// One instance exists per device, so a field that most connections do not need belongs in
+/// [`Extras`].
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub phase: Phase,
@@ -43,59 +44,61 @@ pub(crate) struct Connection {
     pub client_id: Rc<str>,
     pub session: Option<Key>,
     pub extras: Rare<Extras>,
-    /// Messages that may wait for the client's acknowledgements, and the largest that it takes.
+    /// The client's Receive Maximum and Maximum Packet Size.
     pub receive_maximum: u16,
     pub packet_bytes_max: u32,
-    /// One and a half times what the client promised; 0: it may be silent for ever.
+    /// One and a half times the keep-alive interval, or 0 if there is no timeout.
     pub silence_ms_max: u32,
-    /// When it was last heard of.
+    /// Time at which the client last sent data.
     pub heard: Instant,
-    /// When a publish of it was answered last.
+    /// Time at which one of its publishes was last acknowledged.
     pub answered: Option<Instant>,
-    /// Since when it is there, and whether the other gateways were told of its client.
+    /// Time at which the connection was accepted, and whether other gateways were notified of its
+    /// client.
     pub since: Instant,
     pub is_told: bool,
-    /// How many topic aliases the client takes.
+    /// The client's Topic Alias Maximum.
     pub given_aliases_max: u16,
-    /// Publishes that are not answered, oldest first; answers go out in this order (MQTT-4.6.0).
+    /// Unacknowledged publishes, oldest first. They are acknowledged in this order (MQTT-4.6.0).
     pending: VecDeque<Pending>,
-    /// The number of the first of them.
+    /// Sequence number of the oldest one.
     first: u32,
-    /// One more than there may be: it is told when it asks.
+    /// The connection exceeds the connection limit, so its CONNECT will be rejected.
     pub surplus: bool,
-    /// Its client had a session that lasts, and has started again.
+    /// The client had a persistent session and has restarted.
     pub begins_anew: bool,
     pub blocked: Option<Blocked>,
-    /// Its CONNECT has waited, because of a rival.
+    /// Its CONNECT was delayed because of a duplicate client identifier.
     pub was_slowed: bool,
-    /// Bytes that are to be written.
+    /// Output that has not been written to the socket yet.
     pub out: Vec<u8>,
-    /// How many of them count towards the limit of all subscribers.
+    /// The part of `out` that counts towards the limit for all subscribers.
     pub counted_bytes: u32,
     pub tls: MaybeTls,
-    /// It is a WebSocket.
+    /// Set if the connection is a WebSocket.
     pub frames: Option<Box<Frames>>,
-    /// On the list of those that have something to write.
+    /// Whether it is on the list of connections with output.
     pub dirty: bool,
-    /// It was blocked when its last bytes came.
+    /// Whether it was blocked when its last input arrived.
     pub stalled: bool,
     pub server: Server,
     /// `None` in tests.
     pub socket: Option<TcpStream>,
-    /// It has to ask for a WebSocket first.
+    /// Whether it still awaits the WebSocket upgrade request.
     pub asks: bool,
-    /// What the socket was said to be, until it turned out otherwise.
+    /// Readiness as reported by the reactor. A flag stays set until an operation would block.
     pub readable: bool,
     pub writable: bool,
     pub hung_up: bool,
 }
 
-/// Who goes on when a connection has something to do.
+/// The task to wake when a connection has work to do.
 #[derive(Debug)]
 pub(crate) enum Server {
-    /// The task that serves all of them; the flag: it was told.
+    /// The task that serves all connections. The flag is set while the connection is in its ready
+    /// queue.
     All(bool),
-    /// One that waits for the client to hang up.
+    /// The connection's own task, which waits for the client to close the socket.
     Own,
 }
 
@@ -103,57 +106,58 @@ pub(crate) enum Server {
 pub(crate) enum Phase {
     /// Before CONNECT.
     New,
-    /// The session has to be durable first.
+    /// The CONNACK waits for the session to become durable.
     Connecting(Box<Connack>),
     Open,
-    /// Nothing is read any more; the output goes out, then the socket is closed.
+    /// No more input is read. The socket is closed once the output is written.
     Ended,
 }
 
-/// Why a packet is not taken yet. It stays in the buffer, and the socket is not read.
+/// The reason why a connection's next packet cannot be handled yet. The packet stays in the buffer,
+/// and the socket is not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocked {
-    /// Too much waits for this partition of the log.
+    /// This partition's queue is full.
     Room(PartitionHandle),
     /// The topic is not open yet.
     Topic,
     /// The registry has not loaded the subject of its rule yet.
     Schema,
-    /// Too many publishes of this connection are not answered.
+    /// The connection has too many unacknowledged publishes.
     Window,
-    /// The session's record has to be durable first.
+    /// The session's record must become durable first.
     Session,
     /// Its password is being checked, or was wrong.
     Login,
-    /// Another device has the same client identifier, and they keep throwing each other out.
+    /// Another device uses the same client identifier, and they keep disconnecting each other.
     Rival,
-    /// Another gateway has the session of its client, which moves here.
+    /// The client's session is moving here from another gateway.
     Elsewhere,
     /// A subscription waits for a sync.
     Subscription,
     /// A shared subscription waits for its group's offset.
     Group,
-    /// It sends a large packet, and too many others do.
+    /// There is not enough input memory for its large packet.
     Memory,
-    /// The will of its client's last connection comes first.
+    /// The will of the client's previous connection must be published first.
     Will,
     /// The client has sent DISCONNECT. Its socket is closed when this many session records are
     /// durable, counted modulo 2³².
     Closing(u32),
-    /// The client does not take what it is sent.
+    /// The client is not reading its output.
     Output,
-    /// The gateway stops.
+    /// The gateway is shutting down.
     Stopping,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     packet_identifier: u16,
-    /// The first byte of the answer.
+    /// First byte of the acknowledgement.
     answer: u8,
-    /// Records that have to be durable first.
+    /// Number of records that must become durable first.
     waits_for: u8,
-    /// What the answer says.
+    /// Reason code of the acknowledgement.
     reason: u8,
 }
 
@@ -204,7 +208,8 @@ impl Connection {
         self.pending.len()
     }
 
-    /// A publish that is going to be answered when so many records are durable; returns its number.
+    /// Queues an acknowledgement that is sent once `records` records are durable. Returns its
+    /// sequence number.
     pub fn owe(&mut self, answer: u8, packet_identifier: u16, records: u8) -> u32 {
         let number = self.first.wrapping_add(self.pending.len() as u32);
         let reason = reason::SUCCESS;
@@ -219,18 +224,19 @@ impl Connection {
         }
     }
 
-    /// A publish that is not for the log: it waits for nothing but those before it.
+    /// Queues an acknowledgement for a publish that is not stored. It waits only for earlier
+    /// acknowledgements.
     pub fn owe_at_once(&mut self, answer: u8, packet_identifier: u16, reason: u8) -> u32 {
         let number = self.owe(answer, packet_identifier, 0);
         self.pending.back_mut().expect("it was pushed just now").reason = reason;
         number
     }
 
-    /// A record of a publish is durable; answers go out as soon as those before them can. Returns
-    /// how many did.
+    /// Notes that one record of a publish is durable, and writes the acknowledgements that are now
+    /// due, in order. Returns their number.
     ///
-    /// What the log does not take gets no answer: a client treats a publish as delivered whatever
-    /// reason its PUBACK or PUBREC has, and must not send it again (MQTT-4.4.0-2).
+    /// A publish that the log rejects is not acknowledged. A client treats a publish as delivered
+    /// regardless of the reason code in PUBACK or PUBREC, and must not resend it (MQTT-4.4.0-2).
     pub fn answer(&mut self, number: u32) -> u64 {
         let at = number.wrapping_sub(self.first) as usize;
         if let Some(pending) = self.pending.get_mut(at) {
@@ -250,7 +256,8 @@ impl Connection {
         answers
     }
 
-    /// The alias of a topic for this client, and whether it knows it. `None`: it takes no more.
+    /// Returns the outgoing alias of a topic, and whether the client already knows it. Returns
+    /// `None` if the client accepts no more aliases.
     pub fn alias(&mut self, topic: &str) -> Option<(u16, bool)> {
         if self.given_aliases_max == 0 {
             return None;
@@ -266,7 +273,7 @@ impl Connection {
         })
     }
 
-    /// So much of its output has gone out.
+    /// Removes `bytes` bytes that were written from the output.
     pub fn written(&mut self, bytes: usize) {
         self.out.drain(..bytes);
         // Most devices get a few bytes now and then, which cost next to nothing to allocate again.
@@ -278,14 +285,14 @@ impl Connection {
         }
     }
 
-    /// Takes the bytes that were read and are not used yet.
+    /// Takes the buffered input.
     pub fn take_kept(&mut self) -> Vec<u8> {
         self.extras.existing().map(|extras| std::mem::take(&mut extras.kept)).unwrap_or_default()
     }
 
-    /// Keeps bytes until more come, or until it is no longer blocked.
+    /// Buffers input until more arrives or the connection is unblocked.
     pub fn keep(&mut self, mut bytes: Vec<u8>) {
-        // What follows a large packet must not keep its buffer alive.
+        // The bytes after a large packet must not keep its buffer alive.
         if bytes.capacity() > 2 * bytes.len().max(self.extras.partial_bytes) + (256 << 10) {
             bytes.shrink_to_fit();
         }
@@ -295,7 +302,7 @@ impl Connection {
         }
     }
 
-    /// An idle connection keeps no buffers.
+    /// Frees the buffers of an idle connection.
     pub fn shrink(&mut self) {
         self.extras.free_if(Extras::is_empty);
         if self.pending.is_empty() {
@@ -307,25 +314,25 @@ impl Connection {
     }
 }
 
-/// When a connection has to be looked at, if it stays silent. Who has not said CONNECT, or does not
-/// take the end of its connection, has as long as for a login.
+/// Returns the time at which a connection times out if it stays silent. The login timeout also
+/// applies before CONNECT, and to an ended connection whose client does not read its last output.
 pub(super) fn silence_ends(connection: &Connection) -> Option<Instant> {
-    /// For the rest of a large packet.
+    /// Timeout for the rest of a large packet.
     const STALL_MAX: Duration = Duration::from_secs(60);
     match connection.phase {
-        // It is told when its time has come.
+        // It is woken when its login completes.
         Phase::New if connection.peer.is_waiting() => None,
         Phase::New if connection.peer.awaits_login() => Some(connection.since + PATIENCE),
-        // Its session is being fetched, which may have to outlast the election of a leader.
+        // Its session is being fetched, which may need to outlast a leader election.
         Phase::New if connection.blocked == Some(Blocked::Elsewhere) => {
             Some(connection.heard + STALL_MAX)
         }
         Phase::New | Phase::Ended => Some(connection.heard + PATIENCE),
         Phase::Connecting(_) => None,
-        // Who is not read cannot be heard.
+        // A connection that is not being read cannot time out.
         Phase::Open if connection.blocked.is_some_and(|why| why != Blocked::Output) => None,
         Phase::Open => {
-            // Others may wait for the room that its packet has.
+            // Other connections may be waiting for the memory that its packet has reserved.
             let stall = (connection.extras.partial_bytes > 0).then_some(STALL_MAX);
             let promised = Duration::from_millis(connection.silence_ms_max.into());
             let silence = (!promised.is_zero()).then_some(promised).into_iter().chain(stall).min();

@@ -7,8 +7,9 @@ use std::io::{self, ErrorKind, IoSlice};
 const DIRECT_BYTES_MIN: usize = 64 << 10;
 
 impl Connection {
-    /// Writes what the socket takes; returns the bytes sent since the last call, and why they were
-    /// not more. The rest moves to the front once, although TLS takes a large message in parts.
+    /// Writes as much output as the socket accepts. Returns the bytes sent since the last call, and
+    /// the error that stopped the write. The remainder is moved to the front only once, although
+    /// TLS accepts a large message in parts.
     pub fn write_socket(&mut self) -> (usize, io::Result<()>) {
         let Some(socket) = &self.socket else { return (0, Ok(())) };
         let mut written = 0;

@@ -14,13 +14,13 @@ pub(crate) struct Oversize {
     /// The packet without its fixed header and its payload.
     head: Box<[u8]>,
     payload_bytes: usize,
-    /// Bytes of the payload that have not come yet.
+    /// Bytes of the payload that have not arrived yet.
     missing_bytes: usize,
 }
 
 impl Oversize {
-    /// Reads the beginning of a PUBLISH; returns how many bytes of it were used, too. `None`: more
-    /// are needed.
+    /// Parses the start of a PUBLISH, and also returns the number of bytes consumed. Returns `None`
+    /// if more are needed.
     pub fn begin(version: Version, bytes: &[u8]) -> Result<Option<(Oversize, usize)>, Refusal> {
         let Some((at, len)) = lengths(bytes)? else { return Ok(None) };
         let mut fields = Fields(&bytes[at..]);
@@ -53,7 +53,7 @@ impl Oversize {
         Ok(Some((oversize, at + head.len())))
     }
 
-    /// Throws away what is there of the payload; returns how much that is.
+    /// Discards the part of `bytes` that belongs to the payload, and returns its length.
     pub fn skip(&mut self, bytes: &[u8]) -> usize {
         let skipped = bytes.len().min(self.missing_bytes);
         self.missing_bytes -= skipped;
@@ -64,7 +64,7 @@ impl Oversize {
         self.missing_bytes == 0
     }
 
-    /// The packet, with nothing as its payload.
+    /// Returns the packet with an empty payload.
     pub fn publish(&self, version: Version) -> Result<Publish<'_>, Refusal> {
         let publish = Publish::parse(version, self.first, &self.head)?;
         Ok(Publish { left_out: Some(self.payload_bytes), ..publish })

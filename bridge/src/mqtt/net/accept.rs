@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
 
 impl Net {
-    /// Accepts connections for ever, once the gateway serves.
+    /// Accepts connections forever, once the gateway is ready.
     pub async fn accept(
         self: Rc<Net>,
         (transport, socket): (Transport, TcpListener),

@@ -14,10 +14,10 @@ use std::rc::Rc;
 use std::time::Duration;
 use weir_core::error::ErrorCode;
 
-/// Before something is asked again that had no result.
+/// Delay before a request that had no result is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a replay waits for partitions without a leader. Newer messages wait with it.
+/// Time that a replay waits for partitions without a leader. Newer messages wait with it.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn perform(context: Rc<Context>, action: Action) {
@@ -74,7 +74,7 @@ pub(crate) async fn perform(context: Rc<Context>, action: Action) {
     }
 }
 
-/// For requests that the hub asks for again if it still needs them.
+/// Logs and discards an error. The hub repeats the request if it still needs the result.
 fn logged<T>(result: Result<T, Error>) -> Option<T> {
     result.inspect_err(|error| log::debug!("mqtt: {error}")).ok()
 }
@@ -95,7 +95,7 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
     let from = FetchFrom { topic: topic.into(), partition, offset };
     let fetched = match fetch_one(client, from, Duration::ZERO, read.bytes_max).await {
         Err(error) if !is_log && error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
-            // A leader that is not ready yet gives this answer too.
+            // A leader that is not ready yet also returns this error.
             let cluster = client.cluster(Some(&[topic])).await?;
             let exists = cluster.topics.iter().any(|it| it.partitions.len() > partition as usize);
             return if exists { Err(error) } else { Ok(ReadResult::GoneUntil(i64::MAX)) };
@@ -114,7 +114,8 @@ async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
     Ok(ReadResult::Fetched(fetched))
 }
 
-/// The offsets since a replay's time, in each partition that may hold its messages.
+/// Returns the offset range since a replay's start time in each partition that may hold its
+/// messages.
 async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range<i64>)> {
     let (client, patience) = (context.client(), runtime::now() + REPLAY_PATIENCE);
     let mut ranges = Vec::new();

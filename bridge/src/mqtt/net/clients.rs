@@ -1,4 +1,4 @@
-//! Answers other threads that ask for the status, or that inspect and manage clients.
+//! Serves other threads' requests for the status, and for inspecting and managing clients.
 
 use super::context::Context;
 use super::manage::{self, Answer, Request};

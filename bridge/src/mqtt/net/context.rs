@@ -12,11 +12,11 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
 
-/// How often [`Context::until`] checks its condition at first, and at the least.
+/// Initial and maximum interval at which [`Context::until`] checks its condition.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
 
-/// Before a failed request is sent again.
+/// Delay before a failed request is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Context {
@@ -35,18 +35,18 @@ impl Context {
         Rc::new(Context { hub, client, executor, changed, positions_wanted })
     }
 
-    /// Borrows the hub to change it. It is settled as soon as the calling task yields.
+    /// Borrows the hub to change it. It is flushed as soon as the calling task yields.
     pub fn hub(&self) -> RefMut<'_, Hub> {
         self.changed.notify();
         self.hub.borrow_mut()
     }
 
-    /// Borrows the hub to ask it something.
+    /// Borrows the hub without scheduling a flush.
     pub fn peek(&self) -> RefMut<'_, Hub> {
         self.hub.borrow_mut()
     }
 
-    /// The hub, for the owner of the sockets, which settles it.
+    /// Returns the hub for the owner of the sockets, which flushes it.
     pub fn shared_hub(&self) -> Rc<RefCell<Hub>> {
         self.hub.clone()
     }
@@ -66,17 +66,18 @@ impl Context {
         self.positions_wanted.wait().await;
     }
 
-    /// The client for requests that are answered at once.
+    /// Returns the shared client, for requests that do not block at the broker.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// A client with connections of its own, for requests that wait.
+    /// Creates a client with its own connections, for requests that block at the broker.
     pub fn new_client(&self) -> Client {
         Client::new(self.client.settings().clone())
     }
 
-    /// The same for requests that no device waits for, so they need not cause an immediate flush.
+    /// Like [`Context::new_client`], for requests that no device waits for and that need not cause
+    /// an immediate flush.
     pub fn new_background_client(&self) -> Client {
         let client_id = "weir-mqtt-index".into();
         Client::new(Settings { client_id, ..self.client.settings().clone() })
@@ -96,7 +97,8 @@ impl Context {
         }
     }
 
-    /// Returns when all gateways log what this one has covered, and it has read the log that far.
+    /// Waits until all gateways log the filters that this one has announced, and it has read the
+    /// delivery log up to that point.
     pub async fn sync(&self) {
         let number = self.hub().request_sync();
         self.until(|hub| hub.is_synced(number)).await;
@@ -132,7 +134,7 @@ pub(super) async fn offset_at(
     Ok(found.first().map_or(-1, |found| found.offset))
 }
 
-/// Lists the cluster's topics, however long that takes.
+/// Lists the cluster's topics, retrying forever.
 pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
     loop {
         match client.cluster(None).await {
@@ -143,7 +145,7 @@ pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
     }
 }
 
-/// Where the committed records of a partition end, if its leader answers in time.
+/// Returns the end offset of a partition's committed records, if its leader responds in time.
 pub(super) async fn end_of(
     context: &Context,
     partition: (&str, i32),

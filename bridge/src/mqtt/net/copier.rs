@@ -26,17 +26,17 @@ use weir_core::error::ErrorCode;
 /// earlier release begin at 0, and write no entries for theirs.
 pub(crate) const LOGGING_EPOCH: i16 = 0x4000;
 
-/// The wait for room in the hub's queues.
+/// Delay before retrying when the hub's queues are full.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Which records are copied, and for whom.
+/// Selects the records to copy, and their audience.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose<'a> {
-    /// Those that Kafka clients wrote into the topic of a downlink.
+    /// Records that Kafka clients wrote to the topic of a downlink.
     Downlink,
     /// The publishes that gateways with an earlier release stored.
     Import,
-    /// All that match a shared subscription, for its members only.
+    /// All records that match a shared subscription, for its members only.
     Group(&'a str),
 }
 
@@ -65,8 +65,9 @@ impl Purpose<'_> {
     }
 }
 
-/// Has a site with downlinks raise its cluster level to that of transactions. It can do so only
-/// while all gateways are present, and a downlink's topic may first appear while one is down.
+/// Makes a site with downlinks raise its feature level to the one with transactions. That is
+/// possible only while all gateways are online, and a downlink's topic may first appear while one
+/// is down.
 pub(super) async fn enable_fencing(context: &Context) {
     let is_site = context.peek().notices().is_site();
     if !is_site || context.peek().delivery().downlinks().is_empty() {
@@ -78,7 +79,7 @@ pub(super) async fn enable_fencing(context: &Context) {
 }
 
 impl Copier {
-    /// On a site, earlier copiers with the same `name` can add nothing to the log from now on.
+    /// Creates a copier. On a site, this fences earlier copiers with the same `name`.
     pub async fn start(context: &Context, name: Option<&str>) -> Result<Copier, Error> {
         let converter = Converter::new(context.peek().delivery().downlinks().clone());
         if !context.peek().notices().is_site() {
@@ -88,7 +89,7 @@ impl Copier {
         let timeout = Duration::from_secs(60);
         let id = name.map(|name| TransactionalId { id: format!("weir.mqtt.{name}"), timeout });
         let granted = match client.init_producer_id(id.as_ref()).await {
-            // A site whose oldest gateway has no transactions cannot give out epochs.
+            // A site whose oldest gateway does not support transactions cannot allocate epochs.
             Err(error) if !error.is_retriable() || context.peek().notices().is_legacy_present() => {
                 client.init_producer_id(None).await?
             }
@@ -133,7 +134,7 @@ impl Copier {
         }
     }
 
-    /// Returns the next offset, and whether it stopped there for lack of room.
+    /// Returns the next offset, and whether it stopped there because the queues are full.
     fn convert(
         &mut self,
         context: &Context,

@@ -61,7 +61,7 @@ impl Devices {
         self.ask(Request::ClearRetained(topic.into())).await.map(drop)
     }
 
-    /// Each kind of request has one kind of answer.
+    /// Sends a request to the MQTT thread. Each kind of request has one kind of response.
     async fn ask(&self, request: Request) -> Result<Answer, Error> {
         let (sender, answer) = async_channel::bounded(1);
         let ask = async {

@@ -23,17 +23,18 @@ use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;
 
-/// How often the topics are listed, and how long a fetch waits.
+/// Interval at which the topics are listed, which is also the maximum wait of a fetch.
 const LIST_EVERY: Duration = Duration::from_secs(2);
 
-/// How often positions are stored at most: each time is a write to the flash.
+/// Minimum interval between storing positions, since each time writes to the flash.
 const STORE_EVERY: Duration = Duration::from_secs(5);
 
-/// The import ends this long after the last gateway was upgraded, or one that was not has left.
+/// The import ends this long after the last gateway was upgraded, or after one with an earlier
+/// release went offline.
 const IMPORT_AFTER_UPGRADE: Duration = Duration::from_secs(10);
 const IMPORT_AFTER_ABSENCE: Duration = Duration::from_secs(3_600);
 
-/// Errors that may pass are logged as warnings once they have lasted this long.
+/// Retriable errors are logged as warnings once they have lasted this long.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -53,7 +54,7 @@ struct Feed {
     copier: Copier,
 }
 
-/// A leader's client, and what it was asked.
+/// A fetch in flight to one leader.
 struct Pending {
     client: Client,
     response: BoxedLocal<Result<Vec<Fetched>, Error>>,
@@ -65,7 +66,7 @@ struct Feeds {
     by_key: BTreeMap<String, Feed>,
     /// By leader, and by whether it is for the import.
     pending: BTreeMap<(i32, bool), Pending>,
-    /// The client whose fetch has just been answered, for the next one to the same leader.
+    /// The client whose fetch has just completed, kept for the next fetch from the same leader.
     idle: Option<((i32, bool), Client)>,
     list_at: Instant,
     store_at: Instant,
@@ -74,7 +75,7 @@ struct Feeds {
     legacy_seen_at: Instant,
 }
 
-/// Runs this gateway's feeds for ever.
+/// Runs this gateway's feeds forever.
 pub(crate) async fn run(context: Rc<Context>) {
     copier::enable_fencing(&context).await;
     let mut warn_at = runtime::now() + WARN_AFTER;
@@ -157,7 +158,7 @@ impl Feeds {
         Ok(())
     }
 
-    /// Sends a fetch to each leader that has none.
+    /// Sends a fetch to each leader that has none in flight.
     fn ask(&mut self, context: &Context) {
         let mut clients = BTreeMap::from_iter(self.idle.take());
         let mut wanted: BTreeMap<(i32, bool), (Vec<FetchFrom>, Vec<_>)> = BTreeMap::new();
@@ -176,7 +177,7 @@ impl Feeds {
         }
         let ids: Rc<BTreeMap<String, TopicId>> = Rc::new(ids);
         for (at, (mut from, asked)) in wanted {
-            // A response that is full must not always be full of the same partitions.
+            // Rotate the partitions, so that the same ones do not always fill the response.
             let first = context.peek().random() as usize % from.len();
             from.rotate_left(first);
             let client = clients.remove(&at).unwrap_or_else(|| context.new_client());
@@ -258,7 +259,7 @@ impl Feeds {
     }
 }
 
-/// What this gateway copies of a topic.
+/// Returns the purposes for which this gateway copies a topic.
 fn purposes(hub: &mut Hub, topic: &str) -> impl Iterator<Item = Purpose<'static>> + use<> {
     let has_downlink = hub.delivery().downlinks().of(topic).is_some()
         && hub.notices().reads_downlink(|pattern| matches_pattern(pattern, topic));
@@ -273,8 +274,8 @@ impl Feed {
         topic: &Topic,
     ) -> Result<Feed, Error> {
         let key = key(purpose, &topic.name);
-        // Fencing needs transactions, and asking for them raises the cluster's level at once. An
-        // import must leave the way back to the earlier release open.
+        // Fencing needs transactions, and requesting them immediately raises the cluster's feature
+        // level. An import must still allow a downgrade to the earlier release.
         let name = (purpose == Purpose::Downlink).then_some(key.as_str());
         let copier = Copier::start(context, name).await?;
         let stored = context.peek().notices().positions().get(&key).cloned();
@@ -301,7 +302,7 @@ impl Feed {
         Ok(Feed { purpose, topic, position, unstored_from, is_behind: false, copier })
     }
 
-    /// Copies what was fetched of a partition. Returns `false` if its leader has to be looked up.
+    /// Copies the fetched records of a partition. Returns `false` if its leader must be looked up.
     async fn take(&mut self, context: &Context, fetched: &Fetched) -> Result<bool, Error> {
         let Some(cursor) = self.position.partitions.get_mut(fetched.partition as usize) else {
             return Ok(false);

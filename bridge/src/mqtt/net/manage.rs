@@ -19,20 +19,21 @@ use crate::slab::Key;
 use futures_lite::future;
 use std::time::{Duration, Instant};
 
-/// The most of the delivery log that is read to show the messages that wait for one client.
+/// Maximum number of bytes read from the delivery log to show one client's pending messages.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 const FETCH_BYTES: i32 = 64 << 10;
 
-/// The retained topics that are searched before other tasks get their turn.
+/// Number of retained topics to search before yielding to other tasks.
 const TOPICS_PER_TURN: usize = 1_000;
 
 /// A page of retained messages ends when its topics and payloads have this size.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// The bytes of a retained payload that is asked for by its topic.
+/// Maximum size of a retained payload that is requested by its exact topic.
 const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
-/// How long a list waits for the newest retained messages, which may need a gateway that is down.
+/// Time that a listing waits for the newest retained messages, which may depend on a gateway that
+/// is down.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);

@@ -23,25 +23,25 @@ use weir_core::wire::group::JoinGroupResponseMember;
 /// Earlier releases divided the users' topics, as `weir.stripes`, and cannot share a group.
 const PROTOCOL: &str = "weir.log-stripes";
 
-/// So long after it has died, a gateway's messages go to the others.
+/// The session timeout is the time after which a failed gateway's messages go to the others.
 const TIMEOUTS: GroupTimeouts =
     GroupTimeouts { session: Duration::from_secs(6), rebalance: Duration::from_secs(30) };
 
-/// While a gateway waits for the others to join again, its clients get nothing.
+/// Short, because a gateway's clients receive nothing while it waits for the others to rejoin.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// A gateway's share follows the number of its clients, but not each that comes and goes.
+/// Minimum interval between rebalances for a changed number of clients.
 const WEIGHED_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Member {
     client: Client,
     membership: Membership,
-    /// `None` outside of the group.
+    /// `None` while the gateway is not a member.
     joined: Option<Joined>,
     heartbeat_due: Instant,
 }
 
-/// What it has joined with, and what it got.
+/// The client count that the gateway joined with, and its assignment.
 struct Joined {
     clients: usize,
     at: Instant,
@@ -49,7 +49,7 @@ struct Joined {
 }
 
 impl Joined {
-    /// Whether it stands for so many clients that the messages have to be divided again.
+    /// Whether the number of clients has changed enough to need a rebalance.
     fn is_outgrown(&self, clients: usize) -> bool {
         self.stripes != Stripes::ALL
             && runtime::elapsed(self.at) > WEIGHED_EVERY
@@ -63,7 +63,7 @@ impl Member {
         Member { client, membership, joined: None, heartbeat_due: runtime::now() }
     }
 
-    /// Sends the heartbeat that is due. `false`: it has to join, for the first time or again.
+    /// Sends a heartbeat if one is due. Returns `false` if the gateway must join or rejoin.
     pub async fn stays(&mut self, clients: usize) -> Result<bool, Error> {
         let Some(joined) = &self.joined else { return Ok(false) };
         if !joined.is_outgrown(clients) {
@@ -132,7 +132,7 @@ impl Member {
         Ok(decode::<ConsumerProtocolAssignment>(assignment).ok().and_then(|it| it.user_data))
     }
 
-    /// What the group has committed.
+    /// Fetches the group's committed offsets.
     pub async fn committed(&self) -> Result<Vec<CommittedOffset>, Error> {
         self.client.committed(&self.membership.group, None, true).await
     }
@@ -141,7 +141,7 @@ impl Member {
         self.client.commit_as(&self.membership, offsets).await
     }
 
-    /// Whether nobody else hands out messages of the group.
+    /// Whether this gateway is the only one that delivers the group's messages.
     pub fn is_alone(&self) -> bool {
         self.joined.as_ref().is_some_and(|joined| joined.stripes == Stripes::ALL)
     }
@@ -155,7 +155,8 @@ impl Member {
     }
 }
 
-/// What the leader of the group does: everybody reads the log, and has some stripes.
+/// Computes the assignments as group leader. Every member reads the delivery log and gets some of
+/// its stripes.
 fn divide(members: &[JoinGroupResponseMember]) -> Vec<(String, Bytes)> {
     let read = |member: &JoinGroupResponseMember| {
         let subscription = decode::<ConsumerProtocolSubscription>(member.metadata.clone()).ok();

@@ -65,13 +65,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The least time between two ticks.
+/// Minimum time between two ticks.
 const TICK_GAP: Duration = Duration::from_millis(100);
 
-/// How often permissions are checked for changes: what was withdrawn ends within a second.
+/// Interval at which permissions are checked for changes, so that a revocation takes effect within
+/// a second.
 const RIGHTS_EVERY: Duration = Duration::from_millis(500);
 
-/// What is read from a socket at once.
+/// Maximum size of one read from a socket.
 const READ_BYTES: usize = 64 << 10;
 
 pub(crate) struct Net {
@@ -80,11 +81,11 @@ pub(crate) struct Net {
     reactor: Reactor,
     acceptor: Option<Arc<Acceptor>>,
     read_buffer: RefCell<Vec<u8>>,
-    /// Checks those who ask for a WebSocket.
+    /// Validates WebSocket upgrade requests.
     guard: Guard,
-    /// For each broker of the ingest: there may be a request to send.
+    /// One signal per broker of the ingest, set when there may be a request to send.
     brokers: RefCell<Vec<Rc<Signal>>>,
-    /// There may be a connection to accept, by transport.
+    /// One signal per transport, set when there may be a connection to accept.
     accept: [Signal; TRANSPORTS],
     /// A tick is due earlier than `tick_at`.
     tick: Signal,
@@ -112,7 +113,7 @@ impl Net {
         })
     }
 
-    /// Starts the tasks that serve the connections and carry their records to the nodes.
+    /// Starts the tasks that serve the connections and produce their records.
     pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, looked: Receiver<Look>) {
         self.connect_brokers();
         self.context.spawn(self.clone().follow_changes());
@@ -128,7 +129,7 @@ impl Net {
         self.reactor.block_on(task, |ready| self.ready(ready));
     }
 
-    /// Settles the hub whenever another task has changed it.
+    /// Flushes the hub whenever another task has changed it.
     pub async fn follow_changes(self: Rc<Net>) {
         loop {
             self.connect_brokers();
@@ -137,11 +138,11 @@ impl Net {
         }
     }
 
-    /// Lets the hub finish its work, writes its output, and starts what it asks for.
+    /// Lets the hub finish its pending work, writes its output, and spawns its actions.
     fn settle(&self) {
         let (mut hub, clock) = (self.hub.borrow_mut(), clock());
         let mut has_written = true;
-        // Sockets that have taken their output have room for more.
+        // Writing the output frees buffer space, so the hub may be able to deliver more.
         while std::mem::take(&mut has_written) {
             hub.settle(clock);
             while let Some(key) = hub.connections().next_dirty() {
@@ -155,8 +156,8 @@ impl Net {
         if let Some(when) = hub.take_deadline() {
             self.look_before(when);
         }
-        // This gateway's own queue always has a task, so that one writes the records of sessions
-        // and ends the pauses of all partitions.
+        // The local queue always has a task, so that task writes the session records and ends the
+        // backoffs of all partitions.
         let has_chores = hub.has_unwritten() || hub.ingest().deadline().is_some();
         for (number, broker) in self.brokers.borrow().iter().enumerate() {
             if has_chores && number == LOCAL || self.sends_now(hub.ingest(), number) {
@@ -167,7 +168,7 @@ impl Net {
         self.reactor.pause_when_idle(pause);
     }
 
-    /// A socket has become ready, or a request has waited long enough for more records.
+    /// Handles a socket that became ready, or the end of a request's wait for more records.
     fn ready(&self, ready: Ready) {
         match ready {
             Ready::Time => self.brokers.borrow().iter().for_each(|broker| broker.notify()),
@@ -184,7 +185,7 @@ impl Net {
         }
     }
 
-    /// Gives a connection its socket.
+    /// Attaches a socket to a connection and registers it with the reactor.
     pub fn register(&self, key: Key, socket: TcpStream) -> io::Result<()> {
         let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
         if let Err(error) = self.reactor.add_connection(&socket, key) {
@@ -199,7 +200,7 @@ impl Net {
         Ok(())
     }
 
-    /// Has the hub tick no later than this.
+    /// Schedules a tick no later than `when`.
     fn look_before(&self, when: Instant) {
         if self.tick_at.get().is_none_or(|at| at > when) {
             self.tick_at.set(Some(when));
@@ -233,7 +234,7 @@ impl Net {
     }
 }
 
-/// What the clocks say now.
+/// Reads the monotonic clock and the wall clock.
 pub(super) fn clock() -> Clock {
     Clock { now: runtime::now(), wall_ms: runtime::wall_ms() }
 }

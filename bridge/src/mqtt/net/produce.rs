@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use weir_core::types::NodeId;
 
-/// Before a connection that has ended is opened again.
+/// Delay before reconnecting.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How often the connection to another gateway is checked.
+/// Interval at which the connection to another gateway is checked.
 const LOOK: Duration = Duration::from_millis(500);
 
 impl Net {
-    /// Sends to the node in this process, over a new connection whenever one ends.
+    /// Produces to the node in this process, reconnecting whenever the connection closes.
     pub async fn local_broker(self: Rc<Net>, broker: usize, local: Arc<dyn LocalNode>) {
         loop {
             let connection = local.connect();
@@ -44,8 +44,8 @@ impl Net {
         }
     }
 
-    /// Sends to another gateway: connected while there is something to send, and then until the
-    /// connection ends.
+    /// Produces to another gateway. Connects when there is a request to send, and then stays
+    /// connected until the connection closes.
     async fn broker(self: Rc<Net>, broker: usize, node: NodeId) {
         let signal = self.brokers.borrow()[broker].clone();
         loop {
@@ -64,7 +64,7 @@ impl Net {
         }
     }
 
-    /// Until either direction ends.
+    /// Sends requests and handles responses until either direction closes.
     async fn carry(&self, broker: usize, connection: &MemoryConnection) {
         future::or(self.send_requests(broker, connection), self.take_replies(broker, connection))
             .await;
@@ -105,8 +105,8 @@ impl Net {
         }
     }
 
-    /// Whether a request to a broker leaves now. One that waits for more records is looked at again
-    /// when it has waited.
+    /// Whether a request to a broker is due. If it is waiting for more records, sets a timer for
+    /// the end of the wait.
     pub(super) fn sends_now(&self, ingest: &Ingest, broker: usize) -> bool {
         if !ingest.has_request(broker) {
             return false;
@@ -133,7 +133,7 @@ impl Net {
         }
     }
 
-    /// Returns when the connection to a broker is to be closed.
+    /// Returns when the connection to a broker should be closed.
     async fn look_at(&self, broker: usize) {
         loop {
             runtime::sleep(LOOK).await;

@@ -25,22 +25,23 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-/// What became ready.
+/// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ready {
-    /// The moment of [`Reactor::wake_at`] has come.
+    /// The timer of [`Reactor::wake_at`] has expired.
     Time,
     Listener(Transport),
     Connection {
         key: Key,
         readable: bool,
         writable: bool,
-        /// The other side has ended its half, or all of it: there is an end to be read.
+        /// The peer has closed its side of the connection, so a read will reach the end of the
+        /// stream.
         hung_up: bool,
     },
 }
 
-/// What carries MQTT's packets. Each has a listener.
+/// The transport of MQTT packets. Each has its own listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
     Tcp,
@@ -70,11 +71,11 @@ pub(crate) struct Reactor {
     alarm: Arc<Alarm>,
     timer: OwnedFd,
     timer_at: Cell<Option<Instant>>,
-    /// How long to sleep before the next wait for sockets.
+    /// Time to sleep before the next wait for sockets.
     pause: Cell<Duration>,
 }
 
-/// Wakes the thread from wherever.
+/// Wakes the MQTT thread from any thread.
 #[derive(Debug)]
 struct Alarm {
     event: OwnedFd,
@@ -82,17 +83,17 @@ struct Alarm {
 }
 
 const AWAKE: u8 = 0;
-/// Awake, and has to look at its tasks once more before it sleeps.
+/// The thread is awake, and must poll its tasks once more before it sleeps.
 const WOKEN: u8 = 1;
 const ASLEEP: u8 = 2;
 
-/// No connection has these: indexes are far smaller.
+/// Event tokens that cannot collide with connection keys, whose indexes are far smaller.
 const ALARM: u64 = u64::MAX;
 const TIMER: u64 = u64::MAX - 1;
-/// And those that follow, in the order of [`Transport::ALL`].
+/// The first listener token. The others follow in the order of [`Transport::ALL`].
 const LISTENERS: u64 = TIMER - TRANSPORTS as u64;
 
-/// An eventfd takes numbers as the machine has them.
+/// An eventfd expects native byte order.
 #[allow(clippy::host_endian_bytes)]
 const ONE: [u8; 8] = 1u64.to_ne_bytes();
 
@@ -103,7 +104,8 @@ impl Wake for Alarm {
 
     fn wake_by_ref(self: &Arc<Alarm>) {
         if self.state.swap(WOKEN, Ordering::SeqCst) == ASLEEP {
-            // Each write is an edge, so nobody has to read it. Ones overflow in centuries.
+            // Each write triggers an edge, so the counter need not be read. It would take centuries
+            // to overflow.
             let _ = rustix::io::write(&self.event, &ONE);
         }
     }
@@ -121,8 +123,8 @@ impl Reactor {
         Ok(Reactor { epoll, alarm, timer, timer_at: Cell::new(None), pause: Cell::default() })
     }
 
-    /// Tells [`Ready::Time`] at that moment, or earlier if it was asked to. A timer of `async-io`
-    /// would wake another thread to set it.
+    /// Reports [`Ready::Time`] at `at`, unless the timer is already set to an earlier time. Setting
+    /// an `async-io` timer would wake another thread.
     pub fn wake_at(&self, at: Instant) {
         if self.timer_at.get().is_some_and(|set| set <= at) {
             return;
@@ -131,7 +133,7 @@ impl Reactor {
         if runtime::simulated::now().is_some() {
             return self.timer_at.set(Some(at));
         }
-        // A timer of 0 is none.
+        // A value of 0 would disarm the timer.
         let left = at.saturating_duration_since(runtime::now()).max(Duration::from_nanos(1));
         let Ok(it_value) = Timespec::try_from(left) else { return };
         let it_interval = Timespec::default();
@@ -147,13 +149,13 @@ impl Reactor {
         self.pause.set(pause);
     }
 
-    /// The time that [`Reactor::wake_at`] has asked for. In a simulation no kernel timer is set.
+    /// The time set by [`Reactor::wake_at`]. In a simulation no kernel timer is set.
     #[cfg(test)]
     pub fn timer_at(&self) -> &Cell<Option<Instant>> {
         &self.timer_at
     }
 
-    /// From now on until the socket is closed, each change to readable or writable is told.
+    /// Reports each time a socket becomes readable or writable, until it is closed.
     pub fn add_connection(&self, socket: impl AsFd, key: Key) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         Ok(epoll::add(&self.epoll, socket, EventData::new_u64(key.to_bits()), flags)?)
@@ -165,7 +167,7 @@ impl Reactor {
         Ok(epoll::add(&self.epoll, socket, EventData::new_u64(data), flags)?)
     }
 
-    /// Runs a future to its end, and tells what becomes ready meanwhile.
+    /// Runs a future to completion, passing readiness events to `ready`.
     pub fn block_on<T>(&self, future: impl Future<Output = T>, mut ready: impl FnMut(Ready)) -> T {
         let waker = Waker::from(self.alarm.clone());
         let mut context = Context::from_waker(&waker);
@@ -194,7 +196,8 @@ impl Reactor {
                 log::error!("mqtt: waiting for sockets: {error}");
                 std::thread::sleep(Duration::from_millis(10));
             }
-            // What becomes ready wakes tasks of this thread, which does not sleep any more.
+            // The events wake tasks of this thread, which needs no eventfd write now that it is
+            // awake.
             self.alarm.state.store(AWAKE, Ordering::SeqCst);
             for event in &events {
                 self.told(event, &mut ready);

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use weir_core::error::ErrorCode;
 use weir_core::types::NodeId;
 
-/// How long partitions are waited for whose gateways are away.
+/// Maximum wait for partitions whose gateways are offline.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// Reads everything back; tries until it can. Partitions whose gateways are away are waited for a
-/// while only: nobody could publish until they are back.
+/// Reads all sessions back, retrying until it succeeds. The wait for partitions whose gateways are
+/// offline is limited, because no client can publish during it.
 pub(crate) async fn restore(client: &Client, node: NodeId) -> Restored {
     let patience = runtime::now() + AWAY_MAX;
     loop {
@@ -43,7 +43,7 @@ async fn restore_once(client: &Client, node: NodeId, patience: Instant) -> Resul
     Ok(restored)
 }
 
-/// Looks for publishes of the sessions behind their positions.
+/// Finds the sessions' publishes that were stored after their recorded positions.
 pub(crate) async fn find_publishes(
     client: &Client,
     restored: &mut Restored,
@@ -52,7 +52,7 @@ pub(crate) async fn find_publishes(
     let mut positions = restored.positions();
     for (name, id) in restored.topic_ids() {
         match client.topic(&name).await {
-            // The offsets of its predecessor say nothing about a recreated topic.
+            // Offsets of a deleted topic do not apply to a recreated one.
             Ok(topic) if topic.id.0 != id => {
                 positions.extend(topic.partitions.iter().map(|it| ((name.clone(), it.index), 0)));
             }

@@ -18,22 +18,21 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use weir_core::auth::Principal;
 
-/// So many connections have their turn before they are written what they are owed, and before other
-/// tasks have theirs.
+/// Number of connections served before their output is written and other tasks get to run.
 const TURNS: usize = 16;
 
 /// A round also ends when it has made this much output for subscribers. Once their buffers are
 /// full, further messages would take the slower way through their queues.
 const ROUND_OUTPUT_BYTES: usize = 32 << 10;
 
-/// How long clients have to hang up when the gateway stops. Their kernels have the last packets by
-/// then, or get them later.
+/// Time that clients get to close their sockets at shutdown. Their kernels have received the last
+/// packets by then, or will later.
 const STOPPING_PATIENCE: Duration = Duration::from_millis(100);
 
-/// What a connection goes on with.
+/// The next step in serving a connection.
 enum Event {
     Readable,
-    /// Readable, and it has to ask for a WebSocket first.
+    /// Readable, and the WebSocket upgrade request comes first.
     Request,
     Writable,
     Unblocked,
@@ -41,7 +40,7 @@ enum Event {
 }
 
 impl Connection {
-    /// Whether something is left that its socket has not taken.
+    /// Whether any output has not been written to the socket yet.
     fn has_output(&self) -> bool {
         !self.out.is_empty() || self.tls.wants_write()
     }
@@ -61,7 +60,7 @@ impl Connection {
         reads.then_some(if self.asks { Event::Request } else { Event::Readable })
     }
 
-    /// Reads what is there.
+    /// Reads the available bytes.
     fn read_socket(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match &self.socket {
             Some(socket) => self.tls.read(socket, bytes),
@@ -70,7 +69,8 @@ impl Connection {
     }
 
     /// Reads the rest of a large packet straight into its buffer, which needs no zeroing and fewer
-    /// system calls. `None` if no memory is reserved for one, or if its bytes have to be decoded.
+    /// system calls. Returns `None` if no memory is reserved for one, or if its bytes must be
+    /// decoded.
     fn read_reserved(&self, kept: &mut Vec<u8>) -> Option<(usize, io::Result<usize>)> {
         let socket =
             self.socket.as_ref().filter(|_| !self.tls.is_encrypted() && self.frames.is_none())?;
@@ -83,10 +83,10 @@ impl Connection {
         Some((space, rustix::io::read(socket, spare_capacity(kept)).map_err(Into::into)))
     }
 
-    /// Tells the client that nothing more comes. Whether it may still take that.
+    /// Shuts down the sending side. Returns whether the client may still receive that.
     fn says_goodbye(&mut self) -> bool {
         if let Some(frames) = &self.frames {
-            // Its output is written, so there is room for four bytes.
+            // The output is already written, so the socket has space for four bytes.
             self.out = frames.close().to_vec();
             let _ = self.write_socket();
             self.out.clear();
@@ -98,7 +98,7 @@ impl Connection {
 }
 
 impl Net {
-    /// Serves connections for ever.
+    /// Serves connections forever.
     pub async fn serve(self: Rc<Net>) {
         loop {
             future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
@@ -122,7 +122,7 @@ impl Net {
         }
     }
 
-    /// Does one thing for a connection.
+    /// Handles one event of a connection.
     fn attend(self: &Rc<Net>, key: Key) {
         let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
         let is_write = matches!(event, Some(Event::Writable));
@@ -158,7 +158,7 @@ impl Net {
         }
     }
 
-    /// Takes what a connection has kept, and gives it back what is left of it.
+    /// Passes a connection's buffered input to `act`, and stores what remains of it.
     fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return false };
@@ -171,14 +171,14 @@ impl Net {
         lives
     }
 
-    /// Reads what is there behind what was kept, and gives it to the hub. Whether the connection
-    /// lives.
+    /// Appends the available bytes to the buffered input, and passes it to the hub. Returns whether
+    /// the connection is still open.
     fn read(&self, key: Key, kept: &mut Vec<u8>) -> bool {
         if self.websocket_is_over(key) {
             return true;
         }
         let mut buffer = self.read_buffer.borrow_mut();
-        // A large packet gathers in a buffer of its own.
+        // A large packet accumulates in its own buffer.
         let large = kept.len() > buffer.len() / 2;
         let len = kept.len();
         let bytes_max = self.hub.borrow().read_bytes_max(key, len);
@@ -202,7 +202,7 @@ impl Net {
         self.hub.borrow_mut().count_received(read);
         let mut end = len + read;
         if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
-            // Less than there was room for means that there is no more now, but for an end.
+            // A short read means that the socket is drained, except for a pending end of stream.
             connection.readable = read == space || (connection.hung_up && read > 0);
             if let Some(frames) = &mut connection.frames {
                 let bytes = if large { &mut kept[len..end] } else { &mut buffer[len..end] };
@@ -211,7 +211,7 @@ impl Net {
             }
         }
         if read > 0 && end == len {
-            // No packet, no sign of life (MQTT-3.1.2-24).
+            // Only a packet resets the keep-alive timer (MQTT-3.1.2-24).
             kept.truncate(len);
             return true;
         }
@@ -228,7 +228,8 @@ impl Net {
         true
     }
 
-    /// Appends to `kept`, which may end in unused bytes then. Also returns how many were asked for.
+    /// Appends to `kept`, which may then end in unused bytes. Also returns the number of bytes
+    /// requested.
     fn read_large(
         &self,
         key: Key,
@@ -244,7 +245,7 @@ impl Net {
         })
     }
 
-    /// Reads what has come on a connection. A client that has shown a certificate is known then.
+    /// Reads from a connection's socket, and logs in a client that has presented a certificate.
     pub(super) fn read_socket(&self, key: Key, bytes: &mut [u8]) -> io::Result<usize> {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return Ok(0) };
@@ -264,9 +265,8 @@ impl Net {
         result
     }
 
-    /// Closes a connection. What was written last reaches its client only if nothing is left
-    /// unread: a reset would overtake it. So the rest is read for a second at most, and thrown
-    /// away.
+    /// Closes a connection. Closing with unread input would send a reset, which could overtake the
+    /// last output. So the input is read and discarded for up to a second first.
     fn leave(self: &Rc<Net>, key: Key) {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return };
@@ -306,7 +306,7 @@ impl Net {
                 Err(_) => break,
             }
         }
-        // Who sends that much more does not listen anyway.
+        // A client that keeps sending this much is not reading anyway.
         Poll::Ready(())
     }
 }

@@ -37,18 +37,18 @@ use weir_core::wire::offsets::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 
-/// How often the offset is committed at most: each time is a write to the flash.
+/// Minimum interval between offset commits, since each writes to the flash.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
-/// After an error.
+/// Delay after an error.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long members have to acknowledge messages before others may get them.
+/// Time that members get to acknowledge messages before they may be redelivered to others.
 const SETTLED_WITHIN: Duration = Duration::from_millis(500);
 
-/// For how long a group is served that a client wanted to join and then did not.
+/// Time for which a group is kept if the client that requested it never joins.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 struct Group<'a> {
@@ -83,7 +83,7 @@ pub(super) async fn serve(context: &Context, name: &str) {
 }
 
 impl Group<'_> {
-    /// Whether anybody is, or is about to be, a member here.
+    /// Whether the group has a local member, or is about to get one.
     fn is_wanted(&self) -> bool {
         let mut hub = self.context.peek();
         let groups = hub.delivery().groups();
@@ -91,7 +91,7 @@ impl Group<'_> {
             || !groups.is_over(self.name) && runtime::elapsed(self.begun) < PATIENCE
     }
 
-    /// Lets in the clients that wait for the group.
+    /// Unblocks the clients that wait for the group.
     fn admit(&self) {
         let mut hub = self.context.hub();
         hub.delivery().groups_mut().placed(self.name);
@@ -119,7 +119,8 @@ impl Group<'_> {
         result.and(member.leave().await)
     }
 
-    /// Until the group has no members here. A group without an offset begins at `first`.
+    /// Participates in the group until it has no local members. A group without an offset starts at
+    /// `first`.
     async fn take_part(&self, member: &mut Member, first: i64) -> Result<(), Error> {
         let (context, name) = (self.context, self.name);
         let mut committed_at = runtime::now();
@@ -148,7 +149,8 @@ impl Group<'_> {
             runtime::sleep(CHECK_EVERY).await;
         }
         self.commit(member).await?;
-        // Another gateway may have overwritten an earlier commit, and this one joins no more.
+        // Another gateway may have overwritten an earlier commit, and this one will not rejoin to
+        // restore it.
         let Some(own) = self.committed().filter(|_| !member.is_alone()) else { return Ok(()) };
         let Some(stored) = offset_in_log(member).await? else { return Ok(()) };
         let merged = merge(&stored, &own);
@@ -159,7 +161,7 @@ impl Group<'_> {
         self.context.peek().delivery().groups().committed(self.name)
     }
 
-    /// Has the group's messages logged while it has no members.
+    /// Stores the group, so that its messages are logged even while it has no members.
     async fn store(&self) {
         if !self.context.peek().notices().groups().contains(self.name) {
             self.context.hub().notices().write_group(self.name, true);
@@ -168,8 +170,9 @@ impl Group<'_> {
         }
     }
 
-    /// Commits what is done, if that is new. For the others' messages it repeats what they
-    /// committed last. That overwrites a simultaneous commit, which the next rebalance restores.
+    /// Commits the group's progress if it has changed. For other gateways' messages it repeats
+    /// their last commit. This can overwrite a concurrent commit, which the next rebalance
+    /// restores.
     async fn commit(&self, member: &Member) -> Result<(), Error> {
         if !self.context.peek().delivery().groups().has_news(self.name) {
             return Ok(());
@@ -180,7 +183,7 @@ impl Group<'_> {
         member.commit(offset.as_slice()).await
     }
 
-    /// Gives members a moment to acknowledge what they have before the messages are divided again.
+    /// Waits briefly for members to acknowledge their messages before a rebalance.
     async fn settle(&self, member: &Member) {
         let until = runtime::now() + SETTLED_WITHIN;
         let is_settled = |hub: &mut crate::mqtt::hub::Hub| {
@@ -192,7 +195,8 @@ impl Group<'_> {
         }
     }
 
-    /// Copies what the group has not read of users' topics, and deletes its offsets there.
+    /// Copies the group's unread records from users' topics, and deletes its offsets in those
+    /// topics.
     async fn copy_from_topics(&self, committed: &[CommittedOffset]) -> Result<(), Error> {
         let (context, client) = (self.context, self.context.client());
         let mut ranges = Vec::new();

@@ -31,16 +31,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// How often a gateway checks whether it is the one that runs the sources.
+/// Interval at which a gateway checks whether it should run the sources.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// For each of: resolving the name, connecting to one address, and the TLS handshake.
+/// Timeout for each of name resolution, connecting to one address, and the TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a new subscription waits for the other gateways and for the retained messages.
+/// Time that a new subscription waits for the other gateways and for the retained messages.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the listeners wait for the sources' sessions. A gateway that lacks a source in its
+/// Time that the listeners wait for the sources' sessions. A gateway that lacks a source in its
 /// configuration never creates the session, and must not keep the others from serving.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -175,8 +175,8 @@ async fn connect(source: &Source) -> io::Result<Async<TcpStream>> {
     for address in step(async_net::resolve((&*source.host, source.port))).await? {
         match step(Async::<TcpStream>::connect(address)).await {
             Ok(socket) => {
-                // The keep-alive waits for large messages, so TCP has to notice a link that makes
-                // no progress (TCP_USER_TIMEOUT in tcp(7)).
+                // The keep-alive waits for large messages, so TCP must detect a link that makes no
+                // progress (TCP_USER_TIMEOUT in tcp(7)).
                 let timeout_ms = u32::from(source.settings.keep_alive) * 1_500;
                 sockopt::set_tcp_user_timeout(&socket, timeout_ms).ok();
                 return Ok(socket);

@@ -14,10 +14,10 @@ use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The group in which earlier releases kept how far the records of downlinks were retained.
+/// The group in which earlier releases stored their progress in retaining downlink records.
 const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
 
-/// How long a start waits for users' partitions whose gateways are away.
+/// Maximum wait at startup for users' partitions whose gateways are offline.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -73,8 +73,8 @@ async fn create_rule_topics(context: &Context) {
     }
 }
 
-/// Lets the feeds that are new begin where their topics end, so that no old command is sent, and
-/// announces this gateway. Returns those ends.
+/// Starts new feeds at the end of their topics, so that no old command is sent, and announces this
+/// gateway. Returns those end offsets.
 async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
     let downlinks = context.peek().delivery().downlinks().clone();
     let (imports, is_import_new) = {

@@ -9,11 +9,11 @@ use futures_lite::future;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long a fetch waits for records. On a site, each answer renews the lease of the notices.
+/// Maximum wait of a fetch. On a site, each response renews the lease on the notices.
 const SITE_WAIT: Duration = Duration::from_secs(2);
 const STANDALONE_WAIT: Duration = Duration::from_secs(30);
 
-/// How often the leader is looked up while a fetch is overdue.
+/// Interval at which the leader is looked up while a fetch is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_millis(250);
 
 const FETCH_BYTES: i32 = 256 << 10;
@@ -22,7 +22,7 @@ const FETCH_BYTES: i32 = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Follows a tail for ever.
+/// Follows a tail forever.
 pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
     let (client, wait) = match context.peek().notices().is_site() {
         true => (context.new_client(), SITE_WAIT),
@@ -42,7 +42,7 @@ pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
     }
 }
 
-/// Reads a tail up to where its partition ends now, however long that takes.
+/// Reads a tail to the current end of its partition, retrying forever.
 pub(super) async fn catch_up(context: &Context, tail: Tail) {
     while let Err(error) = read_to_end(context, tail).await {
         log::warn!("mqtt: {error}; retrying");

@@ -15,13 +15,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 
-/// How often the site's gateways are listed.
+/// Interval at which the site's gateways are listed.
 const LIST_EVERY: Duration = Duration::from_secs(1);
 
-/// The seconds that each attempt of a check gets. Together they outlast the election of a leader.
+/// Timeout in seconds of each attempt of a check. Together they outlast a leader election.
 const ATTEMPTS: [u64; 7] = [1, 1, 1, 1, 2, 2, 3];
 
-/// How long a start or a move waits for a partition without a leader.
+/// Maximum wait for a partition without a leader, at startup or when a session moves.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -97,7 +97,7 @@ async fn follow_new(context: &Rc<Context>, online: &BTreeSet<NodeId>) -> Result<
     Ok(())
 }
 
-/// Tells the hub forever which gateways are online, and follows their sessions.
+/// Keeps the hub informed of which gateways are online, and follows their sessions.
 pub(super) async fn watch_site(context: Rc<Context>) {
     for node in context.peek().remote().nodes() {
         context.spawn(tails::follow(context.clone(), Tail::Sessions(node)));
@@ -130,7 +130,8 @@ pub(super) async fn check(context: &Rc<Context>) {
             }
         };
         future::or(attempt, runtime::sleep(limit)).await;
-        // An attempt that ends late may have been frozen, and then its ends are outdated.
+        // If the attempt finished late, the process may have been frozen and its end offsets may be
+        // stale.
         if runtime::now() < deadline {
             return context.hub().sessions_checked(true, clock());
         }

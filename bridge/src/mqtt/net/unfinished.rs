@@ -20,20 +20,21 @@ use weir_core::wire::group::DeleteGroupsRequest;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often the offset is committed at most: each time is a write to the flash.
+/// Minimum interval between offset commits, since each writes to the flash.
 const COMMIT_EVERY: Duration = Duration::from_secs(5);
 
 /// Without commands the offset follows the log in steps of this size, which limits what is searched
 /// for returning clients.
 const COMMIT_BYTES: u64 = 4 << 20;
 
-/// How long a start waits for the group's coordinator, which may be away.
+/// Maximum wait at startup for the group's coordinator, which may be offline.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// How long clients have to come back.
+/// Time that clients have to reconnect.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Before the others know that a gateway is lost, its clients may have found another one.
+/// Time that it may take to detect a lost gateway. Its clients may have reconnected to another one
+/// by then.
 const NOTICED_WITHIN: Duration = Duration::from_secs(15);
 
 fn group(node: NodeId) -> String {
@@ -51,7 +52,7 @@ async fn committed(context: &Context, group: &str) -> Result<Option<i64>, Error>
     Ok(all.iter().find(|committed| committed.topic == LOG).map(|committed| committed.offset))
 }
 
-/// Finds where the gateway was with its clients when it stopped.
+/// Loads the offset up to which this gateway's clients had acknowledged commands when it stopped.
 pub(super) async fn learn(context: &Context, topics: &[Topic]) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
@@ -97,7 +98,7 @@ async fn has_uncopied(context: &Context, topics: &[Topic]) -> bool {
     false
 }
 
-/// Commits what connected clients have acknowledged, for ever.
+/// Periodically commits the offset that connected clients have acknowledged.
 pub(super) async fn run(context: Rc<Context>) {
     if context.peek().delivery().downlinks().is_empty() {
         return;
@@ -115,7 +116,7 @@ pub(super) async fn run(context: Rc<Context>) {
         }
         let (finished, bytes) = {
             let mut hub = context.peek();
-            // Clients that are told that the gateway stops come back for the rest.
+            // Clients that are disconnected by the shutdown reconnect for the remaining commands.
             if runtime::elapsed(last_at) < COMMIT_EVERY || hub.connections().is_stopping() {
                 continue;
             }
@@ -137,8 +138,8 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
-/// Returns whether a gateway was lost whose clients may come here. `away` has the gateways that are
-/// known to be, each with the time since when, for as long as its group exists.
+/// Returns whether a gateway has newly gone offline whose clients may connect here. `away` maps
+/// each offline gateway to the time when that was noticed, or to `None` once its group is deleted.
 async fn find_lost(context: &Context, away: &mut BTreeMap<NodeId, Option<Instant>>) -> bool {
     let (now, mut is_new) = (context.peek().remote().offline().clone(), false);
     away.retain(|node, _| now.contains(node));

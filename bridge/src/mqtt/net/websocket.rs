@@ -9,8 +9,8 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Net {
-    /// Appends what has come to the request, and answers that when it is complete. Whether there
-    /// may be more.
+    /// Appends the available bytes to the upgrade request, and responds once it is complete.
+    /// Returns whether the connection is still open.
     pub(super) fn read_request(&self, key: Key, request: &mut Vec<u8>) -> bool {
         let mut chunk = [0; 1024];
         let read = self.read_socket(key, &mut chunk);
@@ -36,8 +36,8 @@ impl Net {
         true
     }
 
-    /// Whether a WebSocket was closed, or broke the protocol: then its connection ends here, after
-    /// all that came before was taken.
+    /// Ends the connection if its WebSocket was closed or violated the protocol, and returns
+    /// whether it did. All earlier packets have been handled by then.
     pub(super) fn websocket_is_over(&self, key: Key) -> bool {
         let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
         let frames = hub.connections().get(key).and_then(|connection| connection.frames.as_ref());

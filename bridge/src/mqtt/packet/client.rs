@@ -13,7 +13,7 @@ pub(crate) struct Login<'a> {
     pub keep_alive: u16,
     /// Sets Mosquitto's bridge bit, which asks an MQTT 3.1.1 broker not to echo messages.
     pub is_bridge: bool,
-    /// The most unacknowledged messages that an MQTT 5 broker may send.
+    /// Maximum number of unacknowledged messages that an MQTT 5 broker may send.
     pub receive_maximum: u16,
     /// If it is empty, the password is not sent either.
     pub username: &'a str,

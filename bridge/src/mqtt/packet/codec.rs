@@ -11,10 +11,10 @@ use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;
 use std::fmt;
 
-/// The protocol that a connection speaks.
+/// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
-    /// 3.1, protocol level 3: answered as 3.1.1 is, but for "session present".
+    /// 3.1, protocol level 3. Responses are those of 3.1.1, except for Session Present.
     V3,
     /// 3.1.1, protocol level 4.
     V4,
@@ -22,11 +22,11 @@ pub(crate) enum Version {
     V5,
 }
 
-/// MQTT 3.1.1 has no Receive Maximum. Mosquitto's bridges take 20 messages with QoS 2 at the same
-/// time, and acknowledge and lose what is more; as a broker it does not send more either.
+/// MQTT 3.1.1 has no Receive Maximum. Mosquitto's bridges accept 20 QoS 2 messages in flight, and
+/// acknowledge but lose any more. As a broker, Mosquitto sends no more than 20 either.
 const RECEIVE_MAXIMUM_V4: u16 = 20;
 
-/// A checked packet that is not a PUBLISH.
+/// A validated packet other than PUBLISH.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Packet {
     Connect(Box<Connect>),
@@ -45,13 +45,13 @@ pub(crate) enum Packet {
     PingReq,
     Auth(Auth),
     Disconnect {
-        /// MQTT 5's reason 0x04 asks for the will all the same, other reasons too; 0 does not.
+        /// In MQTT 5, any reason code but 0 (such as 0x04) causes the will to be published.
         with_will: bool,
         session_expiry: Option<u32>,
     },
 }
 
-/// A password, which is any bytes. It is in no log.
+/// A password, which may be any bytes. It is never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Password(pub Box<[u8]>);
 
@@ -61,7 +61,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// What an AUTH packet says, and a CONNECT that begins with such a login.
+/// The contents of an AUTH packet, or the authentication properties of a CONNECT.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Auth {
     pub reason: u8,
@@ -75,7 +75,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// What a client asks for when it connects.
+/// The contents of a CONNECT.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Connect {
     pub version: Version,
@@ -87,37 +87,37 @@ pub(crate) struct Connect {
     pub clean_start: bool,
     /// Seconds; 0: none.
     pub keep_alive: u16,
-    /// Seconds; `None` in 3.1.1, where a session that is not clean has no end.
+    /// In seconds. `None` in 3.1.1, where a persistent session never expires.
     pub session_expiry: Option<u32>,
-    /// It does not tell a password, and has a method to prove that it knows it.
+    /// Set if the client uses enhanced authentication instead of sending a password.
     pub auth: Option<Auth>,
     pub will: Option<Will>,
-    /// Messages that may wait for its acknowledgements.
+    /// Maximum number of unacknowledged messages that the client accepts.
     pub receive_maximum: u16,
-    /// The largest packet that it takes.
+    /// Size of the largest packet that the client accepts.
     pub packet_bytes_max: u32,
-    /// Topic aliases that it takes.
+    /// Number of topic aliases that the client accepts.
     pub topic_alias_maximum: u16,
 }
 
-/// A will, kept as the PUBLISH packet that it is going to be.
+/// A will, stored as an encoded PUBLISH packet.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Will {
-    /// Of the packet.
+    /// Protocol version of `packet`.
     pub version: Version,
     pub packet: Box<[u8]>,
-    /// Seconds after the connection's end.
+    /// Will Delay Interval, in seconds.
     pub delay: u32,
 }
 
-/// What a client is told when it is let in.
+/// The contents of a CONNACK that accepts a client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connack {
     pub session_present: bool,
     pub receive_maximum: u16,
     pub packet_bytes_max: u32,
     pub topic_alias_maximum: u16,
-    /// Told if it is not what the client asked for.
+    /// Set if it differs from the interval that the client requested.
     pub session_expiry: Option<u32>,
     /// Server Keep Alive: seconds that replace the client's own keep-alive.
     pub keep_alive: Option<u16>,
@@ -126,8 +126,8 @@ pub(crate) struct Connack {
     pub auth: Option<(&'static str, Vec<u8>)>,
 }
 
-/// Reads a whole packet that is not a PUBLISH. `version` is `None` before CONNECT, which then has
-/// to be the packet; the version to answer in stands beside the error.
+/// Decodes a complete packet other than PUBLISH. `version` is `None` before CONNECT, in which case
+/// the packet must be one. An error includes the version in which to respond.
 pub(crate) fn decode(
     version: Option<Version>,
     first: u8,
@@ -137,7 +137,8 @@ pub(crate) fn decode(
     match (version, first >> 4) {
         (None, 1) => {
             let silent = Refusal::new(0, "the first packet is not MQTT");
-            // Who speaks another version understands 3.1.1's answer best: bridges try it next.
+            // A client of an unsupported version most likely understands a 3.1.1 response, and
+            // bridges try that version next.
             let version = validate::version(body)
                 .ok_or((None, silent))?
                 .map_err(|refusal| (Some(Version::V4), refusal))?;
@@ -158,7 +159,7 @@ pub(crate) fn decode(
         (None, _) => Err((None, Refusal::protocol("the first packet is not a CONNECT"))),
         (Some(_), 1) => Err((version, Refusal::protocol("a second CONNECT"))),
         (Some(Version::V5), 14) if body.len() < 2 && first == 0xe0 => {
-            // The protocol allows to leave out the properties, and the reason; the library does
+            // The protocol allows omitting the properties and the reason code, but the library does
             // not.
             let with_will = body.first().is_some_and(|reason| *reason != 0);
             Ok(Packet::Disconnect { with_will, session_expiry: None })
@@ -175,7 +176,7 @@ pub(crate) fn decode(
     }
 }
 
-/// A packet of this body.
+/// Writes a packet with this first byte and body.
 pub(super) fn whole(first: u8, body: &[u8], out: &mut Vec<u8>) {
     out.push(first);
     put_length(body.len(), out);
@@ -260,7 +261,7 @@ fn from_v5(packet: v5::Packet) -> Option<Packet> {
 fn will_v4(will: v4::LastWill) -> Option<Will> {
     let mut publish = v4::Publish::from_bytes(will.topic, will.qos, will.message);
     publish.retain = will.retain;
-    // Nobody acknowledges a will; an identifier has to be there.
+    // A will is never acknowledged, but the encoder requires a packet identifier.
     publish.pkid = 1;
     let mut packet = BytesMut::new();
     publish.write(&mut packet).ok()?;
@@ -292,8 +293,8 @@ fn will_v5(will: v5::LastWill) -> Option<Will> {
     Some(Will { version: Version::V5, packet: packet.to_vec().into(), delay })
 }
 
-/// A CONNACK that lets the client in, or (`Err`) that refuses it with one of MQTT 5's reasons.
-/// 3.1.1 has five reasons of its own and no answer for the rest.
+/// Writes a CONNACK that accepts the client, or rejects it with the MQTT 5 reason code in `Err`.
+/// 3.1.1 has only five return codes, and gets no CONNACK for other reasons.
 pub(crate) fn connack(version: Version, answer: Result<Connack, u8>, out: &mut Vec<u8>) {
     match (version, answer) {
         (Version::V3 | Version::V4, Ok(connack)) => {
@@ -327,7 +328,7 @@ pub(crate) fn connack(version: Version, answer: Result<Connack, u8>, out: &mut V
                     topic_alias_max: Some(connack.topic_alias_maximum),
                     reason_string: None,
                     user_properties: Vec::new(),
-                    // What is not said is available.
+                    // A feature whose property is absent is available.
                     wildcard_subscription_available: None,
                     subscription_identifiers_available: None,
                     shared_subscription_available: None,
@@ -345,7 +346,7 @@ pub(crate) fn connack(version: Version, answer: Result<Connack, u8>, out: &mut V
     }
 }
 
-/// An AUTH of MQTT 5 with this method and message.
+/// Writes an MQTT 5 AUTH packet.
 pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
     let mut properties = vec![property::AUTHENTICATION_METHOD];
     put_text(method, &mut properties);
@@ -359,19 +360,18 @@ pub(crate) fn auth(reason: u8, method: &str, data: &[u8], out: &mut Vec<u8>) {
     whole(0xf0, &body, out);
 }
 
-/// The answer to a client that has a message with QoS 2. A reason other than 0 has to be for MQTT
-/// 5.
+/// Writes a PUBREL. A non-zero reason code is valid only in MQTT 5.
 pub(crate) fn pubrel(packet_identifier: u16, reason: u8, out: &mut Vec<u8>) {
     response::write(0x62, packet_identifier, reason, out);
 }
 
-/// First bytes of the answers to a PUBLISH and a PUBREL.
+/// The responses to PUBLISH and PUBREL, identified by their first bytes.
 pub(crate) mod response {
     pub const PUBACK: u8 = 0x40;
     pub const PUBREC: u8 = 0x50;
     pub const PUBCOMP: u8 = 0x70;
 
-    /// Writes a PUBACK, PUBREC or PUBCOMP. A reason other than 0 has to be for MQTT 5.
+    /// Writes a PUBACK, PUBREC or PUBCOMP. A non-zero reason code is valid only in MQTT 5.
     pub fn write(first: u8, packet_identifier: u16, reason: u8, out: &mut Vec<u8>) {
         let [high, low] = packet_identifier.to_be_bytes();
         out.extend_from_slice(&[first, 2 + u8::from(reason != 0), high, low]);
@@ -381,12 +381,12 @@ pub(crate) mod response {
     }
 }
 
-/// A SUBACK with these reason codes.
+/// Writes a SUBACK.
 pub(crate) fn suback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
     filters_answer(0x90, version, identifier, reasons, out);
 }
 
-/// An UNSUBACK; only MQTT 5 has reason codes in it.
+/// Writes an UNSUBACK. It has reason codes only in MQTT 5.
 pub(crate) fn unsuback(version: Version, identifier: u16, reasons: &[u8], out: &mut Vec<u8>) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
     filters_answer(0xb0, version, identifier, reasons, out);
@@ -406,7 +406,7 @@ pub(crate) fn pingresp(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xd0, 0]);
 }
 
-/// MQTT 5 says why it ends a connection; 3.1.1 has no such packet.
+/// Writes a DISCONNECT with a reason code. Before MQTT 5 a server sends none, so this does nothing.
 pub(crate) fn disconnect(version: Version, reason: u8, out: &mut Vec<u8>) {
     if version == Version::V5 {
         out.extend_from_slice(&[0xe0, 1, reason]);

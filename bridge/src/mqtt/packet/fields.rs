@@ -2,7 +2,7 @@
 
 use super::{Refusal, reason};
 
-/// What is left of a packet.
+/// The unread bytes of a packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
         Ok(u32::from_be_bytes(*taken))
     }
 
-    /// MQTT 5's variable byte integer, which has to be as short as can be (MQTT-1.5.5-1).
+    /// Reads a Variable Byte Integer, which must use the shortest encoding (MQTT-1.5.5-1).
     pub fn varint(&mut self) -> Result<u32, Refusal> {
         let mut value = 0;
         for shift in [0, 7, 14, 21] {
@@ -65,7 +65,7 @@ impl<'a> Fields<'a> {
         std::str::from_utf8(self.binary()?).map_err(|_| Refusal::malformed("a string is not UTF-8"))
     }
 
-    /// A name that messages are published to: no wildcards.
+    /// Reads a topic name, which must not contain wildcards.
     pub fn topic_name(&mut self) -> Result<&'a str, Refusal> {
         let topic = self.utf8()?;
         match memchr::memchr3(0, b'+', b'#', topic.as_bytes()) {
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// MQTT 5's properties, all of which have to be in the set `allowed`.
+    /// Reads MQTT 5 properties, all of which must be in `allowed`.
     pub fn properties(&mut self, allowed: Allowed) -> Result<Properties<'a>, Refusal> {
         let len = self.varint()?;
         let properties = Properties(self.take(len as usize)?);
@@ -142,14 +142,14 @@ fn check(id: u8, value: Value) -> Result<(), Refusal> {
     }
 }
 
-/// A string with its length. Names are far shorter than 64 KiB; more is cut.
+/// Writes a length-prefixed string, truncated at 64 KiB. Names are far shorter.
 pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
     let bytes = &text.as_bytes()[..text.len().min(usize::from(u16::MAX))];
     out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
     out.extend_from_slice(bytes);
 }
 
-/// MQTT's variable byte integer.
+/// Writes a Variable Byte Integer.
 pub(crate) fn put_length(mut len: usize, out: &mut Vec<u8>) {
     while len > 0x7f {
         out.push(len as u8 | 0x80);
@@ -158,7 +158,7 @@ pub(crate) fn put_length(mut len: usize, out: &mut Vec<u8>) {
     out.push(len as u8);
 }
 
-/// Identifiers of the properties that the bridge looks at.
+/// Identifiers of the properties that the broker uses.
 pub(crate) mod property {
     pub const PAYLOAD_FORMAT: u8 = 1;
     pub const MESSAGE_EXPIRY_INTERVAL: u8 = 2;
@@ -197,12 +197,12 @@ pub(crate) enum Value<'a> {
     Pair(&'a str, &'a str),
 }
 
-/// Properties that were checked, in their packet's bytes.
+/// Validated properties, borrowed from their packet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Properties<'a>(&'a [u8]);
 
 impl<'a> Properties<'a> {
-    /// As they stand in a packet, without their length.
+    /// Wraps properties in wire format, without the length prefix.
     pub fn new(bytes: &'a [u8]) -> Properties<'a> {
         Properties(bytes)
     }

@@ -27,7 +27,7 @@ pub(crate) use subscribe::{
     Acknowledged, Acknowledgement, Filter, RetainHandling, acknowledgement,
 };
 
-/// Why a packet is not taken: MQTT 5's reason code, and a sentence for the log.
+/// The reason for rejecting a packet: an MQTT 5 reason code, and a message for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub reason: u8,
@@ -48,7 +48,7 @@ impl Refusal {
     }
 }
 
-/// MQTT 5's reason codes, as far as the bridge sends them.
+/// The MQTT 5 reason codes that this broker sends.
 pub(crate) mod reason {
     pub const SUCCESS: u8 = 0x00;
     pub const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
@@ -79,7 +79,7 @@ pub(crate) mod reason {
 /// The first packet in a stream of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framed<'a> {
-    /// More bytes are needed: this many in all, as far as is known.
+    /// The packet is incomplete, and needs at least this many bytes in total.
     Incomplete(usize),
     Whole {
         /// Type and flags.
@@ -90,7 +90,8 @@ pub(crate) enum Framed<'a> {
     },
 }
 
-/// Bytes of the fixed header, and of what follows it. `None`: more bytes are needed.
+/// Returns the length of the fixed header and the Remaining Length, or `None` if more bytes are
+/// needed.
 pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
     let (mut len, mut at) = (0usize, 1usize);
     loop {
@@ -106,7 +107,7 @@ pub(crate) fn lengths(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
     }
 }
 
-/// Finds the first packet. Nothing is allocated for a length that is only claimed.
+/// Finds the first packet. Allocates nothing, whatever length the packet claims.
 pub(crate) fn frame(bytes: &[u8], packet_bytes_max: u32) -> Result<Framed<'_>, Refusal> {
     let Some((at, len)) = lengths(bytes)? else {
         return Ok(Framed::Incomplete(bytes.len().max(1) + 1));

@@ -3,28 +3,28 @@
 use super::fields::{Allowed, Fields, property};
 use super::{Properties, Refusal, Version};
 
-/// A message on its way into the log.
+/// A PUBLISH packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Publish<'a> {
     pub dup: bool,
     /// 0, 1 or 2.
     pub qos: u8,
     pub retain: bool,
-    /// Empty where MQTT 5 names the topic by `alias`.
+    /// Empty if an MQTT 5 client identifies the topic by `alias`.
     pub topic: &'a str,
     /// 0 with QoS 0.
     pub packet_identifier: u16,
     pub alias: Option<u16>,
     pub properties: Properties<'a>,
     pub payload: &'a [u8],
-    /// The payload had so many bytes and was thrown away: that is more than is taken.
+    /// Original size of a payload that was dropped as too large.
     pub left_out: Option<usize>,
 }
 
-/// A subscription identifier is the server's to send (MQTT-3.3.4-6), so it is not among them.
+/// Excludes the Subscription Identifier, which only a server may send (MQTT-3.3.4-6).
 const ALLOWED: Allowed = Allowed::new(&[1, 2, 3, 8, 9, 35, 38]);
 
-/// Client, topic and the rest of a message on its way.
+/// A PUBLISH with its sender and its resolved topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incoming<'a> {
     pub client_id: &'a str,

@@ -2,13 +2,13 @@
 
 use super::sparkplug::is_certificate;
 
-/// Whether a topic or a filter is of the gateway's own figures.
+/// Whether a topic or filter lies under `$SYS`, where the gateway publishes its statistics.
 pub(crate) fn is_sys(topic: &str) -> bool {
     topic.strip_prefix("$SYS").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Whether only the gateway tells something there. What clients publish elsewhere below `$SYS` goes
-/// to the log alone, as the first release had it.
+/// Whether only the gateway may publish to a topic. Client messages elsewhere under `$SYS` are
+/// stored but not delivered, as in the first release.
 pub(crate) fn is_reserved(topic: &str) -> bool {
     let below = topic.strip_prefix("$SYS/broker");
     topic == "$SYS"

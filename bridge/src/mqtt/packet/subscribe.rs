@@ -4,7 +4,7 @@
 use super::fields::{Allowed, Fields, property};
 use super::{Packet, Refusal, Version, validate};
 
-/// A topic filter, and how its messages are wanted.
+/// A topic filter with its subscription options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filter {
     pub path: String,
@@ -12,11 +12,11 @@ pub(crate) struct Filter {
     pub no_local: bool,
     pub as_published: bool,
     pub retained: RetainHandling,
-    /// Comes back with each message; 0: there is none.
+    /// Subscription Identifier to send with each message, or 0 if there is none.
     pub identifier: u32,
 }
 
-/// When a subscription is sent what is retained.
+/// Selects when a subscription receives retained messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum RetainHandling {
     #[default]
@@ -30,7 +30,7 @@ pub(crate) enum RetainHandling {
 pub(crate) struct Acknowledgement {
     pub what: Acknowledged,
     pub packet_identifier: u16,
-    /// The client does not take the message.
+    /// The client rejected the message.
     pub refused: bool,
 }
 

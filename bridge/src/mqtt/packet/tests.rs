@@ -16,7 +16,8 @@ fn text(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// What becomes of a packet on a connection of this version; `None` before CONNECT.
+/// Decodes a packet on a connection of this version, which is `None` before CONNECT. An error is
+/// the reason code.
 fn judge(version: Option<Version>, bytes: &[u8]) -> Result<(), u8> {
     let framed = frame(bytes, 1_000).map_err(|refusal| refusal.reason)?;
     let Framed::Whole { first, body, packet } = framed else { panic!("incomplete: {bytes:x?}") };

@@ -20,12 +20,12 @@ const AUTH: Allowed = Allowed::new(&[21, 22, 31, 38]);
 const HAS_WILL: u8 = 0x04;
 const WILL_OPTIONS: u8 = 0x38;
 
-/// Mosquitto's bridges, and those that copy them, set this bit of the protocol level: the
-/// connection is a bridge's (its `try_private`, which is on by default).
+/// Bit of the protocol level that marks a bridge. Mosquitto sets it (`try_private`, on by default),
+/// as do brokers that imitate it.
 pub(super) const BRIDGE_BIT: u8 = 0x80;
 
-/// Which version a CONNECT speaks; an error if it is none of ours. `None`: not MQTT at all, which
-/// is closed without an answer.
+/// Returns the protocol version of a CONNECT, or an error if it is unsupported. `None` means that
+/// the client does not speak MQTT, and is closed without a response.
 pub(super) fn version(body: &[u8]) -> Option<Result<Version, Refusal>> {
     let mut fields = Fields(body);
     let name = fields.string().ok()?;
@@ -42,13 +42,13 @@ pub(super) fn version(body: &[u8]) -> Option<Result<Version, Refusal>> {
     }
 }
 
-/// Whether a CONNECT is a bridge's.
+/// Whether a CONNECT comes from a bridge.
 pub(super) fn is_bridge(body: &[u8]) -> bool {
     let mut fields = Fields(body);
     fields.binary().and_then(|_| fields.u8()).is_ok_and(|level| level & BRIDGE_BIT != 0)
 }
 
-/// The user name and the password of a CONNECT, and how many bytes at its end they are.
+/// The user name and password of a CONNECT, and the number of bytes that they occupy at its end.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Named<'a> {
     pub user: Option<&'a str>,
@@ -56,8 +56,8 @@ pub(super) struct Named<'a> {
     len: usize,
 }
 
-/// The body of a CONNECT with the name and level that the library knows for its version. User name
-/// and password are left out: the library takes passwords for text, which they need not be.
+/// Rewrites the body of a CONNECT with the protocol name and level that the library expects for its
+/// version. Removes the user name and password, because the library requires passwords to be text.
 pub(super) fn renamed(version: Version, body: &[u8], named: &Named) -> Vec<u8> {
     const NAMED: u8 = 0xc0;
     let mut fields = Fields(body);
@@ -99,7 +99,7 @@ pub(super) fn packet(version: Version, first: u8, body: &[u8]) -> Result<(), Ref
     }
 }
 
-/// Checks a CONNECT of this version; returns who it says that it is of.
+/// Validates a CONNECT of this version, and returns its credentials.
 pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<'_>, Refusal> {
     if version != Version::V3 && first & 0x0f != 0 {
         return Err(Refusal::malformed("reserved flags are set"));
@@ -138,7 +138,7 @@ pub(super) fn connect(version: Version, first: u8, body: &[u8]) -> Result<Named<
         fields.binary()?;
     }
     let mut named = Named { len: fields.0.len(), ..Named::default() };
-    // A client of MQTT 3.1 may say that a user name follows, and leave it out (3.1).
+    // An MQTT 3.1 client may set the user name flag and omit the name (section 3.1).
     if has_username && !(version == Version::V3 && fields.0.is_empty()) {
         named.user = Some(fields.string()?);
     }
@@ -159,7 +159,7 @@ fn disconnect(version: Version, body: &[u8]) -> Result<(), Refusal> {
     reason_and_properties(version, Fields(body), DISCONNECT)
 }
 
-/// Reads an AUTH, which may leave out everything.
+/// Reads an AUTH packet, all of whose fields are optional.
 pub(super) fn auth(body: &[u8]) -> Result<Auth, Refusal> {
     let (mut fields, mut auth) = (Fields(body), Auth { reason: 0, method: None, data: [].into() });
     if fields.0.is_empty() {
@@ -181,7 +181,7 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Refusal> {
     Ok(auth)
 }
 
-/// MQTT 5 allows to leave out the properties, and then the reason.
+/// MQTT 5 allows omitting the properties, and then also the reason code.
 fn reason_and_properties(
     version: Version,
     mut fields: Fields,
