@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The input ends too early or is not what its format says.
+/// The input is truncated or violates its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -20,7 +20,7 @@ pub type Result<T> = core::result::Result<T, Malformed>;
 pub struct Reader {
     bytes: Bytes,
     at: usize,
-    /// Memory that arrays of what is read may still take.
+    /// The remaining memory budget for decoded arrays.
     memory: usize,
 }
 
@@ -49,16 +49,16 @@ impl Reader {
         self.bytes.len() - self.at
     }
 
-    /// Room in memory for `count` elements of an array, which have at least one byte each in the
-    /// input. Refuses a count that the input cannot hold, and arrays that together pass the
-    /// frame's bound.
+    /// Allocates a vector for `count` array elements, each of which has at least one byte in the
+    /// input. Fails if the input is too short for `count`, or the frame's memory budget is
+    /// exceeded.
     pub fn elements<T>(&mut self, count: usize) -> Result<Vec<T>> {
         let bytes = count.checked_mul(size_of::<T>()).ok_or(Malformed)?;
         if count > self.remaining() {
             return Err(Malformed);
         }
         self.memory = self.memory.checked_sub(bytes).ok_or(Malformed)?;
-        // A count of large elements may still be a lie: the rest comes as the elements do.
+        // The count may still be false, so reserve no more memory than the input has bytes.
         Ok(Vec::with_capacity(count.min(self.remaining() / size_of::<T>().max(1))))
     }
 
@@ -74,7 +74,7 @@ impl Reader {
         result
     }
 
-    /// Refuses bytes that were not read.
+    /// Fails if any input is left unread.
     pub fn finish(&self) -> Result<()> {
         if self.remaining() == 0 { Ok(()) } else { Err(Malformed) }
     }
@@ -141,8 +141,8 @@ impl Reader {
     }
 }
 
-/// A cursor over borrowed bytes, for what is read too often to share buffers: the records of a
-/// batch. What it hands out lives as long as the input, not as the cursor.
+/// A cursor over borrowed bytes, for the records of a batch, where reference counting would be too
+/// expensive. Returned slices borrow from the input, not from the cursor.
 #[derive(Clone, Copy, Debug)]
 pub struct SliceReader<'a> {
     rest: &'a [u8],
@@ -153,7 +153,7 @@ impl<'a> SliceReader<'a> {
         SliceReader { rest: bytes }
     }
 
-    /// Everything that was not read yet.
+    /// The unread input.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -202,7 +202,8 @@ impl<'a> SliceReader<'a> {
         i32::try_from(self.varlong()?).map_err(|_| Malformed)
     }
 
-    /// Bytes behind a varint length, of which -1 means null: a record's key, value or header value.
+    /// Reads bytes with a varint length prefix, where -1 means null: a record's key, value or
+    /// header value.
     #[inline(always)]
     pub fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>> {
         match self.varlong()? {
@@ -239,12 +240,12 @@ fn put_long_varlong(out: &mut Vec<u8>, value: i64) {
     out.push(zigzag as u8);
 }
 
-/// How many bytes [`put_uvarint`] writes.
+/// The number of bytes that [`put_uvarint`] writes.
 pub fn uvarint_len(value: u32) -> usize {
     (32 - value.leading_zeros() as usize).div_ceil(7).max(1)
 }
 
-/// How many bytes [`put_varlong`] writes.
+/// The number of bytes that [`put_varlong`] writes.
 #[inline]
 pub fn varlong_len(value: i64) -> usize {
     let zigzag = (value << 1) as u64 ^ (value >> 63) as u64;

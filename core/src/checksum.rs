@@ -4,7 +4,7 @@
 //! the CRC feature, so they call a function for every eight bytes. `crc-fast` inlines them, but
 //! needs the cryptography extension, which the Raspberry Pi 3 and 4 lack.
 
-/// Castagnoli's polynomial. As in a checksum, the highest bit stands for x^0.
+/// Castagnoli's polynomial. As in a checksum, the highest bit represents x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// x^(8 * 2^n) for each n: what appending 2^n bytes multiplies the previous checksum by.
@@ -66,7 +66,7 @@ impl Summed {
         self.bytes as usize
     }
 
-    /// What [`crc32c_append`] returns for `crc` and these bytes.
+    /// Returns the same result as [`crc32c_append`] would for `crc` and these bytes.
     pub fn append_to(self, crc: u32) -> u32 {
         let powers = (0..).zip(POWERS).filter(|(n, _)| self.bytes >> n & 1 == 1);
         self.after ^ powers.fold(self.before ^ crc, |product, (_, power)| multiply(product, power))
@@ -86,7 +86,7 @@ const fn multiply(mut a: u32, mut b: u32) -> u32 {
 
 #[cfg(target_arch = "aarch64")]
 mod arm64 {
-    // Only to ask the operating system for the processor's features.
+    // Only for runtime detection of CPU features.
     extern crate std;
 
     use core::arch::aarch64::{__crc32cb, __crc32cd};

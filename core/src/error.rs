@@ -6,7 +6,7 @@
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// An error code as it stands on the wire. 0 is [`ErrorCode::NONE`].
+/// An error code as it appears on the wire. 0 is [`ErrorCode::NONE`].
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ErrorCode(pub i16);
 
@@ -23,7 +23,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Whether Kafka's clients repeat a request that is answered so.
+            /// Whether Kafka clients retry a request that fails with this code.
             pub fn is_retriable(self) -> bool {
                 match self.0 {
                     $($($code => error_codes!(@ $retriable),)?)*

@@ -15,8 +15,8 @@ pub const SINK_PRIORITY: i32 = -101;
 
 /// Logs that a limit was reached: which one, what that means for clients, and what to do.
 ///
-/// Call it every time. The gateway's logger writes one line a minute for each place that calls it,
-/// so callers need neither a clock nor state.
+/// Call it every time. The gateway's logger writes one line a minute for each call site, so callers
+/// need neither a clock nor state.
 #[macro_export]
 macro_rules! limit_reached {
     ($($message:tt)+) => {
@@ -24,94 +24,92 @@ macro_rules! limit_reached {
     };
 }
 
-/// The largest request or response frame that a connection may carry, in bytes. Kafka's
-/// `socket.request.max.bytes` is 100 MiB; a gateway with 512 MB cannot hold that many times over.
-/// It is four times the largest batch that a gateway takes.
+/// Maximum size of a request or response frame: four times the largest batch. Kafka's
+/// `socket.request.max.bytes` is 100 MiB, too much for a gateway with 512 MB.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// Memory that the arrays of one decoded message may take, in bytes. An empty string is one byte on
-/// the wire and 24 in memory, so a frame's size alone bounds little. 10,000 partitions take about 1
-/// MB.
+/// Maximum memory for the arrays of one decoded message. The frame size is a weak bound, because an
+/// empty string is one byte on the wire and 24 in memory. 10,000 partitions need about 1 MB.
 pub const DECODED_BYTES_MAX: usize = 16 << 20;
 
-/// Kafka's default `max.message.bytes`: the largest record batch that a topic takes, in bytes.
+/// Kafka's default `max.message.bytes`: the largest record batch that a topic accepts.
 pub const MESSAGE_BYTES_DEFAULT: i32 = 1_048_588;
 
-/// The largest record batch that any topic may allow: as much as fits the slots of 4 MiB that logs
-/// up to 8 GiB have, less 16 KiB for their headers and footers. It is the same for all gateways of
-/// a site, since each has to hold what another one leads.
+/// The largest record batch that any topic may allow: the 4 MiB slot of a log of up to 8 GiB, less
+/// 16 KiB for its header and footer. It is the same on all gateways of a site, because each must be
+/// able to replicate the others' partitions.
 pub const MESSAGE_BYTES_MAX: i32 = (4 << 20) - (16 << 10);
 
-/// What a batch may be when it is decompressed, in bytes, where the gateway has to look inside: a
-/// hostile batch of some bytes may claim gigabytes. Four times the largest batch.
+/// Maximum size of a batch that the gateway must decompress: four times the largest batch. A small
+/// malicious batch can expand to gigabytes.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 
-/// And how many times as long as `max.message.bytes` of its topic.
+/// Maximum decompressed size as a multiple of the topic's `max.message.bytes`.
 pub const UNPACKED_RATIO_MAX: usize = 100;
 
-/// Batches that are unpacked or packed at the same time. The driver does it on its two reading
-/// threads, and one of them has to be left for reads.
+/// Batches that are compressed or decompressed concurrently. The driver does this on its two reader
+/// threads, and one must stay free for reads.
 pub const CODECS_IN_FLIGHT_MAX: usize = 1;
 
-/// Records of one batch that are named when they are refused. Kafka names all; a batch may have
-/// 250,000.
+/// Rejected records that are listed in the response for one batch. Kafka lists all of them, but a
+/// batch can have 250,000.
 pub const RECORD_ERRORS_MAX: usize = 1_000;
 
-/// Searches by timestamp that hold what they read at the same time: each up to one batch.
+/// Timestamp searches that read concurrently. Each holds up to one batch in memory.
 pub const SEARCHES_READING_MAX: usize = 4;
 
-/// Requests that one connection may have unanswered before its socket is no longer read. Clients
-/// keep one to five; `franz-go` and tools that pipeline a few more.
+/// Requests in flight on one connection before its socket is no longer read. Most clients have one
+/// to five; `franz-go` and pipelining tools have a few more.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 
-/// Producers whose sequences are remembered for one partition. Each costs about 300 bytes; the one
-/// idle longest is forgotten first. See also [`Memory::producers`]. Kafka forgets by time only.
+/// Producers tracked for each partition, about 300 bytes each. The least recently active is evicted
+/// first. See also [`Memory::producers`]. Kafka evicts by age only.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 1_000;
 
-/// Batches of each producer that a repeated one is looked for in: Kafka's
+/// Recent batches of each producer that are checked for duplicates: Kafka's
 /// `ProducerStateEntry.NUM_BATCHES_TO_RETAIN`, which bounds
 /// `max.in.flight.requests.per.connection`.
 pub const PRODUCER_BATCHES_CHECKED: usize = 5;
-/// Batches remembered for each producer: so many that may be truncated because they are not
-/// acknowledged, and the last acknowledged one.
+/// Batches tracked for each producer: the unacknowledged ones, which may be truncated, and the last
+/// acknowledged one.
 pub const PRODUCER_BATCHES_KEPT: usize = PRODUCER_BATCHES_CHECKED + 1;
 
-/// Aborted transactions of one partition that readers of committed records are told of, 32 bytes
-/// each. Beyond it none begins there before retention or compaction has let go of some. Kafka has
-/// them on disk and has no bound.
+/// Aborted transactions tracked for one partition's `read_committed` consumers, 32 bytes each. At
+/// the limit, new transactions are rejected until retention or compaction removes some. Kafka keeps
+/// them on disk and has no limit.
 pub const ABORTED_TRANSACTIONS_MAX: usize = 200_000;
 
-/// Clients whose use of a quota is remembered, about 150 bytes each: beyond it, whoever owes the
-/// least is forgotten. Kafka forgets after an hour without use and has no bound.
+/// Clients whose quota usage is tracked, about 150 bytes each. At the limit, the client with the
+/// least debt is evicted. Kafka evicts after an idle hour and has no limit.
 pub const QUOTA_PAYERS_MAX: usize = 2_000;
 
 /// Entities that have client quotas: all of them are in the metadata and in its snapshots.
 pub const QUOTA_ENTITIES_MAX: usize = 1_000;
 
-/// Users of a site who log in with a password, about 500 bytes each.
+/// Password users of a site, about 500 bytes each.
 pub const USERS_MAX: usize = 1_000;
 
 /// Bytes of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 256;
 
-/// ACLs of a site, about 200 bytes each, and again as much where they are looked up.
+/// ACLs of a site, about 200 bytes each and as much again in indexes.
 pub const ACLS_MAX: usize = 10_000;
 
-/// Bytes of an ACL's names: all of them have to fit a snapshot.
+/// Bytes of the names in one ACL. All ACLs must fit in a snapshot.
 pub const ACL_BYTES_MAX: usize = 1_024;
 
-/// Addresses and users whose failed logins are remembered, about 100 bytes each: beyond it, the
-/// half that failed longer ago is forgotten.
+/// Addresses and users whose failed logins are tracked, about 100 bytes each. At the limit, the
+/// older half is evicted.
 pub const LOGIN_FAILURES_MAX: usize = 1_000;
 
-/// What a client that has to log in and has not may have of the gateway, whatever it speaks: bytes
-/// of a request, of which a message of SCRAM has some hundred.
+/// Maximum request size, in any protocol, for a client that still needs to log in. A SCRAM message
+/// has a few hundred bytes.
 pub const BEFORE_LOGIN_BYTES_MAX: usize = 16 << 10;
 
-/// And connections of one address. A client opens two or three at a time.
+/// Connections from one address that still need to log in. A client opens two or three at a time.
 pub const PENDING_LOGINS_MAX: u32 = 20;
 
-/// Bytes of one topic name: Kafka's bound, which file systems set there.
+/// Bytes of a topic name. This is Kafka's limit, which comes from file name lengths.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 /// Partitions of one node. Kafka has no bound; here each costs about 1 KiB of memory.
@@ -120,7 +118,7 @@ pub const PARTITIONS_MAX: usize = 10_000;
 /// Gateways of one cluster, witnesses included.
 pub const BROKERS_MAX: usize = 32;
 
-/// Partitions that go back to their preferred leaders in one decision: Kafka's
+/// Partitions moved back to their preferred leaders in one round: Kafka's
 /// `MAX_ELECTIONS_PER_IMBALANCE`.
 pub const GIVEN_BACK_MAX: usize = 1_000;
 
@@ -130,20 +128,20 @@ pub const REPLICAS_MAX: usize = 9;
 /// Groups with configs of their own: all of them are in the metadata and in its snapshots.
 pub const GROUP_CONFIGS_MAX: usize = 1_000;
 
-/// Members of one group: Kafka's `group.max.size`, which has no bound there.
+/// Members of one group: Kafka's `group.max.size`, which is unlimited there.
 pub const GROUP_MEMBERS_MAX: usize = 500;
 
-/// Bytes that one member may bring into its group: ids, and the metadata of every protocol it
-/// offers. Kafka Streams with a hundred tasks brings about 20 KiB.
+/// Bytes that one member may add to its group: its ids and the metadata of all its protocols. Kafka
+/// Streams with a hundred tasks needs about 20 KiB.
 pub const GROUP_MEMBER_BYTES_MAX: usize = 256 << 10;
 
-/// Bytes of a group's record in `__consumer_offsets`, which has to fit one batch of that topic.
+/// Bytes of a group's record in `__consumer_offsets`, which must fit in one batch.
 pub const GROUP_RECORD_BYTES_MAX: usize = 1 << 20;
 
 /// Committed offsets of all groups together. See also [`Memory::offsets_bytes`].
 pub const GROUP_OFFSETS_MAX: usize = 100_000;
 
-/// Characters of the metadata beside a committed offset: Kafka's `offset.metadata.max.bytes`.
+/// Characters of metadata stored with a committed offset: Kafka's `offset.metadata.max.bytes`.
 pub const OFFSET_METADATA_MAX: usize = 4_096;
 
 /// Bytes of records that are appended to `__consumer_offsets` as one batch.
@@ -156,71 +154,72 @@ pub const OFFSETS_PARTITIONS: i32 = 8;
 /// Members of one share group: Kafka's `group.share.max.size`.
 pub const SHARE_GROUP_MEMBERS_MAX: usize = 200;
 
-/// Sessions of members of share groups with one gateway, some hundred bytes each: Kafka's
+/// Share sessions on one gateway, a few hundred bytes each: Kafka's
 /// `group.share.max.share.sessions`.
 pub const SHARE_SESSIONS_MAX: usize = 2_000;
 
-/// Partitions that all those sessions name together, about 200 bytes each and as much again for
-/// each group that reads one.
+/// Partitions in all share sessions, about 200 bytes each and as much again for each group that
+/// reads one.
 pub const SHARE_PARTITIONS_MAX: usize = 10_000;
 
-/// Records in flight to members of all share groups that read from one gateway: 100 bytes each when
-/// none stands as the one before. Kafka bounds those of one partition only, by
+/// Records in flight to all share groups that read from one gateway, 100 bytes each if no two
+/// neighbours have the same state. Kafka limits them only per partition, with
 /// `group.share.partition.max.record.locks`.
 pub const SHARE_RECORDS_MAX: usize = 50_000;
 
-/// Batches of state that one gateway keeps of the share groups that it coordinates, 24 bytes each.
-/// Beyond it only the start of what is not done is kept: what was done behind it is delivered once
-/// more if the partition's leader is lost.
+/// State batches of all share groups that one gateway coordinates, 24 bytes each. Beyond the limit
+/// only the start offset is stored, so records completed after it are redelivered if the
+/// partition's leader fails.
 pub const SHARE_BATCHES_MAX: usize = 200_000;
 
-/// Active tasks of one streams group: as many partitions as all subtopologies have, each counted by
-/// itself. Kafka has no bound; whoever assigns them looks at each for each member.
+/// Active tasks of one streams group: the sum of the partition counts of its subtopologies. Kafka
+/// has no limit; the assignor examines every task for every member.
 pub const STREAMS_TASKS_MAX: usize = 2_000;
 
-/// Transactional ids of one node, about 200 bytes each. Kafka has no bound; they are forgotten
-/// after a week without a transaction, and some clients make up a new one with each start.
+/// Transactional ids of one node, about 200 bytes each. Kafka has no limit. An id expires after a
+/// week without a transaction, and some clients generate a new one at every start.
 pub const TRANSACTIONAL_IDS_MAX: usize = 10_000;
 
 /// Partitions in open transactions of one node, about 40 bytes each.
 pub const TRANSACTION_PARTITIONS_MAX: usize = 100_000;
 
-/// Partitions of `__transaction_state` when it is created: as of `__consumer_offsets`.
+/// Partitions of `__transaction_state` when it is created, as for `__consumer_offsets`.
 pub const TRANSACTIONS_PARTITIONS: i32 = 8;
 
-/// Bytes of records in one fetch answer, unless the first batch alone is larger: it has to fit a
-/// frame, and memory several times over. Kafka's `fetch.max.bytes` is 55 MiB.
+/// Bytes of records in one fetch response, unless the first batch alone is larger. A response must
+/// fit in a frame, and several must fit in memory. Kafka's `fetch.max.bytes` is 55 MiB.
 pub const FETCH_BYTES_MAX: usize = 8 << 20;
 
-/// Fetches that read the disk at the same time; others wait for their turn. Each may hold
-/// [`FETCH_BYTES_MAX`], though few do: what is read is what partitions have.
+/// Fetches that read from disk concurrently; others are queued. Each may hold [`FETCH_BYTES_MAX`],
+/// but few partitions have that much to return.
 pub const FETCHES_READING_MAX: usize = 8;
 
-/// Partitions that all waiting fetches and all fetch sessions may name together, about 100 bytes
-/// each. A fetch beyond it is answered at once; a session beyond it is not opened.
+/// Partitions in all delayed fetches and fetch sessions, about 100 bytes each. Beyond the limit,
+/// fetches complete immediately and no new sessions are opened.
 pub const FETCH_PARTITIONS_MAX: usize = 200_000;
 
-/// Fetch sessions that are remembered: Kafka's `max.incremental.fetch.session.cache.slots`.
+/// Cached fetch sessions: Kafka's `max.incremental.fetch.session.cache.slots`.
 pub const FETCH_SESSIONS_MAX: usize = 1_000;
 
-/// Voters of the metadata quorum, or those that it is changed to. Kafka advises 3 or 5.
+/// Voters in the current or the target configuration of the metadata quorum. Kafka recommends 3 or
+/// 5.
 pub const VOTERS_MAX: usize = 9;
 
-/// Observers of the metadata quorum: a site has nine gateways at most, and room to replace them.
+/// Observers of the metadata quorum: a site's nine gateways at most, plus their replacements.
 pub const OBSERVERS_MAX: usize = 32;
 
-/// What replication holds in memory, in bytes.
+/// Memory limits for replication, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLimits {
-    /// One answer to a follower: enough to keep a link busy, and the least and the most. Kafka's
-    /// `replica.fetch.max.bytes` is 1 MiB.
+    /// Lower and upper bounds on one response to a follower, which should keep the link busy.
+    /// Kafka's `replica.fetch.max.bytes` is 1 MiB.
     pub fetch_min: usize,
     pub fetch_max: usize,
-    /// The answers to one gateway for all partitions together, which may be asked for at the same
-    /// time; far below what a link queues.
+    /// Total size of the responses that one gateway may request concurrently for all partitions.
+    /// Far below a link's queue limit.
     pub fetch_all: usize,
-    /// While so much waits for the flash, a follower asks for nothing else: a link may bring many
-    /// times what a card takes. A commit writes half of it, the other half comes meanwhile.
+    /// A follower stops fetching while this much is waiting to be written, because a link can be
+    /// many times faster than an SD card. A commit writes one half while the other half arrives.
     pub pending: usize,
 }
 
@@ -235,26 +234,26 @@ impl Default for ReplicaLimits {
     }
 }
 
-/// Reads of the disk at the same time for replicas that have lost something, each of
-/// [`crate::log::MOVE_BYTES_MAX`] or of one batch. Each replica asks for one part of a partition at
-/// a time.
+/// Concurrent disk reads for repair requests from other replicas, each of up to
+/// [`crate::log::MOVE_BYTES_MAX`] or one batch. A replica requests one range of a partition at a
+/// time.
 pub const RANGES_LENT_MAX: usize = 16;
 
 /// Bytes of one payload of the metadata log: it goes into one batch of the flash log.
 pub const QUORUM_PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of the entries in one message of the quorum, unless the first one alone is larger. Larger
-/// ones would hold up heartbeats on a slow link.
+/// Bytes of entries in one quorum message, unless the first entry alone is larger. Larger messages
+/// would delay heartbeats on a slow link.
 pub const QUORUM_ENTRIES_BYTES_MAX: usize = 64 << 10;
 
 /// Entries in one message of the quorum.
 pub const QUORUM_ENTRIES_MAX: usize = 1_024;
 
-/// Bytes of payloads that a leader has taken and that are not committed.
+/// Bytes of payloads that a leader has accepted but not yet committed.
 pub const QUORUM_UNCOMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// Messages of the quorum that wait until something is durable; beyond it they are dropped, as a
-/// network would.
+/// Quorum messages that are waiting for a write to become durable. Further ones are dropped, as a
+/// network might drop them.
 pub const QUORUM_OUTBOX_MAX: usize = 1_024;
 
 /// Bytes of a snapshot of the metadata: 10,000 partitions take about 1 MB.

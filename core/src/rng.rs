@@ -32,8 +32,8 @@ impl Rng {
         self.below(100) < percent
     }
 
-    /// Damages bytes as a hostile or broken client would: cuts, flips, repeats, puts extreme
-    /// numbers into them. For tests.
+    /// Corrupts bytes as a hostile or broken client would: truncates, flips bits, repeats, or
+    /// inserts extreme values. For tests.
     #[doc(hidden)]
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
@@ -62,8 +62,8 @@ impl Rng {
     }
 }
 
-/// Seeds of runs with 1,000 damaged packets each. `SIM_FROM` and `SIM_RUNS` choose others; a long
-/// run of the tests has 10^8 packets.
+/// Seeds for runs of 1,000 corrupted packets each. `SIM_FROM` and `SIM_RUNS` override the range. A
+/// long test run covers 10^8 packets.
 #[cfg(test)]
 pub(crate) fn seeds() -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());

@@ -5,8 +5,7 @@ use core::fmt;
 use core::ops::{Add, Sub};
 use serde::{Deserialize, Serialize};
 
-/// A record's place in its partition. Kafka's `offset`: 0 or more; -1 means "none" on the wire
-/// only.
+/// A record's position in its partition: 0 or more. -1 means "none", and only on the wire.
 #[derive(
     Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash,
 )]
@@ -14,7 +13,7 @@ pub struct Offset(pub i64);
 
 impl Offset {
     pub const ZERO: Offset = Offset(0);
-    /// What Kafka's protocol writes where there is no offset.
+    /// Kafka's wire value for "no offset".
     pub const NONE: Offset = Offset(-1);
 
     pub fn plus(self, records: i64) -> Offset {
@@ -40,8 +39,8 @@ pub struct LeaderEpoch(pub i32);
 )]
 pub struct NodeId(pub i32);
 
-/// A registration of a gateway (KIP-903): the position of its record in the metadata's log, so that
-/// a later one is greater.
+/// Identifies one registration of a gateway (KIP-903). It is the position of the registration
+/// record in the metadata log, so later registrations have greater epochs.
 #[derive(
     Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash,
 )]
@@ -55,14 +54,14 @@ pub const MQTT_DELIVERY: &str = "__mqtt_delivery";
 pub const SCHEMAS: &str = "_schemas";
 pub const SCHEMAS_WRITER: &str = "weir.schemas";
 
-/// Whether a topic's name is reserved for what gateways keep there: offsets, sessions, retained
-/// messages.
+/// Whether a topic name is reserved for the gateways' own data, such as offsets, sessions and
+/// retained messages.
 pub fn is_reserved(topic: &str) -> bool {
     topic.starts_with("__")
 }
 
-/// A partition's number in the flash log. Given out once by the metadata and never reused, so the
-/// frames of a deleted topic are dead for ever.
+/// A partition's number in the flash log. The metadata assigns each number once and never reuses
+/// it, so the frames of a deleted topic can never become live again.
 #[derive(
     Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash,
 )]
@@ -73,10 +72,10 @@ impl PartitionNumber {
     pub const METADATA: PartitionNumber = PartitionNumber(0);
     /// Snapshots of the metadata's image.
     pub const SNAPSHOT: PartitionNumber = PartitionNumber(u32::MAX - 2);
-    /// The quorum's term, vote and formation: the newest record counts.
+    /// The quorum's term, vote and formation. Only the newest record is valid.
     pub const ELECTION_STATE: PartitionNumber = PartitionNumber(u32::MAX - 3);
 
-    /// Whether it is one of the node's own, which no topic gets.
+    /// Whether the node uses this number internally, so that it is never assigned to a topic.
     pub fn is_reserved(self) -> bool {
         [PartitionNumber::METADATA, PartitionNumber::SNAPSHOT, PartitionNumber::ELECTION_STATE]
             .contains(&self)
@@ -120,7 +119,8 @@ impl fmt::Debug for TopicId {
     }
 }
 
-/// The monotonic clock: nanoseconds since some moment before the start. Timers and leases use it.
+/// Monotonic time in nanoseconds since an arbitrary point before startup. Used for timers and
+/// leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
@@ -150,7 +150,7 @@ impl Sub<Nanos> for Time {
     }
 }
 
-/// A span of the monotonic clock.
+/// A duration on the monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Nanos(pub u64);
 
@@ -160,9 +160,9 @@ impl Nanos {
     }
 }
 
-/// Milliseconds since 1970 as the wall clock says it. It may be wrong: a Raspberry Pi has no
-/// battery clock, so only record timestamps and retention look at it, and retention only once it is
-/// trusted.
+/// Wall-clock time in milliseconds since 1970. It may be wrong, because a Raspberry Pi has no
+/// battery-backed clock. Only record timestamps and retention use it, and retention waits until the
+/// clock is trusted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub i64);
 
@@ -175,7 +175,7 @@ impl WallTime {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 
-/// One disk operation asked of the driver. Never reused while the node runs.
+/// Identifies a disk operation submitted to the driver. Never reused while the node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 

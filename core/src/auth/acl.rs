@@ -3,8 +3,8 @@
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// An enum with Kafka's codes and names. postcard writes the number of the variant, so variants are
-/// only added at the end.
+/// Defines an enum with Kafka's codes and names. postcard stores the variant's index, so new
+/// variants must be added at the end.
 macro_rules! codes {
     ($(#[$doc:meta])* $type:ident {
         $($(#[$variant_doc:meta])* $variant:ident = $code:literal $name:literal,)*
@@ -23,14 +23,14 @@ macro_rules! codes {
                 $type::ALL.iter().copied().find(|one| *one as i8 == code)
             }
 
-            /// As Kafka's tools write it.
+            /// The name that Kafka's tools print.
             pub fn name(self) -> &'static str {
                 match self {
                     $($type::$variant => $name,)*
                 }
             }
 
-            /// In whatever case, with `-` for `_`.
+            /// Parses a name, ignoring case and accepting `-` for `_`.
             pub fn named(name: &str) -> Option<$type> {
                 let same = |one: &$type| {
                     let (wanted, name) = (one.name().bytes(), name.bytes());
@@ -54,14 +54,14 @@ codes! {
         TransactionalId = 5 "TRANSACTIONAL_ID",
         DelegationToken = 6 "DELEGATION_TOKEN",
         User = 7 "USER",
-        /// An MQTT topic filter, in which `%u` stands for the user's name and `%c` for the client
-        /// identifier. Kafka has no such type: its own tools are not shown these.
+        /// An MQTT topic filter, in which `%u` is replaced by the username and `%c` by the client
+        /// identifier. Kafka has no such type, so these ACLs are hidden from its tools.
         MqttTopic = 100 "MQTT_TOPIC",
     }
 }
 
 codes! {
-    /// `org.apache.kafka.common.resource.PatternType`, of those that an ACL may have.
+    /// The values of `org.apache.kafka.common.resource.PatternType` that a stored ACL can have.
     PatternType {
         Literal = 3 "LITERAL",
         Prefixed = 4 "PREFIXED",
@@ -104,7 +104,7 @@ pub const PLACEHOLDER: &str = "Weir:closed";
 pub struct Acl {
     pub resource: ResourceType,
     pub pattern: PatternType,
-    /// `*` as a literal name stands for all names.
+    /// The resource name. A literal `*` matches all names.
     pub name: String,
     /// `User:name`, or `User:*` for all.
     pub principal: String,
@@ -115,7 +115,7 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Whether whoever has it may do everything.
+    /// Whether this ACL grants its principal every permission.
     pub fn makes_administrator(&self) -> bool {
         self.resource == ResourceType::Cluster
             && self.operation == Operation::All
@@ -149,8 +149,8 @@ impl Acl {
 }
 
 impl Permission {
-    /// Whether an entry for one operation decides about another one, as in
-    /// `StandardAuthorizerData`: who may do something may also look at it.
+    /// Whether an ACL for one operation also applies to the requested one. As in
+    /// `StandardAuthorizerData`, permission to use a resource implies permission to describe it.
     pub(super) fn covers(self, said: Operation, asked: Operation) -> bool {
         use Operation::*;
         if said == All || said == asked {

@@ -2,7 +2,7 @@
 
 use super::{Acl, MqttRule, Permission};
 
-/// Why a client may or may not do something.
+/// The outcome of an authorization check, with its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision<'a> {
     /// This ACL allows or denies it, or makes the client an administrator.

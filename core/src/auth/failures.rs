@@ -9,17 +9,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-/// After the first failure: Kafka's `connection.failed.authentication.delay.ms`. It doubles with
-/// each.
+/// Delay after the first failure, as Kafka's `connection.failed.authentication.delay.ms`. It
+/// doubles with each further failure.
 const PAUSE_MS: u64 = 100;
 const ADDRESS_PAUSE_MS_MAX: u64 = 3_200;
-/// Others can cause the pause for a name, and that for the gateway's own address, from which all
-/// come who use a proxy there: so both are short.
+/// Maximum delay for a username or the loopback address. It is short because other clients can
+/// trigger it: any client can try a username, and all clients of a local proxy share loopback.
 const SHARED_PAUSE_MS_MAX: u64 = 800;
-/// So long after the last one, failures are forgotten.
+/// Failures are forgotten this long after the most recent one.
 const FORGET: Nanos = Nanos(300_000_000_000);
 
-/// By address or name: how many there were, and when the last one was.
+/// The number of failed logins and the time of the last one, by address and by username.
 #[derive(Debug, Default)]
 pub struct Failures(BTreeMap<Source, (u32, Time)>);
 
@@ -39,8 +39,8 @@ impl Source {
 }
 
 impl Failures {
-    /// Somebody has tried to log in: how long the answer waits. `address`: `None` where it is not
-    /// known.
+    /// Records a login attempt and returns how long to delay the response. `address` is `None` if
+    /// it is unknown.
     pub fn judged(
         &mut self,
         now: Time,
@@ -48,7 +48,7 @@ impl Failures {
         user: &str,
         is_right: bool,
     ) -> Nanos {
-        // A name may be as long as a message; this much tells names apart.
+        // A name can be as long as a message. This prefix is enough to distinguish names.
         let name = Source::User(user.chars().take(64).collect());
         let address = address.map(|address| Source::Address(network(address)));
         let sources = || address.iter().chain([&name]);
@@ -65,7 +65,7 @@ impl Failures {
 
     fn failed(&mut self, now: Time, source: &Source) {
         if self.0.len() >= LOGIN_FAILURES_MAX && !self.0.contains_key(source) {
-            // Half of them at once, or each further one would cost a look at all.
+            // Evict half of the entries, so that not every further failure needs a full scan.
             let mut times: Vec<Time> = self.0.values().map(|(_, last)| *last).collect();
             times.sort_unstable();
             let middle = times.get(times.len() / 2).copied().unwrap_or_default();
@@ -77,7 +77,7 @@ impl Failures {
     }
 }
 
-/// Addresses of IPv6 count by the network: whoever has one has 2^64.
+/// Maps an IPv6 address to its /64 network, because one client can use all 2^64 addresses in it.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {

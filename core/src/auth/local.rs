@@ -15,14 +15,14 @@ pub const LOCAL_SETTINGS: i8 = 101;
 /// This gateway's `[auth]` settings and the contents of its files.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Local {
-    /// Whether clients that do not log in are let in.
+    /// Whether clients may connect without logging in.
     pub anonymous: bool,
     /// `auth.default`: the permission for resources without an ACL, Kafka's
     /// `allow.everyone.if.no.acl.found`.
     pub default: Permission,
     /// Users of `auth.password_file` whose passwords are stored in a form that SCRAM can use.
     pub users: BTreeMap<String, Vec<Credential>>,
-    /// All names of that file.
+    /// All usernames in that file.
     pub names: BTreeSet<String>,
     /// `auth.acl_file`. With such a file, MQTT topics without a rule are closed.
     pub mqtt: Option<AclFile>,

@@ -53,17 +53,16 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use scram::Credential;
 
-/// Stands in place of an address in what is said of rules that a gateway has from its own
-/// `auth.acl_file`.
+/// Fills the host field when rules from a gateway's `auth.acl_file` are listed as ACLs.
 pub const ACL_FILE: &str = "auth.acl_file";
 
 /// The name of Kafka's only resource of the type "cluster".
 pub const CLUSTER: &str = "kafka-cluster";
 
-/// Who is at the other end of a connection.
+/// The identity of a connection's client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Principal {
-    /// He has not logged in.
+    /// A client that has not logged in.
     #[default]
     Anonymous,
     User(Arc<str>),
@@ -72,7 +71,7 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// As ACLs and quotas name him. Kafka's name for those who have not logged in is `ANONYMOUS`.
+    /// The name used in ACLs and quotas. As in Kafka, unauthenticated clients are `ANONYMOUS`.
     pub fn name(&self) -> &str {
         match self {
             Principal::Anonymous => "ANONYMOUS",
@@ -85,13 +84,13 @@ impl Principal {
 /// The users and ACLs of a site.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Access {
-    /// By name; a user has a credential for each mechanism.
+    /// Credentials by username, one for each mechanism.
     pub users: BTreeMap<String, Vec<Credential>>,
     pub acls: Acls,
 }
 
 impl Access {
-    /// Gives a user a credential in place of the one of the same mechanism.
+    /// Sets a user's credential, replacing any existing one for the same mechanism.
     pub fn set_credential(&mut self, user: &str, credential: Credential) {
         let credentials = self.users.entry(user.into()).or_default();
         credentials.retain(|old| old.mechanism != credential.mechanism);
@@ -99,7 +98,7 @@ impl Access {
         credentials.sort_by_key(|one| one.mechanism);
     }
 
-    /// Takes a credential away; with the last one the user is gone.
+    /// Removes a credential. Removing the last one deletes the user.
     pub fn remove_credential(&mut self, user: &str, mechanism: scram::Mechanism) {
         let Some(credentials) = self.users.get_mut(user) else { return };
         credentials.retain(|old| old.mechanism != mechanism);

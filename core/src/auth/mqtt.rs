@@ -9,23 +9,23 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// What a device does with a topic.
+/// The MQTT operation being authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MqttAction {
     Publish,
     Receive,
 }
 
-/// One rule.
+/// A rule that allows or denies access to MQTT topics.
 ///
-/// Of a file, those for everybody are Mosquitto's `pattern` lines: a right that a user has by a
-/// `topic` line wins over a `pattern deny` (`acl_check.c`). What an ACL of the site denies nothing
-/// gives back.
+/// In a file, rules without a principal are Mosquitto's `pattern` lines, and a permission from a
+/// user's `topic` line overrides a `pattern deny` (`acl_check.c`). Nothing overrides a denial by
+/// one of the site's ACLs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MqttRule {
-    /// `None`: it is for everybody.
+    /// `None` if the rule applies to all clients.
     pub principal: Option<Principal>,
-    /// A topic filter. `%u` stands for the user's name and `%c` for the client identifier.
+    /// A topic filter. `%u` is replaced by the username and `%c` by the client identifier.
     pub filter: Arc<str>,
     pub publish: bool,
     pub receive: bool,
@@ -33,7 +33,7 @@ pub struct MqttRule {
 }
 
 impl MqttRule {
-    /// The rule as an ACL, for those who list them. [`ACL_FILE`] stands in place of an address.
+    /// Converts the rule to an ACL for listing, with [`ACL_FILE`] as its host.
     pub fn to_acl(&self) -> Acl {
         let name = self.principal.as_ref().map_or("*", Principal::name);
         Acl {
@@ -51,7 +51,7 @@ impl MqttRule {
         }
     }
 
-    /// The rule that an ACL of an MQTT topic makes.
+    /// Converts an ACL on an MQTT topic to a rule.
     pub fn of_acl(acl: &Acl) -> MqttRule {
         let name = acl.principal.strip_prefix("User:").unwrap_or(&acl.principal);
         let covers = |operation| acl.permission.covers(acl.operation, operation);
@@ -142,7 +142,7 @@ impl MqttRules {
     pub fn of_file(lines: &[MqttRule]) -> MqttRules {
         let rules = lines.iter().map(|rule| Rule { rule: rule.clone(), acl: None });
         let mut index = MqttRules::default();
-        // A file closes every topic, so nothing asks whether it has rules for other clients.
+        // A file closes every topic, so its rules are never looked up under `Scope::Any`.
         rules.map(Rule::entries).for_each(|[own, _]| _ = index.0.insert(own));
         index
     }

@@ -20,16 +20,16 @@ pub const ANY_HOST: &str = "*";
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
     pub principal: &'a Principal,
-    /// The address that it has connected from; empty when it is not known.
+    /// The client's address; empty if unknown.
     pub host: &'a str,
 }
 
-/// See the module. A value of this type never changes, and making one copies nothing.
+/// The authorizer; see the module docs. It is immutable, and creating one copies no ACLs.
 #[derive(Clone, Debug)]
 pub struct Rights {
     access: Arc<Access>,
     local: Arc<Local>,
-    /// The id of the cluster; 0 before there is one.
+    /// The cluster id; zero until the cluster has formed.
     cluster: [u8; 16],
 }
 
@@ -44,7 +44,7 @@ impl Rights {
         Rights { access, local, cluster: [0; 16] }
     }
 
-    /// The same for this cluster.
+    /// Sets the cluster id.
     pub fn of_cluster(self, cluster: [u8; 16]) -> Rights {
         Rights { cluster, ..self }
     }
@@ -61,21 +61,21 @@ impl Rights {
         &self.local
     }
 
-    /// Whether somebody was made an administrator. Until then nothing is closed to those who may be
-    /// anonymous, or are on the gateway itself.
+    /// Whether the site has an administrator. Until it does, local clients may do everything, and
+    /// so may remote clients of an open gateway.
     pub fn has_administrator(&self) -> bool {
         self.access.acls.administrators_count() > 0
     }
 
-    /// What a password of this user is checked with: the site's word counts, then that of the
-    /// password file.
+    /// The credential that a user's password is verified against. The site's users take precedence
+    /// over the password file.
     pub fn credential(&self, user: &str, mechanism: Mechanism) -> Option<&Credential> {
         let credentials = self.access.users.get(user).or_else(|| self.local.users.get(user))?;
         credentials.iter().find(|one| one.mechanism == mechanism)
     }
 
-    /// Takes the first message of a client that logs in by SCRAM. Who is no user is told a salt
-    /// that is the same on all gateways and after a restart, as that of a user is.
+    /// Handles a client's first SCRAM message. An unknown user gets a fake salt that, like a real
+    /// one, is the same on all gateways and across restarts.
     pub fn begin_scram(
         &self,
         mechanism: Mechanism,
@@ -91,7 +91,7 @@ impl Rights {
         self.access.users.contains_key(user) || self.local.names.contains(user)
     }
 
-    /// Whether a client may do anything at all before it logs in.
+    /// Whether a client is admitted: it has logged in, or does not need to.
     pub fn lets_in(&self, client: &Client) -> bool {
         *client.principal != Principal::Anonymous
             || self.local.anonymous
@@ -103,7 +103,7 @@ impl Rights {
         self.as_administrator(client).is_some()
     }
 
-    /// Whether a client may do this to a resource.
+    /// Whether a client may perform an operation on a resource.
     pub fn allows(
         &self,
         client: &Client,
@@ -114,7 +114,7 @@ impl Rights {
         self.decide(client, operation, resource, name).is_allowed()
     }
 
-    /// The same, with the reason.
+    /// Like [`Rights::allows`], but returns the reason.
     pub fn decide(
         &self,
         client: &Client,
@@ -129,7 +129,7 @@ impl Rights {
         }
     }
 
-    /// The same for a client that is let in and is not an administrator.
+    /// Like [`Rights::decide`], for an admitted client that is not an administrator.
     pub(crate) fn decide_by_acls(
         &self,
         client: &Client,
@@ -168,8 +168,8 @@ impl Rights {
         }
     }
 
-    /// Whether a client may do this to some resource of a type: Kafka checks that before it hands
-    /// out a producer id.
+    /// Whether a client may perform an operation on at least one resource of a type. Kafka checks
+    /// this before it assigns a producer id.
     pub fn allows_any(
         &self,
         client: &Client,
@@ -177,13 +177,13 @@ impl Rights {
         resource: ResourceType,
     ) -> bool {
         let mut own = self.access.acls.of_type(resource).filter(|acl| client.is_named_by(acl));
-        // No ACL names this resource, so it stands for all that have none of their own.
+        // No ACL names this resource, so it represents all resources without ACLs of their own.
         self.allows(client, operation, resource, "\0")
             || own.any(|acl| self.allows(client, operation, resource, &acl.name))
     }
 
-    /// Whether a client may see the site's status: its gateways, topics, groups and devices. An
-    /// ACL that gives another user something on the cluster does not take this away.
+    /// Whether a client may see the site's status: its gateways, topics, groups and devices. A
+    /// cluster ACL for another user does not revoke this.
     pub fn allows_status(&self, client: &Client) -> bool {
         match self.decide(client, Operation::Describe, ResourceType::Cluster, CLUSTER) {
             Decision::NotAllowed => self.by_default(client).is_allowed(),
@@ -198,7 +198,7 @@ impl Rights {
         decision.is_allowed() && decision != Decision::DefaultAllow
     }
 
-    /// Whether every client that is let in may use every MQTT topic.
+    /// Whether every admitted client may use every MQTT topic.
     pub fn is_mqtt_open(&self) -> bool {
         self.access.acls.mqtt().is_empty()
             && self.local.mqtt.is_none()
@@ -217,7 +217,7 @@ impl Rights {
         self.decide_mqtt(client, client_id, action, topic).is_allowed()
     }
 
-    /// The same, with the reason.
+    /// Like [`Rights::allows_mqtt`], but returns the reason.
     pub fn decide_mqtt(
         &self,
         client: &Client,
@@ -231,7 +231,8 @@ impl Rights {
         decided.unwrap_or_else(|| self.after_mqtt_rules(client, topic))
     }
 
-    /// Whether a subscription can bring a device anything. Each message is authorized again.
+    /// Whether a device may receive any topic that a filter matches. Each message is authorized
+    /// again.
     pub fn allows_subscription(&self, client: &Client, client_id: &str, filter: &str) -> bool {
         let device = Device { client, client_id };
         let decided = self.before_mqtt_rules(client);
@@ -255,10 +256,11 @@ impl Rights {
         self.access.acls.has_topic_denials()
     }
 
-    /// The ACL that keeps a device from the Kafka topic in which a message is stored.
+    /// The ACL, if any, that denies a device access to the Kafka topic in which a message is
+    /// stored.
     ///
-    /// Only an explicit denial does. Devices need no ACL for the Kafka topic: allowing one user to
-    /// read `sensors` must not stop every device from publishing.
+    /// Only an explicit denial counts. Devices need no ACL for the Kafka topic: allowing one user
+    /// to read `sensors` must not stop every device from publishing.
     pub fn topic_denial(&self, client: &Client, action: MqttAction, topic: &str) -> Option<&Acl> {
         let operation = match action {
             MqttAction::Publish => Operation::Write,
@@ -280,7 +282,7 @@ impl Rights {
             }
             Principal::Anonymous if self.has_administrator() => None,
             Principal::User(_) if self.is_confined(client) => None,
-            // The first administrator is made on the gateway itself, unless the gateway is open.
+            // Only a local client can create the first administrator, unless the gateway is open.
             _ => {
                 let is_open = self.local.anonymous && self.local.default == Permission::Allow;
                 (is_open || is_loopback(client.host)).then_some(Decision::NoAdministrator)
@@ -314,7 +316,7 @@ impl Rights {
         named.filter(move |acl| client.is_named_by(acl))
     }
 
-    /// Decides about a resource that has no ACL.
+    /// The decision for a resource that has no ACL.
     fn by_default(&self, client: &Client) -> Decision<'static> {
         match self.local.default {
             _ if self.is_confined(client) => Decision::NotInFile,

@@ -17,15 +17,15 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256, Sha512};
 
-/// Kafka's least (`ScramMechanism`), and the most that librdkafka takes.
+/// Kafka's minimum (`ScramMechanism`), and librdkafka's maximum.
 pub const ITERATIONS_MIN: u32 = 4_096;
 pub const ITERATIONS_MAX: u32 = 1_000_000;
 /// Longer salts would only fill the metadata.
 pub const SALT_BYTES_MAX: usize = 128;
-/// One message of a client: a name of 256 bytes, a nonce, and what extensions there may be.
+/// Maximum size of a client message: enough for a 256-byte name, a nonce and extensions.
 const MESSAGE_BYTES_MAX: usize = 2_048;
 
-/// The codes are those of KIP-554.
+/// A SCRAM hash function. The codes are defined by KIP-554.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(i8)]
 pub enum Mechanism {
@@ -33,7 +33,7 @@ pub enum Mechanism {
     Sha512 = 2,
 }
 
-/// What a server keeps of a password.
+/// The stored form of a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     pub mechanism: Mechanism,
@@ -43,7 +43,7 @@ pub struct Credential {
     pub server_key: Vec<u8>,
 }
 
-/// Why a message is not taken. Which of them it was is the log's, not the client's.
+/// The reason for rejecting a message. It is logged but not revealed to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failed {
     Malformed,
@@ -69,7 +69,7 @@ impl Mechanism {
         Mechanism::ALL.into_iter().find(|one| *one as i8 == code)
     }
 
-    /// Of hashes and keys.
+    /// The length of hashes and keys.
     pub fn bytes(self) -> usize {
         match self {
             Mechanism::Sha256 => 32,
@@ -100,14 +100,15 @@ impl Mechanism {
 }
 
 impl core::fmt::Debug for Credential {
-    /// Without the keys: whoever has them can log in.
+    /// Omits the keys, which would let a reader log in.
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "{} of {} iterations", self.mechanism.name(), self.iterations)
     }
 }
 
 impl Credential {
-    /// Of a password that was salted: PBKDF2 with the mechanism's HMAC, as long as its hash.
+    /// Derives a credential from a salted password: the output of PBKDF2 with the mechanism's HMAC,
+    /// as long as its hash.
     pub fn new(mechanism: Mechanism, salt: &[u8], iterations: u32, salted: &[u8]) -> Credential {
         let client_key = mechanism.mac(salted, b"Client Key");
         Credential {
@@ -119,14 +120,14 @@ impl Credential {
         }
     }
 
-    /// Whether it is of this salted password.
+    /// Whether the credential was derived from this salted password.
     pub fn is_of(&self, salted: &[u8]) -> bool {
         let other = Credential::new(self.mechanism, &self.salt, self.iterations, salted);
         is_same(&self.stored_key, &other.stored_key)
     }
 }
 
-/// Compares secrets in a time that says nothing of them: their MACs differ everywhere or nowhere.
+/// Compares secrets by their MACs, so that timing reveals nothing about them.
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     let mac = |bytes: &[u8]| {
         let mac = Hmac::<Sha256>::new_from_slice(b"compare").expect("a key of any length");
@@ -135,7 +136,7 @@ pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     mac(one).verify_slice(&mac(other).finalize().into_bytes()).is_ok()
 }
 
-/// Nonces that nobody can foresee: MACs of a counter, with a random key.
+/// Generates unpredictable nonces: MACs of a counter under a random key.
 #[derive(Clone, Default)]
 pub struct Nonces {
     key: [u8; 32],
@@ -149,7 +150,7 @@ impl core::fmt::Debug for Nonces {
 }
 
 impl Nonces {
-    /// `key`: of this run. The default's is known to everybody.
+    /// `key` must be random for each run. The key of `Nonces::default` is not secret.
     pub fn new(key: [u8; 32]) -> Nonces {
         Nonces { key, count: 0 }
     }
@@ -165,17 +166,17 @@ impl Nonces {
 pub struct Exchange {
     user: String,
     credential: Credential,
-    /// There is such a user.
+    /// Whether the user exists.
     is_known: bool,
-    /// What both sides have said so far, as the proof covers it.
+    /// The messages exchanged so far, which the proof covers (the RFC's `AuthMessage`).
     said: String,
     nonce: String,
 }
 
 impl Exchange {
-    /// Takes the client's first message; returns the answer. `nonce` is the server's part of the
-    /// nonce, printable and never used before. Who is not known is told a salt all the same, made
-    /// of `decoy_key`, so that nobody finds out names.
+    /// Handles the client's first message and returns the response. `nonce` is the server's part of
+    /// the nonce; it must be printable and never reused. An unknown user gets a fake salt derived
+    /// from `decoy_key`, so that usernames cannot be probed.
     pub fn begin(
         mechanism: Mechanism,
         message: &[u8],
@@ -184,7 +185,7 @@ impl Exchange {
         find: impl FnOnce(&str) -> Option<Credential>,
     ) -> Result<(Exchange, Vec<u8>), Failed> {
         let message = text(message)?;
-        // `y` would be a client that thinks we cannot bind to a channel, and it is right.
+        // `y` means that the client assumes that the server lacks channel binding, which is true.
         let bare = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"));
         let (authorized, bare) = bare.and_then(|it| it.split_once(',')).ok_or(Failed::Malformed)?;
         let mut parts = bare.split(',');
@@ -193,7 +194,7 @@ impl Exchange {
         let (Some(user), Some(client_nonce)) = (user, client_nonce) else {
             return Err(Failed::Malformed);
         };
-        // Nobody logs in for somebody else.
+        // Logging in on behalf of another user is not supported.
         let is_he = authorized.is_empty()
             || authorized.strip_prefix("a=").and_then(unescape).is_some_and(|it| it == user);
         if client_nonce.is_empty() || user.is_empty() || !is_he {
@@ -216,20 +217,20 @@ impl Exchange {
         &self.user
     }
 
-    /// Takes the client's last message. If it proves that the client knows the password: who it is,
-    /// and the answer, which proves that this side knows it, too.
+    /// Verifies the client's final message. Returns the username and the response, which proves
+    /// that the server knows the credential too.
     pub fn finish(self, message: &[u8]) -> Result<(String, Vec<u8>), Failed> {
         let message = text(message)?;
         let (without_proof, proof) = message.rsplit_once(",p=").ok_or(Failed::Malformed)?;
         let mut parts = without_proof.split(',');
         let binding = parts.next().and_then(|part| part.strip_prefix("c="));
         let nonce = parts.next().and_then(|part| part.strip_prefix("r="));
-        // `biws` is `n,,`; a client that names whom it acts for says that here once more.
+        // `biws` is `n,,` in base64. A client that sent an authorization id repeats it here.
         let is_unbound = binding
             .and_then(|text| Base64::decode_vec(text).ok())
             .is_some_and(|said| matches!(said.first(), Some(b'n' | b'y')));
-        // librdkafka before 2.6.1 says its own part once more in front, and Kafka lets it, too. The
-        // proof is of the whole exchange, so an old message is of no use either way.
+        // librdkafka before 2.6.1 prepends its own nonce a second time, which Kafka also accepts.
+        // The proof covers the entire exchange, so this does not allow replays.
         let is_ours = nonce.is_some_and(|nonce| nonce.ends_with(&self.nonce));
         if !is_unbound || !is_ours {
             return Err(Failed::Malformed);
@@ -259,7 +260,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// The first message. `nonce`: printable, without commas, never used before.
+    /// Builds the first message. `nonce` must be printable, free of commas and never reused.
     pub fn begin(mechanism: Mechanism, user: &str, nonce: &str) -> (Login, Vec<u8>) {
         let user = user.replace('=', "=3D").replace(',', "=2C");
         let bare = format!("n={user},r={nonce}");
@@ -267,8 +268,8 @@ impl Login {
         (Login { mechanism, nonce: nonce.into(), bare }, message)
     }
 
-    /// Answers the server's first message. `salted` salts the password with this salt and so many
-    /// iterations. Also returned: what the server has to say last.
+    /// Handles the server's first message. `salted` salts the password, given the salt and the
+    /// iteration count. Returns the client's final message and the expected server response.
     pub fn answer(
         self,
         message: &[u8],
@@ -282,7 +283,7 @@ impl Login {
         let (Some(nonce), Some(salt), Some(iterations)) = (nonce, salt, iterations) else {
             return Err(Failed::Malformed);
         };
-        // Fewer would make a stolen exchange cheap to guess from, more would keep us busy.
+        // Too few iterations make a captured exchange cheap to crack; too many tie up the CPU.
         let is_ours = nonce.len() > self.nonce.len() && nonce.starts_with(&self.nonce);
         if !is_ours || !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {
             return Err(Failed::Malformed);
@@ -306,7 +307,7 @@ fn text(message: &[u8]) -> Result<&str, Failed> {
     message.and_then(|message| core::str::from_utf8(message).ok()).ok_or(Failed::Malformed)
 }
 
-/// A name, in which `,` is `=2C` and `=` is `=3D`.
+/// Decodes a username, in which `,` is escaped as `=2C` and `=` as `=3D`.
 fn unescape(name: &str) -> Option<String> {
     let mut parts = name.split('=');
     let mut out = parts.next()?.to_string();

@@ -78,8 +78,8 @@ impl<T: Clone + Ord> SortedSet<T> {
         true
     }
 
-    /// The chunk and index of the first item that is not before; the end of the last chunk if all
-    /// are.
+    /// The chunk and index of the first item for which `is_before` is false, or the end of the last
+    /// chunk if there is none.
     fn position(&self, is_before: impl Fn(&T) -> bool) -> (usize, usize) {
         let chunk = self.chunks.partition_point(|items| items.last().is_some_and(&is_before));
         let chunk = chunk.min(self.chunks.len().saturating_sub(1));

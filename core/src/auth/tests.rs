@@ -7,7 +7,7 @@ use super::scram::{Credential, Exchange, Failed, Login, Mechanism};
 use super::*;
 use alloc::vec;
 
-/// PBKDF2 (RFC 8018, 5.2) of one block, which is slow and in no product.
+/// Single-block PBKDF2 (RFC 8018, 5.2). Slow, and for tests only.
 pub(crate) fn salted(
     mechanism: Mechanism,
     password: &str,
@@ -121,7 +121,7 @@ fn a_server_takes_no_other_nonce_and_no_other_name() {
 
 use base64ct::{Base64, Encoding};
 
-/// An ACL as `weir acl` prints it: permission, who, operation, resource.
+/// Parses an ACL as `weir acl` prints it: permission, user, operation, resource.
 pub(crate) fn acl(text: &str) -> Acl {
     let words: Vec<&str> = text.split(' ').collect();
     let [permission, user, operation, resource, name] = words[..] else { panic!("{text}") };
@@ -193,7 +193,7 @@ fn kafkas_rules_hold() {
 #[test]
 fn the_first_administrator_closes_a_gateway() {
     let create = "alter cluster kafka-cluster";
-    // (anonymous, there is an administrator, host) -> may somebody who has not logged in do it?
+    // (anonymous access, has an administrator, host) -> whether an anonymous client is allowed.
     for (anonymous, closed, host, may) in [
         (true, false, "10.0.0.9", true),
         (false, false, "10.0.0.9", false),
@@ -274,7 +274,7 @@ fn with_a_file_of_rules_only_what_it_allows_is_open() {
     let rights = Rights::new(Arc::default(), local.into());
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant/1"));
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant"));
-    // What a `topic` line gives, a `pattern deny` does not take, as with Mosquitto.
+    // As in Mosquitto, a `pattern deny` does not revoke a permission from a `topic` line.
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "plant/secret/1"));
     assert!(!mqtt(&rights, "bob", "b", MqttAction::Receive, "plant/1"));
     assert!(mqtt(&rights, "ann", "a", MqttAction::Receive, "open/1"));

@@ -18,7 +18,7 @@ pub struct Builder {
     max_timestamp: i64,
 }
 
-/// What a builder stamps into the header.
+/// The producer fields of a batch header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProducerStamp {
     pub producer_id: i64,
@@ -43,14 +43,16 @@ impl Builder {
         Builder::with_headroom(0, bytes)
     }
 
-    /// The same, but [`Builder::build`] returns `headroom` zeros followed by the batch.
+    /// Like [`Builder::with_capacity`], but [`Builder::build`] returns `headroom` zeros followed by
+    /// the batch.
     pub fn with_headroom(headroom: usize, bytes: usize) -> Builder {
         let mut batch = Vec::with_capacity(headroom + bytes.max(HEADER_BYTES));
         batch.resize(headroom + HEADER_BYTES, 0);
         Builder { batch, headroom, records_count: 0, base_timestamp: 0, max_timestamp: 0 }
     }
 
-    /// Appends one record; headers in order. Timestamps are milliseconds and need not ascend.
+    /// Appends a record, preserving header order. Timestamps are in milliseconds and need not
+    /// ascend.
     pub fn push(
         &mut self,
         timestamp: i64,
@@ -61,7 +63,7 @@ impl Builder {
         self.push_with(timestamp, key, value, Headers::default(), headers);
     }
 
-    /// Appends one record with another record's headers as they are, and more behind them.
+    /// Appends a record with another record's headers, copied verbatim, followed by `headers`.
     pub fn push_with(
         &mut self,
         timestamp: i64,
@@ -85,7 +87,7 @@ impl Builder {
         self.records_count
     }
 
-    /// Bytes that the batch has so far.
+    /// The current size of the batch in bytes.
     pub fn len(&self) -> usize {
         self.batch.len() - self.headroom
     }
@@ -94,20 +96,22 @@ impl Builder {
         self.records_count == 0
     }
 
-    /// The uncompressed batch, with checksum; `None` as `stamp` for a plain producer.
+    /// Finishes the uncompressed batch and computes its checksum. `stamp` is `None` for a producer
+    /// that is not idempotent.
     pub fn build(mut self, stamp: Option<ProducerStamp>) -> Vec<u8> {
         self.header().stamped(Codec::None, stamp).write(&mut self.batch[self.headroom..]);
         self.batch
     }
 
-    /// The records section alone, for a caller that compresses it and calls [`seal`].
+    /// Returns the header and the records section, for a caller that compresses the section and
+    /// calls [`seal`].
     pub fn into_section(mut self) -> (Header, Vec<u8>) {
         let header = self.header();
         self.batch.drain(..self.headroom + HEADER_BYTES);
         (header, self.batch)
     }
 
-    /// As far as the records tell it; length and checksum are written last.
+    /// The header fields that follow from the records. Length and checksum are written last.
     fn header(&self) -> Header {
         Header {
             base_offset: Offset::ZERO,
@@ -127,7 +131,7 @@ impl Builder {
     }
 }
 
-/// A batch of a header and a records section, which is compressed with `codec` already.
+/// Builds a batch from a header and a records section that is already compressed with `codec`.
 pub fn seal(header: Header, codec: Codec, section: &[u8], stamp: Option<ProducerStamp>) -> Vec<u8> {
     let mut batch = Vec::with_capacity(HEADER_BYTES + section.len());
     batch.resize(HEADER_BYTES, 0);
@@ -146,8 +150,8 @@ pub fn marker_batch(producer: ProducerStamp, marker: Marker, timestamp: i64) -> 
     builder.batch
 }
 
-/// A batch without records from `from` up to `until`, as Kafka's cleaner leaves them: in place of
-/// what was compacted away. Reaches less far than `until` if that is more than 2^31 offsets.
+/// Builds an empty batch that covers `from..until`, as Kafka's cleaner does for compacted offsets.
+/// The batch ends earlier if the range has more than 2^31 offsets.
 pub fn empty(from: Offset, until: Offset, leader_epoch: LeaderEpoch) -> (Header, Vec<u8>) {
     let last = (until.0 - from.0 - 1).clamp(0, i64::from(i32::MAX));
     let mut header = Builder::new().header();
@@ -160,8 +164,8 @@ pub fn empty(from: Offset, until: Offset, leader_epoch: LeaderEpoch) -> (Header,
     (Header::parse(&batch).expect("a header was just written"), batch)
 }
 
-/// A batch with its records section compressed otherwise, all else as it was. `None` if it has no
-/// whole header.
+/// Replaces a batch's records section with one compressed by `codec`, and changes nothing else.
+/// Returns `None` if the header cannot be parsed.
 pub fn repack(batch: &[u8], codec: Codec, section: &[u8]) -> Option<Vec<u8>> {
     let header = Header::parse(batch).ok()?.with_codec(codec);
     let mut repacked = Vec::with_capacity(HEADER_BYTES + section.len());

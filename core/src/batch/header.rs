@@ -54,7 +54,7 @@ const EXTERNAL: i16 = 0x4000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub base_offset: Offset,
-    /// Length of the whole batch in bytes, the first twelve included.
+    /// Total length of the batch in bytes, including the first twelve.
     pub batch_bytes: u32,
     pub partition_leader_epoch: i32,
     pub crc: u32,
@@ -66,11 +66,11 @@ pub struct Header {
     pub producer_epoch: i16,
     pub base_sequence: i32,
     pub records_count: i32,
-    /// Of a control batch, what its record says.
+    /// The transaction marker, if this is a control batch.
     pub marker: Option<Marker>,
 }
 
-/// How the records of a batch are compressed: bits 0 to 2 of the attributes.
+/// The compression of a batch's records: bits 0 to 2 of the attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Codec {
@@ -95,32 +95,32 @@ impl Codec {
     }
 }
 
-/// Why bytes are not a batch; [`BatchError::code`] is the answer to the producer.
+/// The reason that a batch is invalid. [`BatchError::code`] is the error for the producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchError {
-    /// Shorter than its header or its length says.
+    /// Shorter than a header, or than its length field.
     Truncated,
     /// Magic 0 or 1.
     OldMagic(u8),
     /// Magic 3 and above.
     UnknownMagic(u8),
     Checksum,
-    /// The header contradicts itself, or holds what clients may not write.
+    /// The header is inconsistent, or has values that clients may not write.
     Header,
     /// A codec that Kafka does not have.
     Codec,
-    /// The records are not what the header says, or not records.
+    /// The records are malformed or do not match the header.
     Records,
 }
 
 impl BatchError {
-    /// Kafka's answer to a produce request with such a batch.
+    /// The error code that Kafka returns for producing such a batch.
     pub fn code(self) -> ErrorCode {
         match self {
             BatchError::Truncated | BatchError::Checksum | BatchError::UnknownMagic(_) => {
                 ErrorCode::CORRUPT_MESSAGE
             }
-            // What Apache Kafka 4.3.1 answers to magic 0 and 1, measured.
+            // Apache Kafka 4.3.1 was observed to return this for magic 0 and 1.
             BatchError::OldMagic(_) | BatchError::Header | BatchError::Records => {
                 ErrorCode::INVALID_RECORD
             }
@@ -136,9 +136,8 @@ impl From<Malformed> for BatchError {
 }
 
 impl Header {
-    /// Reads the header of the first batch in `bytes`, which must be there in whole. Does not look
-    /// at the checksum; holds for every batch that a Kafka log may contain, also for compacted
-    /// ones.
+    /// Parses the header of the first batch in `bytes`, which must be complete. Does not verify the
+    /// checksum. Accepts every batch that a Kafka log may contain, including compacted ones.
     pub fn parse(bytes: &[u8]) -> Result<Header, BatchError> {
         match *bytes.get(MAGIC_AT).ok_or(BatchError::Truncated)? {
             MAGIC => {}
@@ -167,7 +166,7 @@ impl Header {
     fn read(bytes: &[u8]) -> Result<Header, Malformed> {
         let mut reader = SliceReader::new(bytes);
         let base_offset = Offset(reader.i64()?);
-        // A length that does not fit is beyond every input, too.
+        // Saturating is safe: such a length exceeds any input.
         let batch_bytes = reader.u32()?.saturating_add(LENGTH_END as u32);
         let partition_leader_epoch = reader.i32()?;
         reader.u8()?;
@@ -188,7 +187,7 @@ impl Header {
         })
     }
 
-    /// Writes the 61 bytes in front of the records that `batch` holds already, checksum last.
+    /// Writes the 61-byte header in front of the records already in `batch`, checksum last.
     pub(super) fn write(&self, batch: &mut [u8]) {
         let length = batch.len() - LENGTH_END;
         let length = u32::try_from(length).expect("a batch is far below 4 GiB: limits.rs");
@@ -240,23 +239,25 @@ impl Header {
         self.attributes & EXTERNAL != 0
     }
 
-    /// Whether the leader's clock gave the timestamps: then every record has `max_timestamp`.
+    /// Whether the leader assigned the timestamps. If so, every record has `max_timestamp`.
     pub fn is_log_append_time(&self) -> bool {
         self.attributes & LOG_APPEND_TIME != 0
     }
 
-    /// From when on tombstones in this batch may go (KIP-534), in milliseconds since 1970.
+    /// The time from which tombstones in this batch may be removed (KIP-534), in milliseconds since
+    /// 1970.
     pub fn delete_horizon(&self) -> Option<i64> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
     }
 
-    /// The sequence of the last record; sequences go on with 0 after `i32::MAX`.
+    /// The sequence of the last record. Sequences wrap to 0 after `i32::MAX`.
     pub fn last_sequence(&self) -> i32 {
         super::producers::sequence_plus(self.base_sequence, self.last_offset_delta)
     }
 }
 
-/// Takes the first batch off `bytes` and checks header and checksum. `None` when `bytes` is empty.
+/// Splits the first batch off `bytes` and verifies its header and checksum. Returns `None` if
+/// `bytes` is empty.
 pub fn next_batch(bytes: &mut Bytes) -> Option<Result<(Header, Bytes), BatchError>> {
     if bytes.is_empty() {
         return None;
@@ -272,21 +273,22 @@ pub fn next_batch(bytes: &mut Bytes) -> Option<Result<(Header, Bytes), BatchErro
     Some(Ok((header, batch)))
 }
 
-/// Writes base offset and leader epoch into a batch; its checksum leaves them out.
+/// Writes the base offset and leader epoch into a batch. The checksum does not cover them.
 ///
-/// Panics when `batch` is shorter than a header, as do the other stamps.
+/// Like the other `stamp` functions, panics if `batch` is shorter than a header.
 pub fn stamp(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
     batch[..8].copy_from_slice(&base_offset.0.to_be_bytes());
     batch[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
 }
 
-/// Sets `message.timestamp.type=LogAppendTime`'s attribute and time, and the checksum again.
+/// Sets the attribute and timestamp for `message.timestamp.type=LogAppendTime`, and recomputes the
+/// checksum.
 pub fn stamp_append_time(batch: &mut [u8], timestamp: i64) {
     batch[CHECKED_FROM + 1] |= LOG_APPEND_TIME as u8;
     stamp_max_timestamp(batch, timestamp);
 }
 
-/// Sets the mark of [`Header::is_external`], and the checksum again.
+/// Sets the flag for [`Header::is_external`] and recomputes the checksum.
 pub fn stamp_external(batch: &mut [u8]) {
     batch[CHECKED_FROM] |= EXTERNAL.to_be_bytes()[0];
     write_checksum(batch);

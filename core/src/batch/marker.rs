@@ -16,7 +16,7 @@ use crate::bytes::SliceReader;
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 
-/// How a transaction ended.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
     pub committed: bool,
@@ -25,8 +25,8 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// The marker in a control batch; `None` if its record was compacted away, or is of another
-    /// type.
+    /// Parses the marker in a control batch. Returns `None` if its record was compacted away or has
+    /// another type.
     pub(super) fn parse(batch: &[u8], records_count: i32) -> Option<Marker> {
         let record = records(batch.get(HEADER_BYTES..)?, records_count).next()?.ok()?;
         let mut key = SliceReader::new(record.key?);
@@ -59,8 +59,8 @@ mod tests {
     use super::*;
     use crate::types::Offset;
 
-    /// What `MemoryRecords.withEndTransactionMarker` of kafka-clients 4.3.1 makes of offset 0, time
-    /// 1700000000000, leader epoch 3, producer 4711 in epoch 5 and a coordinator in epoch 9.
+    /// The output of `MemoryRecords.withEndTransactionMarker` in kafka-clients 4.3.1 for offset 0,
+    /// time 1700000000000, leader epoch 3, producer 4711 in epoch 5 and coordinator epoch 9.
     const KAFKAS: [(bool, &str); 2] = [
         (
             false,

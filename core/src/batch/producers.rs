@@ -46,13 +46,13 @@ pub struct Producers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Producer {
     epoch: i16,
-    /// The newest timestamp of its last batch, as its client's clock said it.
+    /// The max timestamp of the last batch, by the client's clock.
     last_timestamp: i64,
-    /// Of the last batch of any epoch: the producer with the oldest is forgotten first.
+    /// The last offset written in any epoch. The producer with the lowest is evicted first.
     last_offset: Offset,
-    /// Of the last transaction marker; -1: there was none.
+    /// The coordinator epoch of the last transaction marker, or -1 if there was none.
     coordinator_epoch: i32,
-    /// The newest last; those of earlier epochs come before those of this one.
+    /// Recent batches, oldest first, including those of earlier epochs.
     batches: Deque<Batch, PRODUCER_BATCHES_KEPT>,
 }
 
@@ -65,36 +65,36 @@ struct Batch {
     timestamp: i64,
 }
 
-/// What to do with a batch of an idempotent producer.
+/// The result of checking a batch's sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sequence {
-    /// It is the next one, or comes from no idempotent producer.
+    /// The batch is next in sequence, or its producer is not idempotent.
     Append,
-    /// It was appended before, at this offset: answer as then.
+    /// The batch was already appended at this offset, so the original response is repeated.
     Duplicate { base_offset: Offset },
 }
 
-/// What DescribeProducers tells of one producer.
+/// A producer's state, as reported by DescribeProducers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveProducer {
     pub producer_id: i64,
     pub producer_epoch: i16,
-    /// -1 when its newest epoch has not appended yet.
+    /// -1 if the producer has not appended records in its current epoch.
     pub last_sequence: i32,
     pub last_timestamp: i64,
     /// -1 without a marker.
     pub coordinator_epoch: i32,
-    /// Where its open transaction begins.
+    /// The first offset of its open transaction.
     pub transaction_start: Option<Offset>,
 }
 
 impl Producers {
     /// Validates a batch before it is appended; changes nothing.
     ///
-    /// A producer that is not known may begin with any sequence, as in Kafka since 2.5 (KIP-360):
-    /// its earlier batches may have been trimmed. So may one that is known only by a marker, which
-    /// is all that a replica gets when its log begins between a transaction and its end. A newer
-    /// epoch begins with 0.
+    /// An unknown producer may start at any sequence, as in Kafka since 2.5 (KIP-360), because its
+    /// earlier batches may have been trimmed. So may a producer known only from a marker, which
+    /// happens when a replica's log starts between a transaction's records and its marker. A new
+    /// epoch must start at 0.
     pub fn check(&self, header: &Header) -> Result<Sequence, ErrorCode> {
         let Some(producer) = self.by_id.get(&header.producer_id) else {
             return self.check_transaction(header).map(|()| Sequence::Append);
@@ -129,7 +129,7 @@ impl Producers {
         self.check_transaction(header).map(|()| Sequence::Append)
     }
 
-    /// Whether a batch may continue its producer's transaction, or begin one.
+    /// Checks that a batch may continue its producer's transaction or start a new one.
     fn check_transaction(&self, header: &Header) -> Result<(), ErrorCode> {
         let transactions = &self.transactions;
         if header.is_control() || !header.is_transactional() && transactions.open_count() == 0 {
@@ -199,8 +199,8 @@ impl Producers {
         producer.batches.push_back(batch).expect("one was removed from a full queue");
     }
 
-    /// Remembers a batch that was found at `base_offset`, perhaps before others of its producer
-    /// that are remembered already.
+    /// Records a batch found at `base_offset`, which may precede batches already recorded for its
+    /// producer.
     pub fn insert(&mut self, header: &Header, base_offset: Offset) {
         let last_offset = base_offset.plus(i64::from(header.last_offset_delta));
         let known = self.by_id.get_mut(&header.producer_id);
@@ -226,7 +226,7 @@ impl Producers {
         }
     }
 
-    /// The partition ends at `to` now: forgets later batches.
+    /// Forgets batches at or after `to`, the new log end offset.
     pub fn truncate(&mut self, to: Offset) {
         self.by_id.retain(|_, producer| producer.truncate(to));
         self.transactions.truncate(to);
@@ -236,8 +236,7 @@ impl Producers {
         &self.transactions
     }
 
-    /// Whether this is the newest batch with records of a producer that is remembered, or the
-    /// marker that is the last of it.
+    /// Whether this is a tracked producer's newest data batch, or a marker that is its last write.
     pub fn is_last(&self, header: &Header) -> bool {
         let producer = self.by_id.get(&header.producer_id);
         if header.is_control() {
@@ -248,8 +247,7 @@ impl Producers {
     }
 
     /// Forgets producers whose last batch is older than `before` (Kafka's
-    /// `producer.id.expiration.ms`), in milliseconds of the wall clock, by what the clients' clocks
-    /// said.
+    /// `producer.id.expiration.ms`). Compares wall-clock milliseconds with the clients' timestamps.
     pub fn expire(&mut self, before: i64) {
         let transactions = &self.transactions;
         self.by_id.retain(|id, producer| {
@@ -265,28 +263,28 @@ impl Producers {
         self.by_id.len()
     }
 
-    /// Whether a batch of the producer is remembered, and not only a marker.
+    /// Whether a data batch of the producer is tracked, rather than only a marker.
     pub fn knows_sequences(&self, producer_id: i64) -> bool {
         self.by_id.get(&producer_id).is_some_and(|producer| !producer.batches.is_empty())
     }
 
-    /// The newest epoch of a producer that is remembered.
+    /// A tracked producer's current epoch.
     pub fn epoch_of(&self, producer_id: i64) -> Option<i16> {
         self.by_id.get(&producer_id).map(|producer| producer.epoch)
     }
 
-    /// Where the last batch or marker of a producer ends that is remembered.
+    /// The last offset of a tracked producer's newest batch or marker.
     pub fn last_offset_of(&self, producer_id: i64) -> Option<Offset> {
         self.by_id.get(&producer_id).map(|producer| producer.last_offset)
     }
 
-    /// Whether that epoch of a producer has a transaction open here.
+    /// Whether the producer has an open transaction in this partition, in the given epoch.
     pub fn has_open(&self, (producer_id, epoch): (i64, i16)) -> bool {
         let is_open = self.transactions.first_offset(producer_id).is_some();
         is_open && self.epoch_of(producer_id) == Some(epoch)
     }
 
-    /// Every producer that is remembered, ascending by id.
+    /// Iterates over all tracked producers in id order.
     pub fn active(&self) -> impl Iterator<Item = ActiveProducer> {
         self.by_id.iter().map(|(id, producer)| ActiveProducer {
             producer_id: *id,
@@ -298,8 +296,8 @@ impl Producers {
         })
     }
 
-    /// A scan of all producers, but only when a new one comes to a full table: microseconds.
-    /// Producers with an open transaction are not forgotten.
+    /// Evicts the least recently active producer that has no open transaction. The scan takes
+    /// microseconds and runs only when a new producer finds the table full.
     fn forget_idlest(&mut self) {
         let open: BTreeSet<i64> = self.transactions.open_producers().collect();
         let idle = self.by_id.iter().filter(|(id, _)| !open.contains(id));
@@ -331,7 +329,7 @@ impl Batch {
     }
 }
 
-/// Sequences go on with 0 after `i32::MAX`.
+/// Advances a sequence, wrapping to 0 after `i32::MAX`.
 pub(super) fn sequence_plus(sequence: i32, records: i32) -> i32 {
     ((i64::from(sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32
 }
@@ -374,7 +372,7 @@ impl Producers {
             _ => return Err(Malformed),
         };
         let count = reader.varlong()?;
-        // One more than usual where all of them have open transactions.
+        // The table can exceed its limit by one if all producers have open transactions.
         if !(0..=PRODUCERS_PER_PARTITION_MAX as i64 + 1).contains(&count) {
             return Err(Malformed);
         }
@@ -401,12 +399,12 @@ impl Producers {
 }
 
 impl Producer {
-    /// The batches of its epoch, the newest first.
+    /// The batches of the current epoch, newest first.
     fn of_epoch(&self) -> impl Iterator<Item = &Batch> {
         self.batches.iter().rev().take_while(|batch| batch.epoch == self.epoch)
     }
 
-    /// Forgets batches at `to` or behind; returns whether any are left.
+    /// Forgets batches at or after `to`. Returns whether the producer is still tracked.
     fn truncate(&mut self, to: Offset) -> bool {
         if self.last_offset < to {
             return true;

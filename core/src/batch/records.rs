@@ -30,8 +30,8 @@ pub struct Record<'a> {
     pub headers: Headers<'a>,
 }
 
-/// A record's headers as they stand in the batch, checked when the record was read. Kafka allows
-/// the same key more than once and keeps the order.
+/// A record's encoded headers, validated when the record was read. Kafka allows duplicate keys and
+/// preserves their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headers<'a> {
     count: i32,
@@ -94,13 +94,13 @@ fn read_header<'a>(reader: &mut SliceReader<'a>) -> Result<RawHeader<'a>, Malfor
     Ok((key, reader.nullable_bytes()?))
 }
 
-/// The records of an uncompressed records section (`batch[61..]`), or of one that was decompressed.
-/// Ends after the first error; bytes behind the last record are an error, too.
+/// Iterates over an uncompressed or decompressed records section (`batch[61..]`). Stops after the
+/// first error. Trailing bytes after the last record are also an error.
 pub fn records(section: &[u8], count: i32) -> impl Iterator<Item = Result<Record<'_>, BatchError>> {
     raw_records(section, count).map(|read| read.map(|(record, _)| record))
 }
 
-/// As [`records`], each with its bytes.
+/// Like [`records`], but also yields each record's encoded bytes.
 pub(super) fn raw_records(
     section: &[u8],
     count: i32,
@@ -138,7 +138,7 @@ fn read_record<'a>(section: &mut SliceReader<'a>) -> Result<Record<'a>, Malforme
     Ok(Record { offset_delta, timestamp_delta, key, value, headers })
 }
 
-/// Appends a record, and more headers behind its own.
+/// Encodes a record, with `headers` after its own headers.
 pub(super) fn put_record(
     out: &mut Vec<u8>,
     record: &Record<'_>,
@@ -186,10 +186,11 @@ fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     }
 }
 
-/// Kafka's rules for a batch that a client wrote, which are narrower than those for a batch in a
-/// log. Returns the largest timestamp of its records: if it is not the header's, the leader
-/// corrects the copy that it appends with [`super::stamp_max_timestamp`]. Compressed records are
-/// believed: the core does not decompress.
+/// Validates a batch from a client, for which Kafka's rules are stricter than for a stored batch.
+///
+/// Returns the largest record timestamp. If the header disagrees, the leader corrects its copy with
+/// [`super::stamp_max_timestamp`]. Compressed records are not checked, because the core does not
+/// decompress.
 pub fn check_produced(header: &Header, batch: &[u8]) -> Result<i64, BatchError> {
     check_produced_with(header, batch, |_| {})
 }

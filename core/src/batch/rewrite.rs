@@ -14,8 +14,8 @@ use super::records::{Record, put_record, raw_records};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Checks the records of an uncompressed batch that is in a log: they are as many as the header
-/// says, and their offsets ascend within the batch. Whatever a client compressed may be otherwise.
+/// Validates a stored, uncompressed batch: the record count matches the header, and offsets ascend
+/// within the batch's range. A batch that a client compressed may violate this.
 pub fn check_stored(header: &Header, batch: &[u8]) -> Result<(), BatchError> {
     let mut next = 0;
     for record in stored_records(header, batch)? {
@@ -28,8 +28,8 @@ pub fn check_stored(header: &Header, batch: &[u8]) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// The uncompressed batch with those of its records for which `keep` says so, `None` if there are
-/// none. With a `delete_horizon`, that is set.
+/// Rewrites an uncompressed batch with only the records that `keep` accepts, and sets
+/// `delete_horizon` if given. Returns `None` if no record remains.
 pub fn rewrite(
     header: &Header,
     batch: &[u8],
@@ -69,8 +69,8 @@ pub fn rewrite(
     Ok(Some(out))
 }
 
-/// The batch without its records: what is left of a producer's last one, so that its sequence is
-/// still known.
+/// Builds a copy of a batch without records. Compaction keeps a producer's last batch in this form
+/// to preserve its sequence number.
 pub fn emptied(header: &Header) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     let written = Header { records_count: 0, ..*header }.with_codec(Codec::None);
@@ -116,7 +116,7 @@ mod tests {
         batch
     }
 
-    /// Keys and timestamps of a batch whose checksum holds.
+    /// Verifies a batch's checksum and returns its keys and timestamps.
     fn read(batch: &[u8]) -> (Header, Vec<(u8, i64)>) {
         let (header, batch) = next_batch(&mut Bytes::copy_from_slice(batch)).unwrap().unwrap();
         check_stored(&header, &batch).unwrap();

@@ -29,7 +29,7 @@ fn first(bytes: &[u8]) -> Result<(Header, Bytes), BatchError> {
     next_batch(&mut Bytes::copy_from_slice(bytes)).unwrap()
 }
 
-/// Everything that a reader of untrusted bytes does with them; must not panic.
+/// Parses untrusted bytes in every way that a reader does. Must not panic.
 fn read_all(bytes: &[u8]) -> Result<usize, BatchError> {
     let (header, batch) = first(bytes)?;
     check_produced(&header, &batch)?;
@@ -205,7 +205,7 @@ fn built_records_come_back_and_kept_headers_stand_before_new_ones() {
     }
 }
 
-/// A batch as a producer's sequences see it.
+/// A batch header with the given producer fields.
 fn sent(producer_id: i64, producer_epoch: i16, base_sequence: i32, records_count: i32) -> Header {
     let (mut header, _) = first(&kcat()).unwrap();
     header.producer_id = producer_id;
@@ -216,7 +216,7 @@ fn sent(producer_id: i64, producer_epoch: i16, base_sequence: i32, records_count
     header
 }
 
-/// Sends batches `(epoch, base sequence, records)` of one producer, the last of which is judged.
+/// Appends one producer's batches `(epoch, base sequence, records)` and checks the last one.
 fn judge(batches: &[(i16, i32, i32)]) -> Result<Sequence, ErrorCode> {
     let mut producers = Producers::default();
     let mut offset = Offset(1000);
@@ -295,8 +295,8 @@ fn a_producer_that_is_not_known_may_begin_anywhere_and_one_without_id_is_not_jud
     assert_eq!((producers.len(), producers.check(&sent(-1, -1, -1, 4))), (0, APPEND));
 }
 
-/// What a producer's sequences say once batches of one record at offsets 0, 1 and so on, each an
-/// epoch and a sequence, were appended and truncated to `to`.
+/// Appends single-record batches `(epoch, sequence)` from offset 0, truncates to `to`, and checks
+/// the batch `next`.
 fn truncated(batches: &[(i16, i32)], to: i64, next: (i16, i32)) -> Result<Sequence, ErrorCode> {
     let mut producers = Producers::default();
     for (offset, &(epoch, sequence)) in (0..).zip(batches) {
@@ -345,9 +345,9 @@ fn a_full_table_forgets_the_producer_that_appended_longest_ago() {
     assert!(producers.is_empty());
 }
 
-/// Producers with five batches in flight over a network that repeats, drops and reorders, and a
-/// broker that forgets everything but its log and checkpoint. `Err` is the first sequence out of
-/// place.
+/// Simulates producers with five batches in flight over a network that duplicates, drops and
+/// reorders, and a broker that forgets everything but its log and checkpoint. `Err` holds the first
+/// out-of-order sequence.
 fn disorder(seed: u64, judge: impl Fn(&Producers, &Header) -> bool) -> Result<(), i32> {
     let mut rng = Rng::new(seed);
     let mut producers = Producers::default();
@@ -362,7 +362,7 @@ fn disorder(seed: u64, judge: impl Fn(&Producers, &Header) -> bool) -> Result<()
             log.push(header);
         }
         let in_log = log.iter().filter(|header| header.producer_id == id as i64).count() as i32;
-        // An answer may be lost, and then the same batches are sent again; but only the last five.
+        // A lost response makes the producer resend its batches, but only the last five.
         if rng.percent(50) || in_log - base >= 5 {
             first_unanswered[id as usize] = in_log;
         }
@@ -385,8 +385,7 @@ fn disorder(seed: u64, judge: impl Fn(&Producers, &Header) -> bool) -> Result<()
 #[test]
 fn every_sequence_is_appended_once_and_in_order_whatever_the_network_does() {
     let append = |producers: &Producers, header: &Header| producers.check(header) == APPEND;
-    // A producer that the broker does not know is believed, so the run begins with a known
-    // sequence.
+    // The broker accepts any sequence from an unknown producer, so force each to start at 0.
     let known = |producers: &Producers, header: &Header| {
         let new = producers.active().all(|known| known.producer_id != header.producer_id);
         if new { header.base_sequence == 0 } else { append(producers, header) }
@@ -394,7 +393,7 @@ fn every_sequence_is_appended_once_and_in_order_whatever_the_network_does() {
     for seed in 0..200 {
         assert_eq!(disorder(seed, known), Ok(()), "seed {seed}");
     }
-    // The checker sees a broker that appends what it knows already.
+    // The checker must catch a broker that appends duplicates.
     let forgetful = |producers: &Producers, header: &Header| {
         known(producers, header)
             || matches!(producers.check(header), Ok(Sequence::Duplicate { .. }))

@@ -41,13 +41,14 @@ use core::ops::Range;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
-    /// Ascending by first offset.
+    /// Sorted by first offset.
     open: Vec<Open>,
-    /// Ascending by marker, until the high watermark has passed that.
+    /// Sorted by marker offset. An entry is kept until the high watermark passes its marker.
     ended: VecDeque<Ended>,
-    /// Ascending by marker.
+    /// Sorted by marker offset.
     aborted: VecDeque<Aborted>,
-    /// Transactions that ended below are forgotten: their first offsets are not known.
+    /// Transactions that ended below this offset are no longer in `ended`, so their first offsets
+    /// are unknown.
     settled: Offset,
     rebuilding: Option<Rebuilding>,
 }
@@ -65,24 +66,24 @@ struct Ended {
     marker: Offset,
 }
 
-/// An aborted transaction: readers of committed records skip what the producer wrote from `first`
-/// up to the marker.
+/// An aborted transaction. `read_committed` consumers skip the producer's records from `first` up
+/// to the marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Aborted {
     pub producer_id: i64,
     pub first: Offset,
     pub marker: Offset,
-    /// Transactions that ended later do not begin below: a search may stop there.
+    /// No transaction that ended later starts below this offset, so a search can stop here.
     stable: Offset,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rebuilding {
-    /// Everything below was read.
+    /// All batches below this offset have been read.
     at: Offset,
-    /// The begin of what was appended since.
+    /// The offset at which the read ends and the buffered events start.
     until: Offset,
-    /// The events in that, in order.
+    /// Events from `until` onwards, in order.
     later: Vec<Event>,
 }
 
@@ -90,11 +91,11 @@ struct Rebuilding {
 struct Event {
     producer_id: i64,
     at: Offset,
-    /// `None`: a batch with records.
+    /// `None` for a data batch.
     marker: Option<Marker>,
 }
 
-/// The most events that are kept while a partition is read; if there are more, the reader reads
+/// Maximum number of events buffered during a rebuild. On overflow, the read is extended to cover
 /// them instead.
 const LATER_MAX: usize = 10_000;
 
@@ -102,7 +103,7 @@ impl Event {
     fn of(header: &Header, base_offset: Offset) -> Option<Event> {
         let at = base_offset;
         let event = Event { producer_id: header.producer_id, at, marker: header.marker };
-        // Empty batches and markers are left by compaction for their sequences and epochs only.
+        // Compaction keeps empty batches and markers only for their sequences and epochs.
         let counts = header.is_transactional() && header.records_count > 0;
         (counts && header.is_control() == header.marker.is_some()).then_some(event)
     }
@@ -113,7 +114,6 @@ impl Transactions {
         *self == Transactions::default()
     }
 
-    /// Transactions that are open.
     pub fn open_count(&self) -> usize {
         self.open.len()
     }
@@ -123,17 +123,17 @@ impl Transactions {
         self.open.iter().map(|open| open.producer_id)
     }
 
-    /// Aborted ones that readers have to know.
+    /// The number of aborted transactions that consumers must be told about.
     pub fn aborted_count(&self) -> usize {
         self.aborted.len()
     }
 
-    /// Where a producer's open transaction begins.
+    /// The first offset of a producer's open transaction.
     pub fn first_offset(&self, producer_id: i64) -> Option<Offset> {
         self.open.iter().find(|open| open.producer_id == producer_id).map(|open| open.first)
     }
 
-    /// Up to where every transaction has ended for good, as far as a high watermark.
+    /// The offset below which all transactions have irrevocably ended, capped at `high_watermark`.
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let unsettled = self.ended.iter().filter(|ended| ended.marker >= high_watermark);
         let unsettled = unsettled.map(|ended| ended.first);
@@ -142,7 +142,7 @@ impl Transactions {
         unsettled.chain(open).chain(read).fold(high_watermark, Offset::min)
     }
 
-    /// The aborted transactions that have records among these offsets, ascending by marker.
+    /// The aborted transactions that overlap `range`, in marker order.
     pub fn aborted(&self, range: Range<Offset>) -> impl Iterator<Item = &Aborted> {
         let first = self.aborted.partition_point(|aborted| aborted.marker < range.start);
         let mut over = false;
@@ -158,7 +158,7 @@ impl Transactions {
         self.aborted(at..at.plus(1)).any(|aborted| aborted.producer_id == producer_id)
     }
 
-    /// A batch was appended, or found, at the end of the partition.
+    /// Applies a batch that was appended or recovered at the end of the partition.
     pub(super) fn apply(&mut self, header: &Header, base_offset: Offset) {
         let Some(event) = Event::of(header, base_offset) else { return };
         let Some(rebuilding) = &mut self.rebuilding else { return self.take(event) };
@@ -178,12 +178,12 @@ impl Transactions {
             }
             return;
         };
-        // Without a record in this partition there is nothing to end.
+        // The transaction wrote no records to this partition.
         let Some(known) = known else { return };
         let Open { first, .. } = self.open.remove(known);
         if self.ended.len() >= PRODUCERS_PER_PARTITION_MAX {
-            // During recovery, the high watermark is unknown. A producer waits for the marker
-            // before it goes on, so only its newest transaction may be truncated.
+            // The high watermark is unknown during recovery. A producer waits for a marker before
+            // it continues, so only its newest transaction can be truncated.
             self.forget_first_ended();
         }
         self.ended.push_back(Ended { producer_id, first, marker: at });
@@ -193,7 +193,7 @@ impl Transactions {
         }
     }
 
-    /// Everything below the high watermark is on all in-sync replicas, and stays.
+    /// Drops ended transactions below the high watermark, which can no longer be truncated.
     pub(crate) fn settle(&mut self, high_watermark: Offset) {
         while self.ended.front().is_some_and(|ended| ended.marker < high_watermark) {
             self.forget_first_ended();
@@ -206,7 +206,7 @@ impl Transactions {
         }
     }
 
-    /// The partition ends at `to` now.
+    /// Undoes everything at or after `to`, the new log end offset.
     pub(super) fn truncate(&mut self, to: Offset) {
         if to <= Offset::ZERO {
             *self = Transactions::default();
@@ -234,33 +234,33 @@ impl Transactions {
         }
     }
 
-    /// The partition begins at `log_start` now.
+    /// Drops aborted transactions that ended below the new log start offset.
     pub(crate) fn trim(&mut self, log_start: Offset) {
         while self.aborted.front().is_some_and(|aborted| aborted.marker < log_start) {
             self.aborted.pop_front();
         }
     }
 
-    /// Compaction removes everything at these offsets. A marker is removed after all records of its
-    /// transaction, and readers must not wait for it any more.
+    /// Drops aborted transactions whose markers compaction removes. A marker is removed after all
+    /// records of its transaction, and consumers must no longer wait for it.
     pub(crate) fn remove(&mut self, offsets: &Range<Offset>) {
         let first = self.aborted.partition_point(|aborted| aborted.marker < offsets.start);
         let end = self.aborted.partition_point(|aborted| aborted.marker < offsets.end);
         self.aborted.drain(first..end.max(first));
     }
 
-    /// Not everything below `end` is known: the partition is to be read again.
+    /// Discards the state and starts rebuilding it from the batches below `end`.
     pub(crate) fn rebuild(&mut self, end: Offset) {
         let rebuilding = Rebuilding { at: Offset::ZERO, until: end, later: Vec::new() };
         *self = Transactions { rebuilding: Some(rebuilding), ..Transactions::default() };
     }
 
-    /// The offsets that are still to be read.
+    /// The offsets that the rebuild has yet to read.
     pub fn to_read(&self) -> Option<Range<Offset>> {
         self.rebuilding.as_ref().map(|rebuilding| rebuilding.at..rebuilding.until)
     }
 
-    /// A batch was read on the way through the partition.
+    /// Applies a batch that the rebuild has read.
     pub(crate) fn read(&mut self, header: &Header) {
         let expected = self.to_read().filter(|offsets| header.last_offset() >= offsets.start);
         if expected.is_some_and(|offsets| header.base_offset < offsets.end) {
@@ -269,7 +269,7 @@ impl Transactions {
         }
     }
 
-    /// There is nothing more below that offset.
+    /// Advances the rebuild: all batches below `offset` have been read.
     pub(crate) fn read_up_to(&mut self, offset: Offset) {
         let Some(rebuilding) = &mut self.rebuilding else { return };
         rebuilding.at = offset.max(rebuilding.at);
@@ -302,7 +302,7 @@ impl Transactions {
             (id_before, marker_before) = (aborted.producer_id, aborted.marker.0);
         }
         put_varlong(out, self.settled.0);
-        // What was appended since then is read as well.
+        // After a restart, the rebuild also covers the buffered events.
         let rebuilding = self.rebuilding.as_ref();
         let end = rebuilding.map(|it| it.later.last().map_or(it.until, |last| last.at.plus(1)));
         put_varlong(out, end.map_or(-1, |end| end.0));
@@ -334,7 +334,7 @@ impl Transactions {
     }
 }
 
-/// An offset that is written as what it lies behind another.
+/// Reads an offset that is encoded as a non-negative delta from `before`.
 fn offset(reader: &mut SliceReader<'_>, before: i64) -> Result<Offset, Malformed> {
     let offset = before.checked_add(reader.varlong()?).filter(|offset| *offset >= before);
     offset.map(Offset).ok_or(Malformed)

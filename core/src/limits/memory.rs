@@ -20,7 +20,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// The smallest supported board. Limits do not shrink below its limits.
+    /// The smallest supported board. Less memory does not lower the limits any further.
     pub const SMALLEST: Memory = Memory { bytes: 128 * MIB };
 
     pub fn new(bytes: u64) -> Memory {
@@ -34,8 +34,8 @@ impl Memory {
         8 * MIB
     }
 
-    /// Groups of all kinds. Kafka has no limit, but a client that makes up a group id at every
-    /// start must not fill the memory. Some requests look at every group, hence the upper bound.
+    /// Groups of all kinds. Kafka has no limit, but a client that generates a new group id at every
+    /// start must not exhaust memory. Some requests scan all groups, hence the upper bound.
     pub fn groups(self) -> usize {
         self.scaled(1_000).min(10_000)
     }
@@ -60,7 +60,7 @@ impl Memory {
         self.scaled(200_000)
     }
 
-    /// Bytes of MQTT packets that are incomplete or have to wait. One packet may exceed it.
+    /// Bytes of incoming MQTT packets that are incomplete or blocked. One packet may exceed it.
     pub fn mqtt_input_bytes(self) -> usize {
         (self.bytes / 16).min(16 * MIB)
     }
@@ -75,7 +75,7 @@ impl Memory {
         self.bytes / 32
     }
 
-    /// Bytes of memory that the subscriptions of all MQTT sessions take once they are connected.
+    /// Bytes of memory that the subscriptions of all MQTT sessions use when they are connected.
     pub fn subscriptions_bytes(self) -> usize {
         self.bytes / 6
     }

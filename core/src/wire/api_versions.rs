@@ -29,7 +29,8 @@ message! {
     pub struct FinalizedFeatureKey { name: String, max_version_level: i16, min_version_level: i16 }
 }
 
-/// The broker's answer: all that it advertises; features are the cluster's.
+/// Builds a response that lists all advertised APIs. Features belong to the cluster and are left
+/// empty.
 pub fn supported(error_code: ErrorCode) -> ApiVersionsResponse {
     let api_keys = SUPPORTED
         .iter()

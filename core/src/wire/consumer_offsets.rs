@@ -63,12 +63,12 @@ message! {
 }
 
 message! {
-    /// A member's id or a regular expression stands behind the group, where the part has one.
+    /// `name` is a member id or a regular expression, for record types that have one.
     pub struct ConsumerGroupKey { group: String, name: String }
 
     pub struct ConsumerGroupMetadataValue {
         epoch: i32,
-        /// Of the topics that are subscribed to; Kafka's is another function of them.
+        /// A hash of the subscribed topics. Kafka uses a different hash function.
         metadata_hash: i64 [0.. tag 0],
     }
 
@@ -123,10 +123,10 @@ message! {
 message! {
     pub struct StreamsGroupMetadataValue {
         epoch: i32,
-        /// As of a consumer group. Its lowest bit says that the topology is valid.
+        /// As for a consumer group. The lowest bit is set if the topology is valid.
         metadata_hash: i64,
         validated_topology_epoch: i32 [0.. tag 0] = -1,
-        /// Kafka compares these with those of today; here they are in the hash.
+        /// Kafka compares these with the current configs; Weir includes them in the hash.
         last_assignment_configs: Option<Vec<KeyValue>> [0.. tag 1],
     }
 
@@ -239,7 +239,7 @@ impl Message for GroupMetadataValue {
     const FLEXIBLE: i16 = 4;
 }
 
-/// A value of the topic. Versions from 0 to this can be read.
+/// A record value. Versions 0 to `VERSION_MAX` can be decoded.
 pub trait Value: Message {
     const VERSION_MAX: i16;
 }
@@ -252,8 +252,8 @@ impl Value for GroupMetadataValue {
     const VERSION_MAX: i16 = 4;
 }
 
-/// What a record of a consumer group or streams group says, by the number of its key. Kafka's 4 and
-/// 18, the partitions of the topics that are subscribed to, are not written any more since 4.1.
+/// The type of a consumer group or streams group record, numbered as in its key. Types 4 and 18,
+/// the partitions of subscribed topics, have not been written since Kafka 4.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
 pub enum ConsumerGroupPart {
@@ -293,7 +293,7 @@ impl ConsumerGroupPart {
         of_consumers.into_iter().chain(of_streams).find(|part| *part as i16 == code)
     }
 
-    /// Whether there is one for the whole group.
+    /// Whether a group has a single record of this type.
     fn is_of_group(self) -> bool {
         use ConsumerGroupPart::*;
         matches!(
@@ -307,13 +307,13 @@ impl ConsumerGroupPart {
     }
 }
 
-/// The kind of [`Key::ShareState`]: far from those that Kafka gives out one by one.
+/// The record type of [`Key::ShareState`], far above the types that Kafka assigns sequentially.
 const SHARE_STATE: i16 = 932;
 
-/// The kind of [`Key::ShareGroup`], as Kafka has it.
+/// The record type of [`Key::ShareGroup`], as in Kafka.
 const SHARE_GROUP: i16 = 11;
 
-/// What a record of the topic is about.
+/// A record key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Key {
     Offset(OffsetCommitKey),
@@ -321,7 +321,7 @@ pub enum Key {
     ConsumerGroup(ConsumerGroupPart, ConsumerGroupKey),
     ShareGroup(GroupMetadataKey),
     ShareState(ShareStateKey),
-    /// A kind that newer coordinators write, by its number.
+    /// An unknown record type, written by a newer coordinator.
     Other(i16),
 }
 
@@ -346,8 +346,7 @@ impl Key {
         Ok(key)
     }
 
-    /// The bytes of a key that this version of the protocol knows; [`Key::Other`] has none but its
-    /// kind.
+    /// Encodes the key. For [`Key::Other`], writes only the record type.
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         match self {
@@ -392,7 +391,7 @@ pub fn decode_value<V: Value>(bytes: Bytes) -> Result<V> {
     Ok(value)
 }
 
-/// The value with its version in front.
+/// Encodes a value, prefixed with its version.
 pub fn encode_value<V: Value>(value: &V, version: i16) -> Vec<u8> {
     let mut writer = Writer::default();
     writer.put(&version.to_be_bytes());

@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The highest version that we know.
+/// The highest supported version.
 const VERSION_MAX: i16 = 3;
 
 message! {
@@ -37,8 +37,8 @@ impl Message for ConsumerProtocolAssignment {
     const FLEXIBLE: i16 = i16::MAX;
 }
 
-/// Reads bytes that start with their version. Newer versions add fields at the end only, so they
-/// are read as the highest one that is known; that is why bytes may follow.
+/// Decodes a message that is prefixed with its version. Newer versions only append fields, so they
+/// are decoded as the highest supported version and trailing bytes are ignored.
 pub fn decode<M: Message>(bytes: Bytes) -> Result<M> {
     let mut reader = Reader::new(bytes);
     match reader.i16()? {
@@ -47,7 +47,7 @@ pub fn decode<M: Message>(bytes: Bytes) -> Result<M> {
     }
 }
 
-/// The message with its version in front.
+/// Encodes a message, prefixed with its version.
 pub fn encode<M: Message>(message: &M, version: i16) -> Bytes {
     let mut writer = Writer::default();
     writer.put(&version.to_be_bytes());

@@ -60,8 +60,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use schema::{Field, Version};
 
-/// A whole response or request on its way to a socket: pieces to write one after the other. The
-/// four bytes of the size stand in front. Record batches are shared with what was read from flash.
+/// An encoded request or response: chunks to write to a socket in order, starting with the
+/// four-byte size. Record batches share the buffers that were read from flash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame(pub Vec<Bytes>);
 
@@ -75,13 +75,13 @@ impl Frame {
     }
 }
 
-/// A message that asks, and the type of its answer.
+/// A request message, linked to its response type.
 pub trait Request: Message {
     const API_KEY: ApiKey;
     type Response: Message + 'static;
 }
 
-/// What stands in front of each request. The key and the version are as the client claims.
+/// The header of a request. The API key and version are not validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestHeader {
     pub api_key: i16,
@@ -91,16 +91,18 @@ pub struct RequestHeader {
 }
 
 impl RequestHeader {
-    /// The API, if this is a version of it that we serve. Else the answer is UNSUPPORTED_VERSION:
-    /// for ApiVersions [`encode_unsupported_api_versions`], for all others the end of the
-    /// connection, as Kafka does it, because nobody knows what an answer in that version would
-    /// look like.
+    /// The API, if the broker serves it in this version.
+    ///
+    /// Otherwise ApiVersions gets UNSUPPORTED_VERSION ([`encode_unsupported_api_versions`]). Any
+    /// other API closes the connection, as in Kafka, because the response format of that version is
+    /// unknown.
     pub fn served_api(&self) -> Option<ApiKey> {
         ApiKey::from_code(self.api_key).filter(|key| key.serves(self.api_version))
     }
 }
 
-/// Reads the header of a request frame without its size; the reader stands at the message then.
+/// Decodes the header of a request frame without its size prefix. The returned reader is positioned
+/// at the message.
 pub fn decode_request_header(frame: &Bytes) -> Result<(RequestHeader, Reader)> {
     let mut reader = Reader::new(frame.clone());
     let api_key = reader.i16()?;
@@ -147,15 +149,15 @@ pub fn encode_response<M: Message>(
     writer.into_frame()
 }
 
-/// The answer to ApiVersions in a version that we do not speak: version 0 with our range, after
-/// which the client comes back with a version of it (KIP-511). franz-go opens with a version from
-/// the future.
+/// Encodes the response to an unsupported ApiVersions version: version 0 with the supported range,
+/// from which the client picks a version to retry with (KIP-511). franz-go starts with a version
+/// that does not exist yet.
 pub fn encode_unsupported_api_versions(correlation_id: i32) -> Frame {
     let response = api_versions::supported(ErrorCode::UNSUPPORTED_VERSION);
     encode_response(&response, ApiKey::ApiVersions, 0, correlation_id)
 }
 
-/// Reads a whole response frame without its size: the correlation id and the message.
+/// Decodes a response frame without its size prefix into the correlation id and the message.
 pub fn decode_response<R: Request>(frame: &Bytes, api_version: i16) -> Result<(i32, R::Response)> {
     let mut reader = Reader::new(frame.clone());
     let correlation_id = reader.i32()?;

@@ -1,4 +1,4 @@
-//! Committed offsets of consumer groups, and where a leader epoch ends (KIP-320).
+//! Committed offsets of consumer groups, and end offsets of leader epochs (KIP-320).
 
 use super::schema::message;
 use crate::error::ErrorCode;

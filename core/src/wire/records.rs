@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
 
-/// Record batches inside a message, which pass through as they came: zero or one piece after
-/// decoding, any number when a response is put together. Encoding shares the pieces' buffers.
+/// Record batches inside a message, passed through unchanged. Decoding yields at most one chunk,
+/// while a response may be assembled from any number. Encoding shares the chunks' buffers.
 #[derive(Clone)]
 pub struct Records(Pieces);
 
@@ -27,7 +27,7 @@ impl Records {
         self.nullable().unwrap_or_default()
     }
 
-    /// The first piece, which is the only one after decoding.
+    /// The first chunk, which is the only one after decoding.
     pub fn into_first(self) -> Option<Bytes> {
         match self.0 {
             Pieces::Null => None,
@@ -36,7 +36,7 @@ impl Records {
         }
     }
 
-    /// Bytes of all pieces together.
+    /// The total size in bytes.
     pub fn len(&self) -> usize {
         self.pieces().iter().map(Bytes::len).sum()
     }
@@ -72,7 +72,7 @@ impl fmt::Debug for Records {
     }
 }
 
-/// Empty but not null, which is how brokers answer for a partition without records.
+/// Empty but not null, which is what brokers return for a partition without records.
 impl Default for Records {
     fn default() -> Records {
         Records(Pieces::Many(Vec::new()))

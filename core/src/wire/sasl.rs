@@ -19,7 +19,7 @@ message! {
         error_code: ErrorCode,
         error_message: Option<String>,
         auth_bytes: Bytes,
-        /// 0: for as long as the connection lasts.
+        /// 0 means that the session lasts as long as the connection.
         session_lifetime_ms: i64 [1..],
     }
 }

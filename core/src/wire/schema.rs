@@ -60,12 +60,12 @@ pub trait Nullable: Field {
     }
 }
 
-/// A whole message: what a request or response frame holds after its header, or a stored value.
+/// A top-level message: the body of a request or response frame, or a stored value.
 pub trait Message: Field + Default + Clone {
     /// The first flexible version; `i16::MAX` when there is none.
     const FLEXIBLE: i16;
 
-    /// Reads the message and leaves what follows it: callers end with [`Reader::finish`].
+    /// Decodes the message without checking for trailing bytes; see [`Reader::finish`].
     fn decode(reader: &mut Reader, version: i16) -> Result<Self> {
         Self::read(reader, Version { number: version, flexible: version >= Self::FLEXIBLE })
     }
@@ -142,7 +142,7 @@ impl<T: Nullable> Field for Option<T> {
     }
 }
 
-/// Types whose length or count stands in front, where null has a length of its own.
+/// Implements [`Field`] for types with a length prefix, in which a special length means null.
 macro_rules! with_length {
     ($type:ty $(, $generic:ident)?) => {
         impl $(<$generic: Field>)? Field for $type {
@@ -171,7 +171,7 @@ impl Nullable for String {
         len.map(|len| reader.string(len as usize)).transpose()
     }
 
-    /// A string that the version's length cannot express is cut at its 32,767th byte.
+    /// Non-flexible versions truncate a string to 32,767 bytes, the most that the prefix can hold.
     fn write_nullable(value: Option<&String>, writer: &mut Writer, version: Version) {
         let Some(value) = value else {
             return if version.flexible { writer.uvarint(0) } else { writer.put(&[0xff; 2]) };
@@ -243,7 +243,7 @@ pub(super) fn write_len(len: Option<usize>, writer: &mut Writer, version: Versio
     }
 }
 
-/// A field that may be null in some of the versions only.
+/// Reads a field that is nullable only in some versions.
 pub(super) fn read_null_if<T: Nullable>(
     nullable: bool,
     reader: &mut Reader,
@@ -252,7 +252,7 @@ pub(super) fn read_null_if<T: Nullable>(
     if nullable { T::read_nullable(reader, version) } else { T::read(reader, version).map(Some) }
 }
 
-/// Null where it may not be null is written as the empty value.
+/// Writes `None` as the empty value in versions where the field is not nullable.
 pub(super) fn write_null_if<T: Nullable + Default>(
     nullable: bool,
     value: &Option<T>,
@@ -265,7 +265,7 @@ pub(super) fn write_null_if<T: Nullable + Default>(
     }
 }
 
-/// Hands each tagged field of a struct to `known`, which ignores the tags that it does not know.
+/// Passes each tagged field of a struct to `known`, which must ignore unknown tags.
 pub(super) fn read_tagged(
     reader: &mut Reader,
     mut known: impl FnMut(u32, &mut Reader) -> Result<()>,
@@ -278,7 +278,7 @@ pub(super) fn read_tagged(
     Ok(())
 }
 
-/// The tagged fields of a struct on their way out, in the order of their tags.
+/// Collects a struct's tagged fields for encoding, in tag order.
 #[derive(Default)]
 pub(super) struct Tagged {
     count: u32,
@@ -304,11 +304,10 @@ impl Tagged {
     }
 }
 
-/// Makes structs of field lists: `name: Type [versions] = default`.
+/// Generates structs from field lists of the form `name: Type [versions] = default`.
 ///
-/// Versions may be `[3..]`, `[..=12]`, `[7..=12]`; none means every version that is spoken.
-/// `[12.. tag 0]` is a tagged field, `[null 7..]` a nullable one that may be null from version 7
-/// only.
+/// Versions are written `[3..]`, `[..=12]` or `[7..=12]`, and default to all supported versions.
+/// `[12.. tag 0]` is a tagged field, and `[null 7..]` a field that is nullable from version 7.
 macro_rules! message {
     ($($(#[$meta:meta])* pub struct $name:ident {
         $($(#[$doc:meta])* $field:ident: $type:ty $([$($when:tt)+])? $(= $default:expr)?),* $(,)?

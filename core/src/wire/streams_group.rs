@@ -27,7 +27,7 @@ message! {
         shutdown_application: bool,
     }
 
-    /// Also the value of the record that keeps it.
+    /// Also stored as a record value in `__consumer_offsets`.
     pub struct Topology { epoch: i32, subtopologies: Vec<Subtopology> }
 
     pub struct Subtopology {
@@ -40,15 +40,15 @@ message! {
         copartition_groups: Vec<CopartitionGroup>,
     }
 
-    /// Places in the lists of the subtopology.
+    /// Indexes into the subtopology's topic lists.
     pub struct CopartitionGroup {
         source_topics: Vec<i16>,
         source_topic_regex: Vec<i16>,
         repartition_source_topics: Vec<i16>,
     }
 
-    /// An internal topic. 0 partitions are as many as follow from the topics before it; a
-    /// replication factor of 0 is the default.
+    /// An internal topic. If `partitions` is 0, it is derived from the upstream topics. A
+    /// replication factor of 0 means the default.
     pub struct TopicInfo {
         name: String,
         partitions: i32,

@@ -16,7 +16,7 @@ fn one_piece(frame: &Frame) -> Bytes {
     all.into()
 }
 
-/// What a peer gets: the frame without its size.
+/// The frame as a peer decodes it, without its size prefix.
 fn received(frame: &Frame) -> Bytes {
     let bytes = one_piece(frame);
     assert_eq!(bytes.len() - 4, u32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize);

@@ -21,7 +21,7 @@ macro_rules! unserved {
     };
 }
 
-/// By key.
+/// Sorted by key.
 pub const UNSERVED: &[Unserved] = unserved! {
     38 CreateDelegationToken TOKENS;
     39 RenewDelegationToken TOKENS;
@@ -32,7 +32,7 @@ pub const UNSERVED: &[Unserved] = unserved! {
     87 ReadShareGroupStateSummary SHARE_STATE;
 };
 
-/// Why an API of Kafka's is not served; `None` if it is, or if Kafka has none of that key.
+/// Looks up an unserved API. Returns `None` if the API is served or Kafka has no such key.
 pub fn unserved(key: i16) -> Option<&'static Unserved> {
     UNSERVED.iter().find(|api| api.key == key)
 }

@@ -34,7 +34,7 @@ use super::{list_offsets::*, log_dirs::*, metadata::*, offsets::*, produce::*, p
 use super::{quorum::*, quotas::*, replicas::*, sasl::*, topics::*, txn::*};
 use crate::bytes::{Malformed, Reader, Result};
 
-/// Versions of an API, both ends included.
+/// An inclusive range of API versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApiRange {
     pub key: ApiKey,
@@ -48,7 +48,7 @@ macro_rules! apis {
         $name:ident = $code:literal: $min:literal..=$max:literal,
         flexible $flexible:expr, $request:ident => $response:ident;
     )*) => {
-        /// What the broker advertises.
+        /// The versions that the broker advertises.
         pub const SUPPORTED: &[ApiRange] = &[$(ApiRange {
             key: ApiKey::$name,
             min: match ApiKey::$name {
@@ -59,7 +59,7 @@ macro_rules! apis {
         },)*];
 
         impl ApiKey {
-            /// Whether the broker answers this version.
+            /// Whether the broker serves this version.
             pub fn serves(self, version: i16) -> bool {
                 match self {
                     $(ApiKey::$name => ($min..=$max).contains(&version),)*
@@ -97,21 +97,21 @@ macro_rules! apis {
             }
         }
 
-        /// What our client can speak.
+        /// The versions that Weir's own client supports.
         pub const CLIENT: &[ApiRange] = &[
             $(ApiRange { key: ApiKey::$name, min: $min, max: $max },)*
         ];
 
-        /// A request of whatever API.
+        /// A request of any API.
         #[derive(Clone, Debug, PartialEq)]
         pub enum AnyRequest {
             $($name($request),)*
         }
 
         impl AnyRequest {
-            /// Reads a request; a version that is not spoken is malformed. Bytes after it are
-            /// ignored, as Kafka does: librdkafka (2.16 at least) sends three too many when it asks
-            /// for the metadata of all topics in a flexible version.
+            /// Decodes a request. An unsupported version is malformed. As in Kafka, trailing bytes
+            /// are ignored: librdkafka (2.16 at least) sends three extra bytes when it requests the
+            /// metadata of all topics in a flexible version.
             pub fn decode(key: ApiKey, version: i16, reader: &mut Reader) -> Result<AnyRequest> {
                 match key {
                     $(ApiKey::$name if ($min..=$max).contains(&version) => {
@@ -128,14 +128,14 @@ macro_rules! apis {
             }
         }
 
-        /// A response of whatever API.
+        /// A response of any API.
         #[derive(Clone, Debug, PartialEq)]
         pub enum AnyResponse {
             $($name($response),)*
         }
 
         impl AnyResponse {
-            /// Reads a whole response: bytes after it are malformed.
+            /// Decodes a response. Trailing bytes are malformed.
             pub fn decode(key: ApiKey, version: i16, reader: &mut Reader) -> Result<AnyResponse> {
                 let response = match key {
                     $(ApiKey::$name if ($min..=$max).contains(&version) => {
@@ -172,7 +172,8 @@ macro_rules! apis {
 }
 
 impl ApiKey {
-    /// KIP-511: a client must be able to read the answer before it knows the broker's versions.
+    /// False for ApiVersions, whose response a client must be able to decode before it knows the
+    /// broker's versions (KIP-511).
     pub fn has_flexible_response_header(self, version: i16) -> bool {
         self != ApiKey::ApiVersions && self.is_flexible(version)
     }

@@ -6,11 +6,11 @@ use crate::bytes::put_uvarint;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Byte strings below this are copied: a piece of its own costs an allocation and an entry in the
-/// socket's vectored write, which is dearer than copying so little.
+/// Shorter byte strings are copied. A separate chunk costs an allocation and an entry in the
+/// socket's vectored write, which is more expensive than such a small copy.
 const SHARED_BYTES_MIN: usize = 1024;
 
-/// Collects the pieces of a frame.
+/// Collects the chunks of a frame.
 #[derive(Debug, Default)]
 pub struct Writer {
     done: Vec<Piece>,
@@ -26,7 +26,7 @@ enum Piece {
 }
 
 impl Writer {
-    /// A writer that leaves room for a frame's size in front; [`Writer::into_frame`] fills it in.
+    /// Creates a writer with space for the size prefix, which [`Writer::into_frame`] fills in.
     pub(super) fn frame() -> Writer {
         let mut open = Vec::with_capacity(256);
         open.extend_from_slice(&[0; 4]);
@@ -41,7 +41,7 @@ impl Writer {
         put_uvarint(&mut self.open, value);
     }
 
-    /// Writes bytes that are shared rather than copied when they are many.
+    /// Writes bytes, sharing their buffer instead of copying if they are large.
     pub fn share(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_BYTES_MIN {
             return self.put(bytes);
@@ -51,7 +51,7 @@ impl Writer {
         self.done.push(Piece::Shared(bytes.clone()));
     }
 
-    /// Writes all that `other` holds.
+    /// Appends the contents of `other`.
     pub fn append(&mut self, mut other: Writer) {
         if other.done.is_empty() {
             return self.put(&other.open);
@@ -71,7 +71,7 @@ impl Writer {
         self.len() == 0
     }
 
-    /// What was written, in one piece: for values that are stored.
+    /// Returns the output as one contiguous buffer, for values that are stored.
     pub fn into_vec(mut self) -> Vec<u8> {
         if self.done.is_empty() {
             return self.open;

@@ -5,7 +5,8 @@
 use super::{ADMINISTRATOR, acl, check, rights};
 use crate::auth::{Access, Local, Rights};
 
-/// ACLs as `weir acl` prints them, `user@host` for one host; then who asks what, and the answer.
+/// ACLs as `weir acl` prints them (`user@host` limits one to a host), then a list of (client,
+/// request, expected decision).
 type Case<'a> = (&'a [&'a str], &'a [(&'a str, &'a str, bool)]);
 
 const CASES: &[Case<'_>] = &[

@@ -21,7 +21,7 @@ impl Producers {
         let max = memory.producers();
         let total = |cap: usize| all.iter().map(|one| one.len().min(cap)).sum::<usize>();
         if total(usize::MAX) > max {
-            // The partitions with the most producers give up theirs first.
+            // Evict from the partitions with the most producers first.
             let mut cap = PRODUCERS_PER_PARTITION_MAX;
             while cap > PRODUCERS_MIN && total(cap) > max / 10 * 9 {
                 cap -= cap.div_ceil(10);
@@ -43,7 +43,7 @@ impl Producers {
         }
     }
 
-    /// Forgets all but the producers that wrote last and those with an open transaction.
+    /// Forgets all but the most recent producers and any with an open transaction.
     fn keep_newest(&mut self, count: usize) {
         if self.by_id.len() <= count {
             return;

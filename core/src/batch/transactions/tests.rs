@@ -6,7 +6,7 @@ use super::*;
 use crate::batch::{Builder, ProducerStamp, marker_batch, stamp};
 use crate::rng::Rng;
 
-/// A log of batches of one record each: a producer, and how its transaction ended there.
+/// A log of single-record batches. Each has a producer and, if it is a marker, an outcome.
 #[derive(Default)]
 struct Log {
     transactions: Transactions,
@@ -41,8 +41,7 @@ impl Log {
         self.transactions.truncate(Offset(to));
     }
 
-    /// First offset, marker and outcome of each transaction, the marker's offset `MAX` where there
-    /// is none.
+    /// The producer, first offset, marker offset (`MAX` if open) and outcome of each transaction.
     fn truth(&self) -> Vec<(i64, i64, i64, bool)> {
         let mut all: Vec<(i64, i64, i64, bool)> = Vec::new();
         for (at, &(producer, committed)) in (0..).zip(&self.batches) {
@@ -90,7 +89,7 @@ impl Log {
         }
     }
 
-    /// Reads on by so many batches.
+    /// Feeds up to `count` more batches to the rebuild.
     fn read(&mut self, count: u64) {
         for _ in 0..count {
             let Some(offsets) = self.transactions.to_read() else { return };
