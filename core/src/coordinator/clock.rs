@@ -15,7 +15,7 @@ struct Said {
 }
 
 impl Clock {
-    /// `None` while the wall clock is not trusted.
+    /// Sets the wall clock, or `None` while it is not trusted.
     pub fn set(&mut self, now: Time, wall: Option<WallTime>) {
         let first_ms = self.first_ms();
         self.said = wall.map(|WallTime(wall_ms)| Said {
@@ -33,7 +33,7 @@ impl Clock {
         })
     }
 
-    /// The first trusted time: records without a timestamp count from then.
+    /// The first trusted time. Records without a timestamp age from then.
     pub fn first_ms(&self) -> Option<i64> {
         self.said.map(|said| said.first_ms)
     }

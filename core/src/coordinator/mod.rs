@@ -33,7 +33,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A transaction has ended in one partition.
+/// The outcome of a transaction, from its marker in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
     pub producer_id: i64,
@@ -42,48 +42,48 @@ pub struct Ended {
 
 /// The state machine of a coordinator. Its state follows from the partition's records.
 pub trait Machine: Sized {
-    /// Applies a record while loading; `producer_id` if it is part of a transaction.
+    /// Applies a record while loading. `producer_id` is set if the record is part of a transaction.
     fn apply(&mut self, record: &Record, producer_id: Option<i64>) -> Result<(), Malformed>;
 
-    /// All in-sync replicas have the marker of a transaction.
+    /// Called once a transaction's marker is on all in-sync replicas.
     fn end_transaction(&mut self, ended: Ended);
 
-    /// Loading is complete.
+    /// Called once loading is complete.
     fn loaded(&mut self, now: Time);
 
-    /// A batch is on all in-sync replicas. Batches become durable in the order of their appends.
+    /// Called once a batch is on all in-sync replicas. Batches become durable in append order.
     fn durable(&mut self, now: Time, token: AppendToken);
 
-    /// The log has rejected a batch, with this error. Called before the next poll.
+    /// Called when the log rejects a batch, before the next poll.
     fn refused(&mut self, now: Time, token: AppendToken, code: ErrorCode);
 
     fn poll(&mut self, now: Time) -> Option<Output>;
 
-    /// The next timer of [`Machine::poll`].
+    /// The time at which [`Machine::poll`] must next be called.
     fn deadline(&self) -> Option<Time>;
 
     fn set_wall_clock(&mut self, now: Time, wall: Option<WallTime>);
 
-    /// This gateway is not the coordinator any more: the answers for all waiting clients.
+    /// Stops coordinating, and returns the responses for all waiting clients.
     fn resign(self, now: Time) -> Vec<(Ticket, AnyResponse)>;
 }
 
 /// | state | event | next state |
 /// |---|---|---|
 /// | Loading | a read has ended | Loading |
-/// | Loading | everything is read, and the high watermark is there | Serving |
+/// | Loading | all records are read and below the high watermark | Serving |
 /// | Serving | the high watermark passes an appended batch | Serving, and the batch is durable |
 /// | both | the leadership ends | removed |
 #[derive(Clone, Debug)]
 pub struct Coordinator<M> {
     epoch: LeaderEpoch,
     machine: M,
-    /// Everything below was read.
+    /// The next offset to read.
     read: Offset,
     /// The log end offset when the leadership began.
     end: Offset,
     is_serving: bool,
-    /// Batches above the high watermark, with the offset behind each.
+    /// Batches above the high watermark, each with its end offset.
     appended: VecDeque<(Appended, Offset)>,
 }
 
@@ -94,7 +94,7 @@ enum Appended {
 }
 
 impl<M: Machine> Coordinator<M> {
-    /// `machine` is new. The partition begins at `log_start` and ends at `log_end`.
+    /// Starts loading a new `machine` from the offsets `log_start..log_end`.
     pub fn new(
         machine: M,
         epoch: LeaderEpoch,
@@ -147,14 +147,14 @@ impl<M: Machine> Coordinator<M> {
         taken
     }
 
-    /// Continues with this offset: the records before are lost.
+    /// Continues loading at this offset, skipping lost records before it.
     pub fn skip_to(&mut self, offset: Offset) {
         self.read = self.read.max(offset);
     }
 
-    /// Sets the high watermark. Returns whether loading is complete with it.
+    /// Reports the high watermark. Returns whether this completes loading.
     pub fn advance(&mut self, now: Time, high_watermark: Offset) -> bool {
-        // Markers may be appended while loading: they are behind `end`.
+        // Markers that are appended while loading come after `end`, and must wait too.
         if self.to_read().is_some() || self.end > high_watermark {
             return false;
         }
@@ -175,22 +175,22 @@ impl<M: Machine> Coordinator<M> {
         begins
     }
 
-    /// What to do next, until `None`.
+    /// Returns the next output. Call until it returns `None`.
     pub fn poll(&mut self, now: Time) -> Option<Output> {
         self.machine.poll(now)
     }
 
-    /// A batch was appended; `end` is the offset behind it.
+    /// Reports that a batch was appended, with its end offset.
     pub fn appended(&mut self, token: AppendToken, end: Offset) {
         self.appended.push_back((Appended::Batch(token), end));
     }
 
-    /// A transaction marker was appended; `end` is the offset behind it.
+    /// Reports that a transaction marker was appended, with its end offset.
     pub fn ended(&mut self, ended: Ended, end: Offset) {
         self.appended.push_back((Appended::Marker(ended), end));
     }
 
-    /// The log has rejected a batch.
+    /// Reports that the log has rejected a batch.
     pub fn refused(&mut self, now: Time, token: AppendToken, code: ErrorCode) {
         self.machine.refused(now, token, code);
     }
@@ -211,7 +211,7 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// This gateway is not the coordinator any more: the answers for all waiting clients.
+    /// Stops coordinating, and returns the responses for all waiting clients.
     pub fn resign(self, now: Time) -> Vec<(Ticket, AnyResponse)> {
         self.machine.resign(now)
     }

@@ -10,15 +10,15 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A request that is answered later. The node assigns the number.
+/// Identifies a request whose response is sent later. The node assigns the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A batch to append; ascending.
+/// Identifies a batch to append. Tokens increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppendToken(pub u64);
 
-/// A record of an internal topic; without value it is a tombstone.
+/// A record of an internal topic. A record without a value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub key: Bytes,
@@ -26,13 +26,13 @@ pub struct Record {
 }
 
 impl Record {
-    /// Its approximate size in a batch.
+    /// The record's approximate size in a batch.
     pub fn bytes(&self) -> usize {
         16 + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
-/// What the node is to do.
+/// An action for the node to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Append these records as one batch, then call [`durable`](super::Machine::durable) or
@@ -40,7 +40,7 @@ pub enum Output {
     Append {
         token: AppendToken,
         records: Vec<Record>,
-        /// The producer in whose transaction they are.
+        /// The producer whose transaction the records belong to, if any.
         producer: Option<ProducerStamp>,
     },
     Answer {
@@ -49,7 +49,7 @@ pub enum Output {
     },
 }
 
-/// A batch that is not durable yet; `T` is what follows when it is.
+/// A batch that is not durable yet, and the action `T` to run once it is.
 #[derive(Clone, Debug)]
 pub struct InFlight<T> {
     pub token: AppendToken,
@@ -64,7 +64,7 @@ pub struct Outbox<T> {
     /// By ascending token.
     in_flight: VecDeque<InFlight<T>>,
     next_token: u64,
-    /// All tokens below were polled.
+    /// All batches with lower tokens have been polled.
     polled: u64,
     /// No timer is due before this. It may be too early, as it is not updated when a timer is
     /// moved.
@@ -76,12 +76,12 @@ impl<T: Default> Outbox<T> {
         self.outputs.push_back(Output::Answer { ticket, response });
     }
 
-    /// Appends records, in several batches if there are many; `then` belongs to the last one.
+    /// Appends records, split into batches if necessary. `then` is attached to the last batch.
     pub fn append(&mut self, records: Vec<Record>, then: T) -> AppendToken {
         self.append_for(None, records, then)
     }
 
-    /// The same, as part of a transaction if `producer` is given.
+    /// Like [`Outbox::append`], but in `producer`'s transaction if one is given.
     pub fn append_for(
         &mut self,
         producer: Option<ProducerStamp>,
@@ -102,7 +102,7 @@ impl<T: Default> Outbox<T> {
         self.append_batch(producer, batch, then)
     }
 
-    /// Appends records as one batch, all of them or none.
+    /// Appends records atomically, as one batch.
     pub fn append_whole(&mut self, records: Vec<Record>, then: T) -> AppendToken {
         self.append_batch(None, records, then)
     }
@@ -128,7 +128,7 @@ impl<T: Default> Outbox<T> {
         output
     }
 
-    /// Removes the oldest batch, which has to be `token`, as the log keeps the order.
+    /// Removes the oldest batch in flight. It must be `token`, since the log preserves order.
     pub fn take_oldest(&mut self, token: AppendToken) -> InFlight<T> {
         let entry = self.in_flight.pop_front().expect("a batch is durable that was asked for");
         assert_eq!(entry.token, token, "batches become durable in their order");
@@ -141,7 +141,7 @@ impl<T: Default> Outbox<T> {
         self.in_flight.remove(at)
     }
 
-    /// All batches below were polled.
+    /// The token of the first batch that has not been polled.
     pub fn polled(&self) -> AppendToken {
         AppendToken(self.polled)
     }
@@ -168,8 +168,7 @@ impl<T: Default> Outbox<T> {
         self.in_flight.iter()
     }
 
-    /// The end of the coordinator: returns the pending answers, and the `then` of batches in
-    /// flight.
+    /// Consumes the outbox. Returns the unsent responses, and the `then` of each batch in flight.
     pub fn resign(self) -> (Vec<(Ticket, AnyResponse)>, Vec<T>) {
         let decided = self.outputs.into_iter().filter_map(|output| match output {
             Output::Answer { ticket, response } => Some((ticket, response)),

@@ -7,14 +7,14 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Replicas that survive the loss of two gateways, or one while another is maintained.
+/// Three replicas survive the loss of two gateways, or of one while another is under maintenance.
 const REPLICATION_FACTOR_DEFAULT: usize = 3;
 
 /// A registered gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
     pub node: NodeId,
-    /// Greater with each registration.
+    /// Increases with each registration.
     pub epoch: BrokerEpoch,
     pub directory: [u8; 16],
     pub incarnation: [u8; 16],
@@ -23,26 +23,28 @@ pub struct Broker {
     pub peer: (String, u16),
     /// Whether it holds partitions; a witness does not.
     pub holds_partitions: bool,
-    /// The controller does not hear it: it neither leads nor counts as in sync.
+    /// Whether the controller has lost contact with it. A fenced gateway neither leads nor counts
+    /// as in sync.
     pub fenced: bool,
-    /// It shall be stopped: it leads nothing that another one can lead.
+    /// Whether it is about to be stopped. A draining gateway leads only partitions that no other
+    /// can.
     pub draining: bool,
-    /// What was set while it ran, by Kafka's names: [`THROTTLES`](super::configs::THROTTLES).
+    /// Configs set at runtime, by Kafka's names: see [`THROTTLES`](super::configs::THROTTLES).
     pub configs: Configs,
 }
 
 impl Broker {
-    /// Whether leaderships and new replicas may be given to it.
+    /// Whether it may be given leaderships and new replicas.
     pub fn is_active(&self) -> bool {
         self.holds_partitions && !self.fenced && !self.draining
     }
 
-    /// Whether clients are told of it.
+    /// Whether it is advertised to clients.
     pub fn serves(&self) -> bool {
         self.holds_partitions && !self.fenced
     }
 
-    /// Where clients that speak TLS connect, if it does.
+    /// The port for TLS clients, if it has one.
     pub fn tls_port(&self) -> Option<u16> {
         self.configs.get(TLS_PORT)?.parse().ok()
     }
@@ -52,7 +54,7 @@ impl Broker {
         self.configs.get(TLS_HOST).map(String::as_str)
     }
 
-    /// What is written of it in a snapshot.
+    /// The records that describe this gateway in a snapshot.
     pub(super) fn records(&self) -> Vec<Record> {
         let node = self.node;
         let registration = Record::Broker {
@@ -76,7 +78,7 @@ impl Broker {
 }
 
 impl Image {
-    /// By node.
+    /// All registered gateways, in node id order.
     pub fn brokers(&self) -> impl Iterator<Item = &Broker> {
         self.brokers.values()
     }
@@ -85,7 +87,7 @@ impl Image {
         self.brokers.get(&node)
     }
 
-    /// Whether it is registered and the controller hears it.
+    /// Whether the gateway is registered and not fenced.
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.broker(node).is_some_and(|broker| !broker.fenced)
     }
@@ -94,8 +96,8 @@ impl Image {
         self.broker(node).is_some_and(Broker::is_active)
     }
 
-    /// What a topic gets that does not say: as configured, or as many as there are gateways, 3 at
-    /// most.
+    /// The replication factor of a topic that specifies none: the configured one, or else the
+    /// number of gateways, up to 3.
     pub fn default_replication_factor(&self, configured: Option<i16>) -> u8 {
         let gateways = self.brokers().filter(|broker| broker.holds_partitions).count();
         let all = gateways.clamp(1, REPLICATION_FACTOR_DEFAULT) as u8;
@@ -107,17 +109,17 @@ impl Image {
         self.voters.iter().map(|(node, directory)| (*node, *directory))
     }
 
-    /// `None` of a partition of an older release, which the first controller gives one.
+    /// `None` for a partition created by an older release, until the first controller assigns it.
     pub fn state(&self, number: PartitionNumber) -> Option<&PartitionState> {
         self.states.get(&number)
     }
 
-    /// By number.
+    /// The states of all partitions, in order of their numbers.
     pub fn states(&self) -> impl Iterator<Item = (PartitionNumber, &PartitionState)> {
         self.states.iter().map(|(number, state)| (*number, state))
     }
 
-    /// Who leads the partition and can be reached.
+    /// The partition's leader, unless it is fenced.
     pub fn leader(&self, number: PartitionNumber) -> Option<NodeId> {
         self.state(number)?.leader.filter(|leader| self.is_alive(*leader))
     }
@@ -127,7 +129,7 @@ impl Image {
         self.replicas.get(&node).into_iter().flatten().copied()
     }
 
-    /// How many these are.
+    /// The number of partitions that the gateway is a replica of.
     pub fn replicas_count(&self, node: NodeId) -> usize {
         self.replicas.get(&node).map_or(0, BTreeSet::len)
     }

@@ -15,10 +15,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Configs by name, as they were set.
+/// Explicitly set configs, by name.
 pub type Configs = BTreeMap<String, String>;
 
-/// What values a config takes.
+/// The type and valid values of a config.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     Boolean,
@@ -32,7 +32,7 @@ pub enum Kind {
     /// A ratio from 0 to 1.
     Ratio,
     OneOf(&'static [&'static str]),
-    /// A comma-separated list; an empty slice takes any elements.
+    /// A comma-separated list of these elements, or of any if the slice is empty.
     ListOf(&'static [&'static str]),
 }
 
@@ -58,24 +58,24 @@ macro_rules! definitions {
     };
 }
 
-/// Bytes a second that a gateway takes for replicas that are moved to it, all together.
+/// The total rate, in bytes per second, at which a gateway fetches replicas that are moved to it.
 pub const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
-/// The topic config that names the replicas.
+/// The topic config that lists the throttled replicas.
 pub const FOLLOWER_THROTTLED: &str = "follower.replication.throttled.replicas";
-/// What a gateway has told the controller: its port for clients that speak TLS. It is a config, as
-/// registrations have no place for it, and older releases read configs of any name.
+/// A gateway's port for TLS clients. It is a broker config because the registration record has no
+/// field for it, and older releases accept configs of any name.
 pub const TLS_PORT: &str = "listen_tls.port";
 /// The host for TLS clients, if it differs from the registered one.
 pub const TLS_HOST: &str = "listen_tls.host";
 
-/// The broker configs that Kafka's tools set for a throttled reassignment. The leader's is kept and
-/// shown; it is the follower's that counts.
+/// The broker configs that Kafka's tools set for a throttled reassignment. Only the follower's rate
+/// has an effect; the leader's is just stored and shown.
 pub const THROTTLES: [&str; 2] = [FOLLOWER_RATE, "leader.replication.throttled.rate"];
 
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
-/// All topic configs, by name.
+/// All topic configs, sorted by name.
 pub static DEFINITIONS: &[Definition] = definitions! {
     "cleanup.policy" "log.cleanup.policy" Kind::ListOf(&["compact", "delete"]), "delete",
         "delete: records expire according to retention; compact: the latest record for each key is \
@@ -156,8 +156,8 @@ pub fn definition(name: &str) -> Option<&'static Definition> {
     DEFINITIONS.get(at)
 }
 
-/// Whether `name` is a topic config and `value` one of its values; else a sentence for the user, as
-/// Kafka says it.
+/// Checks that `name` is a topic config and `value` is valid for it. The error is Kafka's message
+/// for the user.
 pub fn validate(name: &str, value: &str) -> Result<(), String> {
     let Some(definition) = definition(name) else {
         return Err(format!("Unknown topic config name: {name}"));
@@ -180,7 +180,8 @@ pub fn validate(name: &str, value: &str) -> Result<(), String> {
     definition.kind.validate(value).map_err(|why| wrong(value, why))
 }
 
-/// Whether a gateway can hold to a valid value; else a sentence for the user.
+/// Checks that a valid value is within the gateway's own limits. The error is a message for the
+/// user.
 pub fn check_held(name: &str, value: &str) -> Result<(), String> {
     let max = limits::MESSAGE_BYTES_MAX;
     match name == MAX_MESSAGE_BYTES && value.trim().parse::<i32>().is_ok_and(|it| it > max) {
@@ -192,7 +193,8 @@ pub fn check_held(name: &str, value: &str) -> Result<(), String> {
     }
 }
 
-/// Whether a topic's configs can hold together; else a sentence for the user.
+/// Checks that a topic's configs are consistent with each other. The error is a message for the
+/// user.
 pub fn validate_together(configs: &Configs, defaults: &Configs) -> Result<(), String> {
     const MIN: &str = "min.compaction.lag.ms";
     const MAX: &str = "max.compaction.lag.ms";
@@ -246,7 +248,7 @@ impl Kind {
             },
             Kind::OneOf(valid) if valid.contains(&value) => Ok(()),
             Kind::OneOf(valid) => Err(one_of(valid)),
-            // Their elements are judged one by one.
+            // The caller validates list elements individually.
             Kind::ListOf(_) => Ok(()),
         }
     }
@@ -265,7 +267,7 @@ pub fn elements(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|element| !element.is_empty())
 }
 
-/// What a topic's configs and the node's defaults add up to, ready for the path of each request.
+/// A topic's effective configs, parsed in advance for the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub max_message_bytes: usize,
@@ -320,10 +322,10 @@ fn per_mille(ratio: &str) -> u32 {
     ratio.parse::<f64>().map_or(1000, |ratio| (ratio * 1000.0) as u32)
 }
 
-/// `limits::MESSAGE_BYTES_MAX`, in place of a larger value.
+/// `limits::MESSAGE_BYTES_MAX` as text, which replaces any larger value.
 const MESSAGE_BYTES_HELD: &str = "4177920";
 
-/// The value that holds: the topic's own, the node's default, or Kafka's.
+/// The effective value of a config: the topic's own, else the node's default, else Kafka's.
 pub fn effective<'a>(name: &str, configs: &'a Configs, defaults: &'a Configs) -> &'a str {
     let set = configs.get(name).or_else(|| defaults.get(name)).map(|value| value.trim());
     let held = set.map(|set| if check_held(name, set).is_ok() { set } else { MESSAGE_BYTES_HELD });

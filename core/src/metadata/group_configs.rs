@@ -26,7 +26,7 @@ pub const STREAMS_INITIAL_DELAY: &str = "streams.initial.rebalance.delay.ms";
 pub const STREAMS_STANDBYS: &str = "streams.num.standby.replicas";
 pub const STREAMS_SESSION_TIMEOUT: &str = "streams.session.timeout.ms";
 
-/// In front of an ISO 8601 duration, in `share.auto.offset.reset`.
+/// The prefix of an ISO 8601 duration in `share.auto.offset.reset`.
 const BY_DURATION: &str = "by_duration:";
 
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ pub struct GroupConfig {
     pub documentation: &'static str,
 }
 
-/// What values a config takes.
+/// The type and valid values of a group config.
 #[derive(Clone, Copy, Debug)]
 pub enum Values {
     Number {
@@ -52,8 +52,8 @@ pub enum Values {
 
 macro_rules! group_configs {
     ($($name:ident $default:literal $values:expr, $documentation:literal;)*) => {
-        /// With wider bounds than Kafka has by default: at a gateway few members may well notice
-        /// sooner that one is gone.
+        /// All group configs. The bounds are wider than Kafka's defaults, because a gateway's small
+        /// groups can afford to detect a failed member sooner.
         pub const GROUP_CONFIGS: &[GroupConfig] = &[$(GroupConfig {
             name: $name, default: $default, values: $values, documentation: $documentation,
         },)*];
@@ -95,12 +95,12 @@ group_configs! {
         "A member that sends no heartbeat for this long is removed from the streams group.";
 }
 
-/// Where a share group begins to read a partition.
+/// The position at which a share group starts reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reset {
     Earliest,
     Latest,
-    /// With the first record that is not older, in milliseconds.
+    /// At the first record that is at most this old, in milliseconds.
     ByDuration(i64),
 }
 
@@ -114,8 +114,8 @@ impl Reset {
     }
 }
 
-/// Milliseconds of an ISO 8601 duration as Java's `Duration` reads it, `PnDTnHnMn.nS`, that is not
-/// negative.
+/// Parses a non-negative ISO 8601 duration into milliseconds. Accepts `PnDTnHnMn.nS`, like Java's
+/// `Duration`.
 fn duration_ms(text: &str) -> Option<i64> {
     let (days, time) = text.strip_prefix('P')?.split_once('T').map_or_else(
         || (text.strip_prefix('P').unwrap_or_default(), None),
@@ -152,7 +152,7 @@ impl GroupConfig {
         }
     }
 
-    /// The value as it is kept; otherwise what it has to be.
+    /// Validates a value and returns its normalised form. The error states the valid values.
     fn check(&self, value: &str) -> Result<String, String> {
         let (name, value) = (self.name, value.trim());
         match self.values {
@@ -176,7 +176,7 @@ impl GroupConfig {
 }
 
 impl Image {
-    /// The value that holds for a group.
+    /// The effective value of a group's config.
     pub fn group_config(&self, group: &str, name: &str) -> &str {
         let set = self.group_configs.get(group).and_then(|set| set.get(name));
         let default =
@@ -184,17 +184,17 @@ impl Image {
         set.map_or_else(default, String::as_str)
     }
 
-    /// The same of a number.
+    /// The effective value of a numeric group config.
     pub fn group_number(&self, group: &str, name: &str) -> i32 {
         self.group_config(group, name).parse().unwrap_or(0)
     }
 
-    /// Where a share group begins to read.
+    /// The position at which a share group starts reading.
     pub fn share_reset(&self, group: &str) -> Reset {
         Reset::parse(self.group_config(group, SHARE_OFFSET_RESET)).unwrap_or(Reset::Latest)
     }
 
-    /// What was set, by group.
+    /// The explicitly set configs, by group id.
     pub fn group_configs(&self) -> impl Iterator<Item = (&str, &Configs)> {
         self.group_configs.iter().map(|(group, set)| (group.as_str(), set))
     }
@@ -212,7 +212,7 @@ impl Image {
 }
 
 impl Plan<'_> {
-    /// Changes configs of a group one by one; all of them or none.
+    /// Changes individual configs of a group, atomically.
     pub fn alter_group(&mut self, group: &str, changes: &[Change]) -> Result<(), Refusal> {
         let image = self.image();
         let invalid = |why| Err(Refusal::new(ErrorCode::INVALID_CONFIG, why));

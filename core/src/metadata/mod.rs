@@ -35,10 +35,10 @@ use alloc::vec::Vec;
 use configs::{Configs, Policy};
 use quotas::Quotas;
 
-/// The topic of the committed offsets, which clients may see but not change.
+/// The topic of committed offsets, which clients may read but not change.
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 
-/// The topic of the transactions.
+/// The topic of transaction state.
 pub const TRANSACTION_STATE: &str = "__transaction_state";
 
 /// A read-only topic config that is described only on request: see [`Topic::was_compacted`]. The
@@ -49,7 +49,7 @@ pub const WAS_COMPACTED: &str = "weir.was.compacted";
 /// release would take it for a real config, and fail to replace the topic's configs.
 const WAS_COMPACTED_LEVEL: u16 = 10;
 
-/// Whether the gateway itself keeps its state in a topic of this name.
+/// Whether the topic holds the gateway's own group or transaction state.
 pub fn is_internal(name: &str) -> bool {
     name == CONSUMER_OFFSETS || name == TRANSACTION_STATE
 }
@@ -58,9 +58,9 @@ pub fn is_internal(name: &str) -> bool {
 pub struct Topic {
     pub id: TopicId,
     pub name: String,
-    /// By partition index.
+    /// Partition numbers, by partition index.
     pub partitions: Vec<PartitionNumber>,
-    /// As they were set; what holds is in `policy`.
+    /// The explicitly set configs. `policy` has the effective values.
     pub configs: Configs,
     pub policy: Policy,
     /// Whether `cleanup.policy` has included `compact` and then lost it.
@@ -84,53 +84,53 @@ impl Topic {
     }
 }
 
-/// What one number in the flash log stands for.
+/// The topic and index that a partition number in the flash log refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionOf {
     pub topic: TopicId,
     pub index: i32,
 }
 
-/// Everything that the metadata's records have said.
+/// The cluster's metadata: the result of applying all metadata records.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
-    /// Of `weir.toml`, of the cluster, and what both add up to.
+    /// Topic defaults: from `weir.toml`, from the cluster, and the two merged.
     own_defaults: Configs,
     cluster_defaults: Configs,
     defaults: Configs,
-    /// Of consumer groups that have some.
+    /// Explicitly set configs, by group id.
     group_configs: BTreeMap<String, Configs>,
     quotas: Quotas,
-    /// Shared with whoever decides by it: a change makes a new one.
+    /// Users and ACLs, shared copy-on-write with the code that authorizes requests.
     access: Arc<Access>,
     cluster_id: Option<TopicId>,
     topics: BTreeMap<TopicId, Topic>,
     names: BTreeMap<String, TopicId>,
     partitions: BTreeMap<PartitionNumber, PartitionOf>,
     states: BTreeMap<PartitionNumber, PartitionState>,
-    /// By replica: what `states` say, for whoever asks by gateway.
+    /// An index of `states`: the partitions that each gateway has a replica of.
     replicas: BTreeMap<NodeId, BTreeSet<PartitionNumber>>,
     brokers: BTreeMap<NodeId, Broker>,
     voters: BTreeMap<NodeId, [u8; 16]>,
-    /// The lowest partition number that was never given out.
+    /// The lowest partition number that has never been allocated.
     next_partition: u32,
-    /// The lowest producer id that was never given out.
+    /// The lowest producer id that has never been allocated.
     next_producer_id: i64,
     level: u16,
 }
 
 impl Image {
-    /// An image of nothing. `own_defaults` are the configs of topics that do not set them, as this
-    /// gateway's `weir.toml` has them.
+    /// Creates an empty image. `own_defaults` are the topic defaults from this gateway's
+    /// `weir.toml`.
     pub fn new(own_defaults: Configs) -> Image {
         let next_partition = PartitionNumber::METADATA.0 + 1;
         let defaults = own_defaults.clone();
         Image { own_defaults, defaults, next_partition, level: LEVEL_FIRST, ..Image::default() }
     }
 
-    /// The only way in which the image changes. `index` is the record's position in the metadata's
-    /// log, which becomes the epoch of a gateway that registers. Applying all records again changes
-    /// nothing.
+    /// Applies a record, which is the only way to change the image. `index` is the record's
+    /// position in the metadata log, and becomes the broker epoch if it is a registration.
+    /// Replaying all records changes nothing.
     pub fn apply(&mut self, record: &Record, index: u64) {
         match record {
             Record::Cluster { id } => self.cluster_id = Some(*id),
@@ -278,7 +278,7 @@ impl Image {
         topic.update_policy(&self.defaults);
     }
 
-    /// Records that build this image again: what is written when the metadata's log has grown long.
+    /// Records that rebuild this image. They replace the metadata log when it has grown long.
     pub fn snapshot(&self) -> Vec<Record> {
         let mut records = Vec::new();
         let level = self.level;
@@ -343,22 +343,22 @@ impl Image {
         self.cluster_id
     }
 
-    /// What every gateway of the cluster knows.
+    /// The cluster's feature level, which every gateway supports.
     pub fn level(&self) -> u16 {
         self.level
     }
 
-    /// What holds for topics that say nothing.
+    /// The effective topic defaults.
     pub fn defaults(&self) -> &Configs {
         &self.defaults
     }
 
-    /// What this gateway's `weir.toml` says of it, which wins.
+    /// The topic defaults from this gateway's `weir.toml`, which override the cluster's.
     pub fn own_defaults(&self) -> &Configs {
         &self.own_defaults
     }
 
-    /// What was set for the whole cluster while it runs.
+    /// The topic defaults that were set for the cluster at runtime.
     pub fn cluster_defaults(&self) -> &Configs {
         &self.cluster_defaults
     }
@@ -372,17 +372,17 @@ impl Image {
         &self.quotas
     }
 
-    /// By id, which is in no order that a user would know.
+    /// All topics, in order of their random ids.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values()
     }
 
-    /// By name.
+    /// All topics, in name order.
     pub fn topics_by_name(&self) -> impl Iterator<Item = &Topic> {
         self.names.values().filter_map(|id| self.topics.get(id))
     }
 
-    /// By name, beginning with this one or the next.
+    /// The topics whose names are at or after `name`, in name order.
     pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Topic> {
         use core::ops::Bound;
         let from = (Bound::Included(name), Bound::Unbounded);

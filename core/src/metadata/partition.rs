@@ -11,24 +11,24 @@ use serde::{Deserialize, Serialize};
 pub struct PartitionState {
     /// The first one is the preferred leader.
     pub replicas: Vec<NodeId>,
-    /// In-sync replicas: each has everything below the high watermark on its flash.
+    /// In-sync replicas. Each has all records below the high watermark on flash.
     pub isr: Vec<NodeId>,
-    /// Eligible leader replicas (KIP-966): not in sync any more, and still with everything below
-    /// the high watermark, since that stood still when they left.
+    /// Eligible leader replicas (KIP-966). They are no longer in sync, but have all records below
+    /// the high watermark, which has not moved since they left.
     pub elr: Vec<NodeId>,
     pub leader: Option<NodeId>,
-    /// Raised with each new leader, and whenever followers have to look at their logs again.
+    /// Increases with each new leader, and whenever followers must recheck their logs.
     pub leader_epoch: i32,
-    /// Raised with each change of this state: a request that names an older one is refused.
+    /// Increases with each change of this state. Requests with an older epoch are rejected.
     pub partition_epoch: i32,
-    /// Replicas that a reassignment brings in, a part of `replicas` already.
+    /// Replicas that a reassignment is adding. They are already in `replicas`.
     pub adding: Vec<NodeId>,
-    /// Replicas that it will take out, and that are in `replicas` until then.
+    /// Replicas that a reassignment will remove. They stay in `replicas` until it completes.
     pub removing: Vec<NodeId>,
 }
 
 impl PartitionState {
-    /// Of a partition that one gateway holds alone.
+    /// The state of a partition whose only replica is on `node`.
     pub fn alone(node: NodeId) -> PartitionState {
         PartitionState {
             replicas: vec![node],

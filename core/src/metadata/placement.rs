@@ -23,7 +23,7 @@ struct UsableBroker {
     rack: Option<String>,
     alive: bool,
     active: bool,
-    /// Partitions that it holds, and those whose preferred leader it is.
+    /// The number of partitions that it holds, and the number whose preferred leader it is.
     replicas: usize,
     preferred: usize,
 }
@@ -34,7 +34,7 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    /// `alone` is the only gateway while none has registered.
+    /// `alone` is used as the only gateway until one has registered.
     pub fn new(image: &Image, alone: NodeId) -> Placement {
         let mut preferred: BTreeMap<NodeId, usize> = BTreeMap::new();
         for node in image.states().filter_map(|(_, state)| state.replicas.first()) {
@@ -65,7 +65,7 @@ impl Placement {
         Placement { brokers }
     }
 
-    /// How many gateways hold partitions, fenced ones included.
+    /// The number of gateways that can hold partitions, including fenced ones.
     pub fn gateways(&self) -> usize {
         self.brokers.len()
     }
@@ -87,7 +87,7 @@ impl Placement {
         Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, why))
     }
 
-    /// Places one partition; its replication factor has been checked.
+    /// Places one partition. The replication factor must already be validated.
     pub fn place(&mut self, factor: usize, rng: &mut Rng) -> PartitionState {
         let mut taken: Vec<usize> = Vec::new();
         for _ in 0..factor {
@@ -111,7 +111,7 @@ impl Placement {
         self.placed(replicas)
     }
 
-    /// Judges replicas that somebody has chosen.
+    /// Validates a manual replica assignment.
     pub fn check_replicas(&self, replicas: &[i32]) -> Result<Vec<NodeId>, Refusal> {
         let refuse = |why: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
         if replicas.is_empty() {
@@ -139,8 +139,7 @@ impl Placement {
         Ok(replicas.iter().map(|node| NodeId(*node)).collect())
     }
 
-    /// The state of a partition on replicas that somebody has chosen; `None` if none of them is
-    /// there.
+    /// The state of a manually assigned partition. `None` if all its replicas are fenced.
     pub fn assign(&mut self, replicas: Vec<NodeId>) -> Option<PartitionState> {
         Some(self.placed(replicas)).filter(|state| state.leader.is_some())
     }

@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// What an entity is a part of.
+/// The type of one component of an [`Entity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EntityKind {
     User,
@@ -27,7 +27,7 @@ pub enum EntityKind {
 impl EntityKind {
     pub const ALL: [EntityKind; 3] = [EntityKind::User, EntityKind::ClientId, EntityKind::Ip];
 
-    /// Kafka's name of it.
+    /// Kafka's name for the type.
     pub fn name(self) -> &'static str {
         match self {
             EntityKind::User => "user",
@@ -41,19 +41,20 @@ impl EntityKind {
     }
 }
 
-/// By kind, each with its name; `None` is whoever has no quota of his own.
+/// The clients that a quota applies to: a name for each component, or `None` for the default
+/// entity.
 pub type Entity = BTreeMap<EntityKind, Option<String>>;
 
 /// A quota that a gateway enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum QuotaKey {
-    /// Bytes a second that are produced.
+    /// Produced bytes per second.
     ProducerByteRate,
-    /// Bytes a second that are fetched.
+    /// Fetched bytes per second.
     ConsumerByteRate,
-    /// Time of the thread that answers requests, in per cent.
+    /// A percentage of the request thread's time.
     RequestPercentage,
-    /// Connections a second from an address.
+    /// New connections per second from one address.
     ConnectionCreationRate,
 }
 
@@ -65,7 +66,7 @@ impl QuotaKey {
         QuotaKey::ConnectionCreationRate,
     ];
 
-    /// Kafka's name of it.
+    /// Kafka's name for the quota.
     pub fn name(self) -> &'static str {
         match self {
             QuotaKey::ProducerByteRate => "producer_byte_rate",
@@ -80,7 +81,8 @@ impl QuotaKey {
     }
 }
 
-/// Who has used something of a quota: see the module.
+/// The clients that share one quota: its key, user (or address) and client id. See the module's
+/// table.
 pub type Payer = (QuotaKey, Option<String>, Option<String>);
 
 /// All quotas of the cluster.
@@ -122,12 +124,12 @@ impl Quotas {
         self.0.get(entity)?.get(&key).copied()
     }
 
-    /// Whether anybody has such a quota.
+    /// Whether any entity has a quota with this key.
     pub fn has(&self, key: QuotaKey) -> bool {
         self.0.values().any(|quotas| quotas.contains_key(&key))
     }
 
-    /// The quota that holds for a client, and who shares it.
+    /// The quota that applies to a client, and the clients that share it.
     pub fn of_client(&self, key: QuotaKey, user: &str, client_id: &str) -> Option<(f64, Payer)> {
         use EntityKind::{ClientId, User};
         if self.0.is_empty() {
@@ -153,7 +155,7 @@ impl Quotas {
         })
     }
 
-    /// Connections a second that an address may open.
+    /// The number of connections per second that an address may open.
     pub fn of_address(&self, address: &str) -> Option<(f64, Payer)> {
         let key = QuotaKey::ConnectionCreationRate;
         let of = |name: Option<String>| self.get(&Entity::from([(EntityKind::Ip, name)]), key);
@@ -162,15 +164,15 @@ impl Quotas {
     }
 }
 
-/// What somebody has used of a quota beyond its rate.
+/// A token bucket: the amount used beyond a quota's rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Usage {
     used: f64,
     at: Time,
 }
 
-/// So many seconds' worth of a quota may be used at once. Kafka takes the rate over ten samples of
-/// a second (`quota.window.num`, `quota.window.size.seconds`), which comes to the same.
+/// The allowed burst, in seconds' worth of the quota. This is equivalent to Kafka's ten samples of
+/// one second (`quota.window.num`, `quota.window.size.seconds`).
 pub const WINDOW_SECONDS: f64 = 10.0;
 
 impl Usage {
@@ -178,16 +180,16 @@ impl Usage {
         Usage { used: 0.0, at: now }
     }
 
-    /// Uses `amount`, and says for how many milliseconds nothing more may be used.
+    /// Records the use of `amount`, and returns the throttle time in milliseconds.
     pub fn add(&mut self, now: Time, rate: f64, amount: f64) -> u64 {
         self.used = self.left(now, rate) + amount;
         self.at = now;
         let beyond = self.used - rate * WINDOW_SECONDS;
-        // What a client is told is 32 bits; a float that is too large becomes the largest integer.
+        // The throttle time is an `i32` on the wire. The cast from a float saturates.
         if beyond > 0.0 { ((beyond / rate * 1000.0) as u64).clamp(1, i32::MAX as u64) } else { 0 }
     }
 
-    /// What is not made good by the time that has passed.
+    /// The usage that remains after crediting the elapsed time.
     pub fn left(&self, now: Time, rate: f64) -> f64 {
         let seconds = now.since(self.at).0 as f64 / 1e9;
         (self.used - seconds * rate).max(0.0)
@@ -207,7 +209,7 @@ mod tests {
     #[test]
     fn the_most_exact_entity_wins() {
         use EntityKind::{ClientId, User};
-        // From the last to the first of the documentation's list.
+        // The documentation's order of precedence, from lowest to highest.
         let order = [
             entity(&[(ClientId, None)]),
             entity(&[(ClientId, Some("c"))]),

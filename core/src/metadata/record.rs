@@ -24,13 +24,13 @@ pub enum Record {
         name: String,
         configs: Vec<(String, String)>,
     },
-    /// The partitions of a topic from this index on, by their numbers in the flash log.
+    /// Adds partitions to a topic from `first_index` on, with their numbers in the flash log.
     Partitions {
         topic: TopicId,
         first_index: i32,
         numbers: Vec<PartitionNumber>,
     },
-    /// `None`: back to the default.
+    /// Sets a topic config. `None` resets it to the default.
     TopicConfig {
         topic: TopicId,
         name: String,
@@ -39,32 +39,31 @@ pub enum Record {
     TopicDeleted {
         id: TopicId,
     },
-    /// Partition numbers below this one were given out.
+    /// Partition numbers below this one have been allocated.
     NextPartition {
         number: u32,
     },
-    /// Producer ids below this one were given out.
+    /// Producer ids below this one have been allocated.
     NextProducerId {
         id: i64,
     },
-    /// A gateway has registered: it is fenced until it has shown that it follows the metadata. Its
-    /// broker epoch is the position of this record in the metadata's log.
+    /// Registers a gateway, which is fenced until it has caught up with the metadata. Its broker
+    /// epoch is this record's position in the metadata log.
     Broker {
         node: NodeId,
-        /// The store that its log is in (KIP-858). Another one than before: what it had is gone.
+        /// The id of its store (KIP-858). A changed id means that its earlier data is lost.
         directory: [u8; 16],
-        /// Of the process: another one at each start.
+        /// The id of its process, new at each start.
         incarnation: [u8; 16],
         rack: Option<String>,
-        /// Where clients are told to connect.
+        /// The address advertised to clients.
         kafka: (String, u16),
-        /// Where the other gateways connect.
+        /// The address for other gateways.
         peer: (String, u16),
         /// Whether it holds partitions; a witness does not.
         broker: bool,
     },
-    /// The broker epoch that a gateway has, in a snapshot, where the position of its registration
-    /// says nothing.
+    /// A gateway's broker epoch. Used in snapshots, where the registration's position is lost.
     BrokerEpoch {
         node: NodeId,
         epoch: BrokerEpoch,
@@ -77,7 +76,7 @@ pub enum Record {
     BrokerRemoved {
         node: NodeId,
     },
-    /// The whole state of one partition, in place of the one before.
+    /// Replaces the entire state of one partition.
     Partition {
         topic: TopicId,
         index: i32,
@@ -91,41 +90,41 @@ pub enum Record {
     VoterRemoved {
         node: NodeId,
     },
-    /// A config of a gateway that is changed while it runs. `None`: as by default.
+    /// Sets a broker config at runtime. `None` resets it to the default.
     BrokerConfig {
         node: NodeId,
         name: String,
         value: Option<String>,
     },
-    /// Level 2: every gateway knows what is of this level or below, and whoever joins has to.
+    /// Level 2: raises the cluster's feature level, which every present and future gateway must
+    /// support.
     Level {
         level: u16,
     },
-    /// Level 3: a topic config of all topics that do not set it, where `weir.toml` says nothing.
-    /// `None`: as by default.
+    /// Level 3: sets a cluster-wide topic default, which `weir.toml` overrides. `None` removes it.
     TopicDefault {
         name: String,
         value: Option<String>,
     },
-    /// Level 3: the quota of a client. `None`: it has none.
+    /// Level 3: sets a client quota. `None` removes it.
     ClientQuota {
         entity: Entity,
         key: QuotaKey,
-        /// The bits of a float, which alone have an order.
+        /// The bits of an `f64`, because the float itself is not `Eq`.
         value: Option<u64>,
     },
-    /// Level 4: what a user's password is checked with. `None`: not by this mechanism any more.
+    /// Level 4: sets a user's credential for one mechanism. `None` removes it.
     Credential {
         user: String,
         mechanism: Mechanism,
         credential: Option<Credential>,
     },
-    /// Level 4: an ACL that there is from now on, or is not.
+    /// Level 4: creates or deletes an ACL.
     Acl {
         acl: Acl,
         exists: bool,
     },
-    /// Level 7: a config of a consumer group. `None`: as by default.
+    /// Level 7: sets a group config. `None` resets it to the default.
     GroupConfig {
         group: String,
         name: String,
@@ -133,5 +132,5 @@ pub enum Record {
     },
 }
 
-/// The level of a cluster whose metadata says nothing of it.
+/// The feature level of a cluster that has no [`Record::Level`].
 pub const LEVEL_FIRST: u16 = 1;

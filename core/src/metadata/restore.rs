@@ -18,12 +18,12 @@ use alloc::vec::Vec;
 /// leader epoch after each restore, the latest last.
 pub const RESTORE_POINT: &str = "weir.restore.point";
 
-/// How far leader epochs jump: as far as [`epoch_by_clock`] moves in 48 days, in case the clock of
-/// the restored gateway is behind. There is room for about 500 jumps.
+/// The jump in leader epochs at a restore: as far as [`epoch_by_clock`] moves in 48 days, in case
+/// the restored gateway's clock is slow. The epoch range allows about 500 jumps.
 const EPOCHS_SKIPPED: i32 = 1 << 22;
 
-/// How far producer ids jump: past thousands of blocks that a newer backup of another gateway of
-/// the site may know of.
+/// The jump in producer ids at a restore. It skips the thousands of blocks that a newer backup of
+/// another gateway may know of.
 const PRODUCER_IDS_SKIPPED: i64 = 1 << 44;
 
 /// 2026-01-01 in seconds since 1970.
@@ -37,7 +37,7 @@ const CLOCK_SECONDS_MAX: i64 = 50 * 365 * 86_400;
 pub struct RestorePoint {
     pub leader_epoch: i32,
     pub producer_id: i64,
-    /// How many restores lie in this site's history.
+    /// The number of restores in this site's history.
     pub restores: i32,
 }
 
@@ -54,8 +54,8 @@ impl RestorePoint {
         clock_epoch.saturating_add(self.restores.saturating_mul(EPOCHS_SKIPPED))
     }
 
-    /// A point beyond everything that the image knows. If one backup is restored twice, the clock
-    /// makes the second point higher. Without a clock, `random` at least makes it another one.
+    /// A point beyond all epochs and ids in the image. If one backup is restored twice, the clock
+    /// makes the second point higher. Without a clock, `random` at least makes it different.
     pub(super) fn beyond(image: &Image, clock_epoch: i32, random: u64) -> RestorePoint {
         let before = image.restore_point();
         let epochs = image.states().map(|(_, state)| state.leader_epoch);
@@ -72,7 +72,7 @@ impl RestorePoint {
         point
     }
 
-    /// Adds this point to the restores that the image knows.
+    /// The record that appends this point to the image's earlier restores.
     pub(super) fn record(self, image: &Image, node: NodeId) -> Record {
         let earlier = image.restore_config().into_iter().flat_map(restore_epochs);
         let epochs: Vec<String> =

@@ -9,7 +9,7 @@ use crate::types::NodeId;
 
 const NODE: NodeId = NodeId(1);
 
-/// Plans, applies what was planned, and hands out what the planner said.
+/// Builds a plan, applies its records, and returns the closure's result.
 fn change<T>(image: &mut Image, seed: u64, alter_partition: impl FnOnce(&mut Plan<'_>) -> T) -> T {
     let before = image.clone();
     let mut rng = Rng::new(seed);
@@ -67,7 +67,7 @@ fn a_snapshot_builds_the_same_image() {
     }
 }
 
-/// What gateways of this level have on their flash. Nothing of it may ever read otherwise.
+/// These bytes are on the flash of level 4 gateways, so their meaning must never change.
 #[test]
 fn records_of_level_4_are_read_as_they_were_written_first() {
     let credential = Credential {

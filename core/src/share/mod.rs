@@ -33,10 +33,10 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder(pub u64);
 
-/// Configs of the group.
+/// The group's configs that apply to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// `share.partition.max.record.locks`: records that are available or acquired.
+    /// `share.partition.max.record.locks`: the maximum number of available and acquired records.
     pub open_max: usize,
     /// `share.delivery.count.limit`.
     pub deliveries_max: i16,
@@ -44,7 +44,7 @@ pub struct Limits {
     pub lock: Nanos,
 }
 
-/// Offsets, both ends included.
+/// An inclusive range of offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub first: Offset,
@@ -66,24 +66,24 @@ pub enum Acknowledgement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acquired {
     pub span: Span,
-    /// This delivery included.
+    /// The delivery count, including this delivery.
     pub deliveries: i16,
 }
 
-/// How much a member asks for.
+/// The number of records that a member requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Want {
     pub records: usize,
-    /// Batches are acquired whole, so that none has to be read twice.
+    /// Whether to acquire only entire batches, so that no batch is read twice.
     pub whole_batches: bool,
 }
 
 /// The durable state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// Everything below is done.
+    /// All records below this offset are done.
     pub start: Offset,
-    /// The runs from there on, without gaps.
+    /// The runs from `start` on, without gaps.
     pub runs: Vec<StateRun>,
 }
 
@@ -112,11 +112,11 @@ struct Run {
 #[derive(Clone, Debug)]
 pub struct SharePartition {
     start: Offset,
-    /// No member has got records from here on.
+    /// The first offset that has never been delivered.
     end: Offset,
     /// From `start` to `end` without gaps, by first offset. The first one is not done.
     runs: BTreeMap<Offset, Run>,
-    /// Records that are available or acquired.
+    /// The number of available and acquired records.
     open: usize,
     /// No lock expires before this.
     wake: Option<Time>,
@@ -170,20 +170,20 @@ impl SharePartition {
         State { start: self.start, runs: runs.collect() }
     }
 
-    /// Records that are available or acquired.
+    /// The number of available and acquired records.
     pub fn open(&self) -> usize {
         self.open
     }
 
-    /// The offset from which to read records for members; `None`: too many are acquired.
+    /// The offset from which to read records for members. `None` if too many are acquired.
     pub fn next(&self, limits: Limits) -> Option<Offset> {
         let free = self.runs.iter().find(|(_, run)| run.state == RecordState::Available);
         let new = || (self.open < limits.open_max).then_some(self.end);
         free.map(|(first, _)| *first).or_else(new)
     }
 
-    /// Acquires records for a member. The log was read from `read.first` to `read.last`, and only
-    /// `batches` have records for members there: all other offsets are done.
+    /// Acquires records for a member from the span `read` of the log. Only `batches` contain
+    /// deliverable records; all other offsets in the span become done.
     pub fn acquire(
         &mut self,
         now: Time,
@@ -205,7 +205,7 @@ impl SharePartition {
                 left = left.max(batch.len());
             }
             let taken = self.take(now, holder, (batch, left), limits, &mut acquired);
-            // Nothing behind a batch that did not fit is acquired.
+            // Stop at a batch that did not fit.
             let Some(taken) = taken.filter(|_| batch.last < self.end) else { return acquired };
             left -= taken;
             next = batch.last.plus(1);
@@ -216,7 +216,8 @@ impl SharePartition {
         acquired
     }
 
-    /// Acquires up to `wanted` available records of a batch; `None`: acquire nothing behind it.
+    /// Acquires up to `wanted` available records of a batch, and returns their number. `None` means
+    /// that no later records may be acquired.
     fn take(
         &mut self,
         now: Time,
@@ -306,7 +307,7 @@ impl SharePartition {
         any
     }
 
-    /// When to call [`SharePartition::expire`].
+    /// The time at which to call [`SharePartition::expire`].
     pub fn deadline(&self) -> Option<Time> {
         self.wake
     }
@@ -355,7 +356,7 @@ impl SharePartition {
         free.map(part).collect()
     }
 
-    /// There are no records for members in this span: what is available or new becomes done.
+    /// Marks a span without deliverable records as done, except for acquired offsets.
     pub fn skip(&mut self, span: Span) {
         if span.is_empty() {
             return;
@@ -455,8 +456,9 @@ impl Run {
     }
 }
 
-/// How many records of a run are delivered together, and whether they are delivered without others.
-/// From half of the delivery limit on it is half of the run, then a quarter, and finally one.
+/// The number of a run's records to deliver together, and whether to deliver them apart from other
+/// records. From half the delivery limit on, this is half the run, then a quarter, and finally one
+/// record.
 fn throttled(len: usize, deliveries: i16, deliveries_max: i16) -> (usize, bool) {
     let from = (deliveries_max / 2 + deliveries_max % 2).max(2);
     if deliveries < from {

@@ -25,7 +25,7 @@ fn empty() -> SharePartition {
     SharePartition::new(&State::default())
 }
 
-/// What a member gets of one batch, as first offset, last offset and deliveries.
+/// Acquires from one batch. Returns each run's first offset, last offset and delivery count.
 fn acquire(partition: &mut SharePartition, who: Holder, batch: Span) -> Vec<(i64, i64, i16)> {
     let acquired = partition.acquire(Time::ZERO, who, (batch, &[batch]), ALL, LIMITS);
     let plain = |it: Acquired| (it.span.first.0, it.span.last.0, it.deliveries);
@@ -94,15 +94,15 @@ fn retention_ends_acquired_records() {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mutation {
     None,
-    /// Members go on with what they hold though its lock has timed out.
+    /// Members keep using records whose locks have expired.
     OutliveLocks,
-    /// A restart finds a state that is older than what members were told.
+    /// A restart loads a state that is older than the responses to members.
     OldState,
     /// Time does not pass for the partition.
     NoTimers,
-    /// Nobody keeps the limit of what is in flight.
+    /// The limit on records in flight is not enforced.
     NoLimit,
-    /// A read leaves out what begins the log.
+    /// A read skips the start of the log.
     ShortRead,
 }
 
@@ -111,13 +111,13 @@ struct Simulation {
     now: Time,
     mutation: Mutation,
     partition: SharePartition,
-    /// On flash.
+    /// The durable state.
     kept: State,
     log_start: i64,
     log_end: i64,
-    /// What each member holds, and until when: by offset.
+    /// The holder and lock expiry of each acquired offset.
     holds: BTreeMap<i64, (Holder, Time)>,
-    /// How often each record was delivered, until it is done.
+    /// The delivery count of each record that is not done.
     open: BTreeMap<i64, i16>,
     members: u64,
 }
@@ -246,7 +246,7 @@ impl Simulation {
         }
     }
 
-    /// Whoever held something is told that nobody knows of it.
+    /// Restarts the gateway, which releases all locks.
     fn restart(&mut self) {
         self.partition = SharePartition::new(&self.kept);
         self.partition.trim(Offset(self.log_start));
@@ -286,7 +286,7 @@ impl Simulation {
         }
     }
 
-    /// One member reads all that is left: every record is done, or was delivered often enough.
+    /// Lets one member read the rest. Each record must end up done, or at the delivery limit.
     fn drain(&mut self) -> Checked {
         self.now = self.now.plus_ms(60_000);
         self.holds.clear();

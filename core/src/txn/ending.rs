@@ -7,12 +7,12 @@ use crate::types::Time;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// When WriteTxnMarkers is sent again for markers that leaders did not write. An election takes a
-/// second or two.
+/// The delay before retrying markers that a leader did not write. An election takes a second or
+/// two.
 const MARK_AGAIN_MS: u64 = 250;
 
-/// The record that a transaction is complete is written after so long. It is not needed if the
-/// producer begins the next transaction before.
+/// The delay before writing a CompleteCommit or CompleteAbort record, which becomes unnecessary if
+/// the producer starts its next transaction first.
 const COMPLETE_WITHIN_MS: u64 = 5_000;
 
 /// The content of WriteTxnMarkers for one transaction.
@@ -28,13 +28,13 @@ pub struct Markers {
 }
 
 impl Transactions {
-    /// The next markers to send, until `None`.
+    /// Returns the next markers to send. Call until it returns `None`.
     pub fn poll_markers(&mut self) -> Option<Markers> {
         self.markers.pop_front()
     }
 
-    /// The outcome for one partition of [`Markers`]. `is_marked`: it has the marker, or was
-    /// deleted.
+    /// Reports the outcome for one partition of [`Markers`]. `is_marked` means that the partition
+    /// has the marker, or was deleted.
     pub fn marked(&mut self, now: Time, id: &str, topic: &str, index: i32, is_marked: bool) {
         let Some(one) = self.by_id.get_mut(id) else { return };
         let Some(progress) = &mut one.progress else { return };
@@ -60,7 +60,7 @@ impl Transactions {
         }
     }
 
-    /// Sets the timer of an id, or sends its markers, after its newest record.
+    /// Acts on an id's newest state: starts its timeout, or sends its markers.
     pub(super) fn follow(&mut self, now: Time, id: &str) {
         let Some(one) = self.by_id.get_mut(id) else { return };
         match one.state {
@@ -81,21 +81,22 @@ impl Transactions {
             return self.complete(now, id);
         }
         one.set_due(None);
-        // Otherwise `appended` has asked for them.
+        // Otherwise `appended` has already requested the markers.
         if one.progress().asked == 0 {
             one.progress_mut().asked = one.partitions_count() as u32;
             self.markers.push_back(one.markers(id, self.epoch));
         }
     }
 
-    /// A batch was appended and is not on flash yet. This gateway has the only replica of it, and
-    /// of partitions for which `are_local` is true: what it appends there from now on is lost
-    /// whenever the batch is lost. So these do not wait for the flush:
+    /// Reports a batch that is appended but not flushed, and whose only replica is on this gateway.
+    /// If the same holds for the transaction's partitions (`are_local`), later appends to them are
+    /// lost whenever this batch is, so two things need not wait for the flush:
     ///
-    /// - records of a partition that is added to a transaction: the leader, who asks, is answered;
+    /// - the response to the local leader that added a partition, and thus that partition's
+    ///   records;
     /// - the markers of a transaction that ends.
     ///
-    /// Returns whether there are any. Then the log has to keep the order.
+    /// Returns whether either was released early, in which case the log must preserve their order.
     pub fn appended(
         &mut self,
         token: AppendToken,
@@ -123,7 +124,8 @@ impl Transactions {
         true
     }
 
-    /// All partitions have the marker: the next transaction may begin. The record follows later.
+    /// Completes a transaction whose markers are all written, so that the next may start. The
+    /// record is written later.
     fn complete(&mut self, now: Time, id: &str) {
         let wall_ms = self.clock.wall_ms(now);
         let Some(one) = self.by_id.get_mut(id) else { return };
@@ -146,7 +148,7 @@ impl Transactions {
         }
     }
 
-    /// The newest record of an id could not be appended: its state stays.
+    /// Handles a rejected append. The id keeps its previous state.
     pub(super) fn not_written(&mut self, now: Time, id: &str, token: AppendToken) {
         let Some(one) = self.by_id.get_mut(id) else { return };
         if one.progress().pending == Some(token) {
@@ -161,7 +163,7 @@ impl Transactions {
     }
 
     pub(super) fn fire_timers(&mut self, now: Time) {
-        // Firing may set new timers: the next one is looked for at the end.
+        // Firing may set new timers, so the next deadline is computed at the end.
         self.outbox.set_wake(None);
         self.expire_held(now);
         let is_due = |one: &Transaction| one.progress().due.is_some_and(|due| due <= now);
@@ -224,7 +226,7 @@ impl Transactions {
         }
     }
 
-    /// Appends the next state of an id. No other change begins before that is on flash.
+    /// Appends an id's next state. No other change to the id starts until it is durable.
     pub(super) fn write(&mut self, id: &str, next: &Transaction, then: Then) {
         let token = self.outbox.append(Vec::from([next.record(id)]), then);
         let one = self.by_id.entry(id.into()).or_default();
@@ -250,9 +252,9 @@ impl Transaction {
         }
     }
 
-    /// The transaction aborted in the next epoch, so that its producer cannot write to it any more.
-    /// If `survivor` is that producer, it may ask for the new epoch and continue, as in Kafka
-    /// (KIP-360, KIP-890). Otherwise it is fenced.
+    /// The state that aborts the transaction in the next epoch, so that its producer can no longer
+    /// write to it. If `survivor` is that producer, it may request the new epoch and continue, as
+    /// in Kafka (KIP-360, KIP-890). Otherwise it is fenced.
     pub(super) fn aborted(&self, survivor: (i64, i16), wall_ms: i64) -> Transaction {
         let mut aborted = self.next(State::PrepareAbort, wall_ms);
         aborted.producer_epoch = self.producer_epoch.saturating_add(1);

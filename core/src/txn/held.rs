@@ -10,11 +10,11 @@ use crate::wire::AnyResponse;
 use crate::wire::producers::InitProducerIdRequest;
 use alloc::boxed::Box;
 
-/// How long a request is held while the markers of the last transaction are written. That takes a
-/// flush, and clients retry after 20 to 100 ms.
+/// The maximum time that a request is held while the previous transaction's markers are written.
+/// That takes one flush, whereas clients retry after 20 to 100 ms.
 const HELD_MS: u64 = 1_000;
 
-/// Held requests for each id: a producer writes to several gateways at a time.
+/// The maximum number of held requests per id. A producer may write to several gateways at a time.
 const HELD_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +26,7 @@ pub(super) struct Held {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Asked {
-    /// With a new producer id if one is needed.
+    /// InitProducerId, with a new producer id if one is needed.
     Begin(InitProducerIdRequest, Option<i64>),
     Enrol(Box<Enrolment>),
 }
@@ -42,7 +42,7 @@ impl Held {
 }
 
 impl Transactions {
-    /// Queues a request behind others for the same id.
+    /// Queues a request after the others for the same id.
     pub(super) fn hold(&mut self, now: Time, id: &str, ticket: Ticket, asked: Asked) {
         let until = now.plus_ms(HELD_MS);
         let held = Held { until, ticket, asked };

@@ -74,7 +74,7 @@ pub use requests::{Enrolment, refusal};
 pub use state::{Partitions, Protocol, State};
 pub use tools::Filter;
 
-/// How often the log says the same.
+/// The minimum interval between repeats of a warning.
 const SAY_EVERY_MS: u64 = 60_000;
 
 /// Kafka's broker configs for transactions.
@@ -82,12 +82,12 @@ const SAY_EVERY_MS: u64 = 60_000;
 pub struct Settings {
     /// `transaction.max.timeout.ms`: the longest `transaction.timeout.ms` of a producer.
     pub timeout_ms_max: i32,
-    /// `transactional.id.expiration.ms`: an id without a transaction for so long is removed.
+    /// `transactional.id.expiration.ms`: an id that has no transaction for this long is removed.
     pub expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`.
     pub expiration_interval_ms: u64,
-    /// Producer ids below this one were given out before the site was restored from a backup.
-    /// Their open transactions are aborted, and their producers are fenced.
+    /// Producer ids below this one were allocated before the site was restored from a backup. Their
+    /// open transactions are aborted, and their producers are fenced.
     pub first_producer_id: i64,
 }
 
@@ -102,11 +102,11 @@ impl Default for Settings {
     }
 }
 
-/// What is answered when a batch is on flash.
+/// The response to send once a batch is durable.
 #[derive(Clone, Debug, Default)]
 struct Then {
     answer: Option<(Ticket, AnyResponse)>,
-    /// This gateway asks itself: see [`Transactions::appended`].
+    /// Whether the request came from this gateway itself: see [`Transactions::appended`].
     is_local: bool,
 }
 
@@ -120,22 +120,23 @@ impl Then {
 #[derive(Clone, Debug)]
 pub struct Transactions {
     settings: Settings,
-    /// The coordinator epoch, by which partitions refuse markers of earlier coordinators: the
-    /// leader epoch of the partition.
+    /// The coordinator epoch, which is the partition's leader epoch. Partitions use it to reject
+    /// markers from earlier coordinators.
     epoch: i32,
     by_id: BTreeMap<String, Transaction>,
-    /// Partitions in transactions, of all ids together.
+    /// The total number of partitions in all transactions.
     partitions_count: usize,
-    /// Ids that other coordinators of this gateway have.
+    /// The number of ids in this gateway's other coordinators.
     elsewhere: usize,
     clock: Clock,
-    /// When to look for expired ids next.
+    /// The time of the next check for expired ids.
     expiry_due: Time,
     outbox: Outbox<Then>,
     markers: VecDeque<Markers>,
     /// Requests that wait for an earlier change of the same id.
     held: BTreeMap<String, VecDeque<Held>>,
-    /// When the limit of ids was said last: clients ask again and again.
+    /// The time of the last warning about the id limit, which is rate-limited because clients
+    /// retry.
     limit_said: Option<Time>,
 }
 
@@ -165,7 +166,7 @@ impl Transactions {
         self.by_id.is_empty()
     }
 
-    /// Sets how many ids the other coordinators of this gateway have: the limit is for all.
+    /// Sets the number of ids in this gateway's other coordinators, which share the limit.
     pub fn set_elsewhere(&mut self, ids: usize) {
         self.elsewhere = ids;
     }
@@ -185,8 +186,8 @@ impl Transactions {
         self.by_id.len() + self.elsewhere >= TRANSACTIONAL_IDS_MAX
     }
 
-    /// Forgets ids without a transaction for longer than they are kept. `latest_ms` is a date that
-    /// nothing can push: a wall clock that is ahead of it expires nothing early.
+    /// Removes ids that have been idle for longer than the expiration time. `latest_ms` caps the
+    /// current time, so that a wall clock that jumps ahead expires nothing early.
     pub fn expire(&mut self, now: Time, latest_ms: i64) {
         let Some(first_ms) = self.clock.first_ms().filter(|_| now >= self.expiry_due) else {
             return;
@@ -201,7 +202,7 @@ impl Transactions {
         let old = self.by_id.iter_mut().filter(|(_, one)| is_old(one));
         let mut records = Vec::new();
         for (id, one) in old {
-            // Nothing is decided any more about what is about to go.
+            // Cancel the timer of an id that is about to be removed.
             one.set_due(None);
             records.push(Record { key: one.record(id).key, value: None });
         }
@@ -210,13 +211,13 @@ impl Transactions {
         }
     }
 
-    /// Takes what is on flash.
+    /// Applies an id's durable state, or removes the id for a tombstone.
     fn keep(&mut self, id: String, said: Option<Transaction>) {
         let before = self.by_id.get(&id).map_or(0, Transaction::partitions_count);
         let after = said.as_ref().map_or(0, Transaction::partitions_count);
         self.partitions_count = self.partitions_count - before + after;
         let Some(said) = said else {
-            // A producer may have started over meanwhile.
+            // A producer may have reinitialised the id meanwhile.
             if self.by_id.get(&id).is_some_and(|one| !one.is_pending()) {
                 self.by_id.remove(&id);
             }
@@ -252,7 +253,7 @@ impl Machine for Transactions {
     /// No transaction writes to this topic.
     fn end_transaction(&mut self, _: Ended) {}
 
-    /// What was under way goes on: markers are sent again, and times count from now on.
+    /// Resumes open transactions: resends their markers, and restarts their timeouts.
     fn loaded(&mut self, now: Time) {
         self.expiry_due = now.plus_ms(self.settings.expiration_interval_ms);
         let ids: Vec<String> = self.by_id.keys().cloned().collect();

@@ -22,9 +22,10 @@ pub struct Enrolment {
     pub producer_epoch: i16,
     pub protocol: Protocol,
     pub partitions: Partitions,
-    /// The answer if they are added, of AddPartitionsToTxn or AddOffsetsToTxn.
+    /// The AddPartitionsToTxn or AddOffsetsToTxn response to send on success.
     pub response: AnyResponse,
-    /// This gateway asks itself, as the leader of the partitions: see [`Transactions::appended`].
+    /// Whether this gateway made the request, as the partitions' leader: see
+    /// [`Transactions::appended`].
     pub is_local: bool,
 }
 
@@ -36,7 +37,7 @@ impl Transactions {
         })
     }
 
-    /// Gives a producer its id and epoch, and fences the one that had the transactional id before.
+    /// Assigns a producer its id and epoch, and fences the transactional id's previous producer.
     pub fn init_producer_id(
         &mut self,
         now: Time,
@@ -89,7 +90,7 @@ impl Transactions {
         }
     }
 
-    /// Adds partitions to a producer's transaction. The first ones begin it.
+    /// Adds partitions to a producer's transaction, and starts the transaction if necessary.
     pub fn enrol(&mut self, now: Time, enrolment: Enrolment, ticket: Ticket) {
         let Enrolment { transactional_id: id, producer_id, producer_epoch, .. } = &enrolment;
         // The producer may have the id and epoch of a record that is not on flash yet.
@@ -127,8 +128,8 @@ impl Transactions {
         self.write(id, &next, Then { answer, is_local: enrolment.is_local });
     }
 
-    /// EndTxn of the first protocol. It may end a transaction that began with the second protocol:
-    /// Apache Flink does that.
+    /// Handles EndTxn of protocol version 1. It may end a transaction that started with version 2,
+    /// as Apache Flink does.
     pub fn end(&mut self, now: Time, request: &EndTxnRequest, ticket: Ticket) {
         let id = &request.transactional_id;
         let producer = (request.producer_id, request.producer_epoch);
@@ -142,7 +143,7 @@ impl Transactions {
                     let next = one.next(prepared, self.clock.wall_ms(now));
                     Ok(Some(Transaction { protocol: Protocol::First, ..next }))
                 }
-                // The request is repeated, as the answer was lost.
+                // A retry after a lost response.
                 state if state == complete => Ok(None),
                 state if state == prepared => Err(ErrorCode::CONCURRENT_TRANSACTIONS),
                 _ => Err(ErrorCode::INVALID_TXN_STATE),
@@ -179,7 +180,8 @@ impl Transactions {
 }
 
 impl Transaction {
-    /// The answer to InitProducerId, which may say the id and epoch that the producer has.
+    /// The id and epoch to return from InitProducerId. `producer` is the pair that the request
+    /// carries, if any.
     fn initialised(
         &self,
         producer: (i64, i16),
@@ -198,7 +200,7 @@ impl Transaction {
             }
         }
         if is_new || self.is_exhausted() && self.state != State::Ongoing {
-            // That a new id is needed was not known when the request came: the client retries.
+            // The need for a new id arose after the request arrived. The client retries.
             return new_id.map(|id| (id, 0)).ok_or(ErrorCode::CONCURRENT_TRANSACTIONS);
         }
         Ok((self.producer_id, self.producer_epoch.saturating_add(1)))
@@ -213,7 +215,7 @@ pub(super) fn uninitialised(error_code: ErrorCode) -> AnyResponse {
     })
 }
 
-/// Turns an answer into a refusal.
+/// Turns a response into an error response.
 pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
     match response {
         AnyResponse::InitProducerId(_) => *response = uninitialised(code),
@@ -232,7 +234,7 @@ pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
     }
 }
 
-/// The refusal of a request about a transaction; `None`: it is another request.
+/// The error response to a transaction request. `None` for any other request.
 pub fn refusal(request: &AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
     let mut response = match request {
         AnyRequest::InitProducerId(_) => uninitialised(code),
@@ -245,7 +247,7 @@ pub fn refusal(request: &AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
     Some(response)
 }
 
-/// The answer that all partitions of a request were added.
+/// The response that reports all requested partitions as added.
 pub(super) fn enrolled(request: &AddPartitionsToTxnRequest) -> AnyResponse {
     AnyResponse::AddPartitionsToTxn(AddPartitionsToTxnResponse {
         results_by_topic_v3_and_below: all_enrolled(&request.v3_and_below_topics),
@@ -286,7 +288,7 @@ impl Enrolment {
         }
     }
 
-    /// From version 4 of AddPartitionsToTxn on, which gateways send for producers.
+    /// Converts AddPartitionsToTxn version 4 or later, which gateways send on behalf of producers.
     pub fn of_transaction(asked: AddPartitionsToTxnTransaction, is_local: bool) -> Enrolment {
         let result = AddPartitionsToTxnResult {
             transactional_id: asked.transactional_id.clone(),
@@ -311,7 +313,7 @@ impl Enrolment {
         self.response
     }
 
-    /// `topic` and `index`: the partition of the group's offsets.
+    /// Converts AddOffsetsToTxn. `topic` and `index` name the partition with the group's offsets.
     pub fn of_offsets(request: AddOffsetsToTxnRequest, topic: &str, index: i32) -> Enrolment {
         Enrolment {
             transactional_id: request.transactional_id,

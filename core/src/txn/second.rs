@@ -22,8 +22,8 @@ impl Transactions {
         one.is_some_and(|one| one.is_exhausted() && !one.is_busy())
     }
 
-    /// EndTxn of the second protocol. An abort without partitions is allowed: clients use it to get
-    /// another epoch.
+    /// Handles EndTxn of protocol version 2. An abort without partitions is allowed, because
+    /// clients use it to get a new epoch.
     pub fn end_and_bump(
         &mut self,
         now: Time,
@@ -52,8 +52,8 @@ impl Transactions {
         }
     }
 
-    /// Verifies that partitions are in a producer's transaction. A record that is not on flash yet
-    /// does not matter, as the partition's leader notices a marker that came meanwhile.
+    /// Verifies that partitions are in a producer's transaction. Records that are not durable yet
+    /// can be ignored, because the partition's leader notices a marker that arrives meanwhile.
     pub fn verify(&self, enrolment: Enrolment) -> AnyResponse {
         let Enrolment { transactional_id, producer_id, producer_epoch, mut response, .. } =
             enrolment;
@@ -80,8 +80,8 @@ impl Transactions {
 }
 
 impl Transaction {
-    /// The state that EndTxn leads to; `None`: it is a repeated request. As in Kafka, a change that
-    /// is not on flash yet comes first: the producer may have its id and epoch already.
+    /// The state that EndTxn leads to, or `None` for a retry. As in Kafka, a pending change is
+    /// checked first, because the producer may already have its id and epoch.
     fn check_end(&self, producer: (i64, i16), commits: bool) -> Result<Option<State>, ErrorCode> {
         let (is_current, is_repeated) = (producer == self.producer(), self.follows(producer));
         if self.is_pending() {
@@ -114,7 +114,8 @@ impl Transaction {
         }
     }
 
-    /// The transaction with its outcome, in the next epoch or with another producer id after it.
+    /// The state that records the outcome in the next epoch. If the epochs are exhausted, it also
+    /// names the next producer id.
     fn bumped(
         &self,
         state: State,
@@ -126,7 +127,7 @@ impl Transaction {
         next.previous = self.producer();
         next.producer_epoch = self.producer_epoch.saturating_add(1);
         if self.is_exhausted() {
-            // That a new id is needed was not known when the request came: the client retries.
+            // The need for a new id arose after the request arrived. The client retries.
             let new_id = new_id.ok_or(ErrorCode::CONCURRENT_TRANSACTIONS)?;
             next.progress_mut().next_producer_id = new_id;
         }

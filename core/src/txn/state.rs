@@ -93,7 +93,7 @@ impl State {
         }
     }
 
-    /// Whether the outcome is decided and markers are missing.
+    /// Whether the outcome is decided but not all markers are written.
     pub fn is_prepared(self) -> bool {
         matches!(self, State::PrepareCommit | State::PrepareAbort)
     }
@@ -110,33 +110,33 @@ pub(super) struct Transaction {
     /// -1 until the first record is on flash.
     pub producer_epoch: i16,
     pub timeout_ms: i32,
-    /// Milliseconds since 1970; -1: the wall clock was not trusted.
+    /// Milliseconds since 1970, or -1 if the wall clock was not trusted.
     pub updated_ms: i64,
     pub started_ms: i64,
-    /// The id and epoch in the request that led to the present ones: the request may be repeated
-    /// (KIP-360, KIP-890). Not in records of the first protocol, as in Kafka.
+    /// The id and epoch in the request that produced the current ones, to recognise its retries
+    /// (KIP-360, KIP-890). As in Kafka, records of protocol version 1 omit it.
     pub previous: (i64, i16),
     pub protocol: Protocol,
-    /// `None` between transactions, as it is for most ids: these take half the memory so.
+    /// `None` between transactions, which halves the memory of the many idle ids.
     pub progress: Option<Box<Progress>>,
 }
 
-/// What a transactional id has only during a transaction, or while a change is not complete.
+/// The state that a transactional id needs only during a transaction or a pending change.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Progress {
     /// The partitions of the transaction that do not have its marker yet.
     pub partitions: Partitions,
-    /// Prepared: the producer id of the next transaction, if the epochs of this one are exhausted;
-    /// otherwise -1.
+    /// In a prepared state with exhausted epochs, the next transaction's producer id. Otherwise -1.
     pub next_producer_id: i64,
-    /// Its newest record is not on flash yet: no other change begins before.
+    /// The append of the id's newest record, until it is durable. No other change starts before
+    /// then.
     pub pending: Option<AppendToken>,
-    /// The record that ends it is appended and not on flash, and its markers were asked for.
+    /// Whether the markers were requested before the record with the outcome was flushed.
     pub is_ending: bool,
-    /// Partitions whose leaders have not answered WriteTxnMarkers.
+    /// The number of partitions whose leaders have not responded to WriteTxnMarkers.
     pub asked: u32,
-    /// Ongoing: when the transaction times out. Prepared: when WriteTxnMarkers is sent again.
-    /// Complete: when the record of that is written.
+    /// The id's timer, depending on its state: the transaction timeout (ongoing), the retry of
+    /// WriteTxnMarkers (prepared), or the write of the completion record (complete).
     pub due: Option<Time>,
     /// The state comes from a backup. The producer may have ended this transaction since, begun
     /// others, or reached any epoch, so only a new producer id is safe. Not in the record.
@@ -153,7 +153,7 @@ static NO_PROGRESS: Progress = Progress {
     predates_restore: false,
 };
 
-/// The last epoch that a producer gets. The one above is left to fence it.
+/// The last epoch that a producer gets. The one above is reserved for fencing it.
 const EPOCH_LAST: i16 = i16::MAX - 1;
 
 /// Kafka's NO_PRODUCER_ID and NO_PRODUCER_EPOCH.
@@ -176,7 +176,7 @@ impl Default for Transaction {
 }
 
 impl Progress {
-    /// What a record has of it.
+    /// The part of the progress that a record stores. `None` if it is empty.
     fn written(partitions: Partitions, next_producer_id: i64) -> Option<Box<Progress>> {
         let progress = Progress { partitions, next_producer_id, ..NO_PROGRESS.clone() };
         (progress != NO_PROGRESS).then(|| Box::new(progress))
@@ -223,18 +223,18 @@ impl Transaction {
         }
     }
 
-    /// Whether `producer` is the id and epoch before the present ones.
+    /// Whether `producer` is the id and epoch immediately before the current ones.
     pub fn follows(&self, producer: (i64, i16)) -> bool {
         let is_next = self.producer() == (producer.0, producer.1.saturating_add(1));
         producer == self.previous && (is_next || self.producer_epoch == 0)
     }
 
-    /// A record is not on flash yet, or markers are missing: other changes wait.
+    /// Whether other changes must wait, for a record to become durable or for markers.
     pub fn is_busy(&self) -> bool {
         self.is_pending() || self.state.is_prepared()
     }
 
-    /// The producer needs another id, as the epochs of this one are used up or unknown.
+    /// Whether the producer needs a new id, because this one's epochs are used up or unknown.
     pub fn is_exhausted(&self) -> bool {
         self.producer_epoch >= EPOCH_LAST || self.predates_restore()
     }
@@ -243,7 +243,7 @@ impl Transaction {
         self.partitions().values().map(BTreeSet::len).sum()
     }
 
-    /// The transaction in another state, as of `wall_ms` and without what is in memory only.
+    /// A copy in another state, updated at `wall_ms`, without the fields that exist only in memory.
     pub fn next(&self, state: State, wall_ms: i64) -> Transaction {
         Transaction {
             state,
@@ -282,8 +282,8 @@ impl Transaction {
     }
 }
 
-/// Decodes a record: the transactional id, and its state unless it is a tombstone. `None`: written
-/// by a newer release.
+/// Decodes a record into the transactional id and, unless it is a tombstone, its state. Returns
+/// `None` for a record type of a newer release.
 pub(super) fn read(record: &Record) -> Result<Option<(String, Option<Transaction>)>> {
     let Some(id) = decode_key(record.key.clone())? else { return Ok(None) };
     let Some(value) = record.value.clone() else { return Ok(Some((id, None))) };

@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use regex_lite::{Regex, RegexBuilder};
 
-/// States of Kafka that are not used here.
+/// Kafka's transaction states that Weir never uses.
 const OTHER_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
 /// The largest compiled pattern of ListTransactions.
@@ -25,7 +25,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Also returns the state filters that Kafka does not know.
+    /// Parses the filters. Also returns any state names that Kafka does not define.
     pub fn new(request: ListTransactionsRequest) -> Result<(Filter, Vec<String>), ErrorCode> {
         let is_known = |name: &String| {
             let own = [State::Empty, State::Ongoing, State::PrepareCommit, State::PrepareAbort];
@@ -35,7 +35,7 @@ impl Filter {
         };
         let unknown = request.state_filters.iter().filter(|name| !is_known(name)).cloned();
         let unknown = unknown.collect();
-        // The pattern has to match the whole id, as in Kafka.
+        // The pattern must match the entire id, as in Kafka.
         let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
         let pattern = pattern.map(|pattern| {
             let whole = alloc::format!("^(?:{pattern})$");

@@ -13,11 +13,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use serde::{Deserialize, Serialize};
 
-/// A gateway that has started introduces itself.
+/// The request that a gateway sends to the controller after it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     pub node: NodeId,
-    /// The cluster that it was in before, if any.
+    /// The cluster that it belonged to before, if any.
     pub cluster_id: Option<TopicId>,
     pub directory: [u8; 16],
     pub incarnation: [u8; 16],
@@ -25,32 +25,32 @@ pub struct Registration {
     pub kafka: (String, u16),
     pub peer: (String, u16),
     pub holds_partitions: bool,
-    /// Whether its log has everything that was ever flushed to it, as far as its start can tell.
+    /// Whether its log still has all flushed data, as far as recovery could tell.
     pub intact: bool,
 }
 
-/// A gateway is there: each quarter of a second or so.
+/// A gateway's heartbeat, sent about four times a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub node: NodeId,
     pub epoch: BrokerEpoch,
-    /// Up to where it has applied the metadata's log.
+    /// The index up to which it has applied the metadata log.
     pub applied: u64,
-    /// It was told to stop, and waits until it may.
+    /// Whether it is shutting down, and waits for permission to stop.
     pub stopping: bool,
 }
 
-/// How a gateway that was heard stands.
+/// The response to a [`Heartbeat`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     pub fenced: bool,
     pub draining: bool,
-    /// Nobody needs it any more.
+    /// Whether the controlled shutdown is complete.
     pub may_stop: bool,
 }
 
 impl Controller {
-    /// Judges a registration; its epoch is in the image when the records are applied.
+    /// Handles a registration. The broker epoch appears in the image once the records are applied.
     pub fn register(
         &mut self,
         now: Time,
@@ -125,7 +125,8 @@ impl Controller {
             return refuse(ErrorCode::POLICY_VIOLATION, why);
         };
         let session = self.sessions.get(&known.node);
-        // The same store cannot be open twice, unless it was copied: then one of both is heard.
+        // A store cannot be open twice unless it was copied, and then the other copy would have
+        // been heard.
         let came_back =
             known.directory == asked.directory && session.is_none_or(|session| !session.in_person);
         let may = known.incarnation == asked.incarnation
@@ -176,7 +177,7 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(standing) }
     }
 
-    /// Notes where clients that speak TLS find a gateway.
+    /// Records a gateway's address for TLS clients.
     pub fn tls_address(
         &self,
         image: &Image,
@@ -193,8 +194,8 @@ impl Controller {
         records
     }
 
-    /// Empties a gateway of leaderships before maintenance, or takes it back into service. It stays
-    /// a follower as long as it runs; a new start takes it back too.
+    /// Moves leaderships off a gateway before maintenance, or returns it to service. A drained
+    /// gateway remains a follower, and a restart also returns it to service.
     pub fn drain(
         &self,
         image: &Image,
@@ -211,7 +212,7 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// Forgets a gateway that will not come back.
+    /// Unregisters a gateway that will not return.
     pub fn remove(&self, now: Time, image: &Image, node: NodeId) -> Decision<Result<(), Refusal>> {
         let Some(broker) = image.broker(node) else { return Decision::only(Err(unknown(node))) };
         let refuse =
@@ -238,7 +239,7 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// Gives a gateway producer ids to hand out: `block` counts from the lowest unused id.
+    /// Allocates producer ids to a gateway. `block` is relative to the lowest unused id.
     pub fn producer_ids(
         &self,
         image: &Image,
@@ -273,7 +274,7 @@ fn unknown(node: NodeId) -> Refusal {
     Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, why)
 }
 
-/// Whether it leads a partition that somebody else in sync could lead.
+/// Whether the gateway leads a partition that another in-sync replica could lead.
 fn others_can_lead(image: &Image, node: NodeId) -> bool {
     image
         .led_by(node)
@@ -281,8 +282,8 @@ fn others_can_lead(image: &Image, node: NodeId) -> bool {
         .any(|state| state.isr.iter().any(|other| *other != node && image.is_active(*other)))
 }
 
-/// Partitions of a release that knew no replicas are all on the gateway that had them, which is the
-/// only one when it registers for the first time.
+/// Assigns the partitions of a release without replication to the gateway that has them, which is
+/// the only gateway when it first registers.
 fn adopt(draft: &mut Draft<'_>, node: NodeId) {
     let image = draft.image;
     if image.brokers().any(|broker| broker.node != node) {

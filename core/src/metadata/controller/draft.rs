@@ -68,8 +68,8 @@ impl<'a> Draft<'a> {
         self.states.get(&number).or_else(|| self.image.state(number))
     }
 
-    /// Decides on one partition. `request` says what is to be different; what follows from it, and
-    /// who leads, is worked out here. Says whether anything changes.
+    /// Applies `alter_partition` to one partition, then derives the consequences, including the
+    /// leader. Returns whether anything changed.
     pub fn change(
         &mut self,
         number: PartitionNumber,
@@ -91,15 +91,16 @@ impl<'a> Draft<'a> {
         true
     }
 
-    /// The controller no longer hears the gateway, or it stops: it leaves the in-sync sets, and
-    /// others lead.
+    /// Fences a gateway that timed out or is stopping: it leaves the in-sync sets, and others take
+    /// over its leaderships.
     pub fn fence(&mut self, node: NodeId) {
         let draining = self.image.broker(node).is_some_and(|broker| broker.draining);
         self.set_state_of(node, true, draining);
         self.leave(node, Left::WithItsLog);
     }
 
-    /// What the gateway had stays, is in doubt, or is gone.
+    /// Removes a gateway from the in-sync sets. `left` determines whether it stays eligible to
+    /// lead.
     pub fn leave(&mut self, node: NodeId, left: Left) {
         self.liveness.insert(node, Liveness { alive: false, active: false });
         for number in self.image.replicas_on(node) {
@@ -108,7 +109,7 @@ impl<'a> Draft<'a> {
             if self.is_unclaimed(state) && left != Left::Wiped {
                 continue;
             }
-            // No other gateway could lead it: it keeps its leader, and clients wait for that.
+            // A partition with one replica keeps its leader, and clients wait for it to return.
             let alone = state.replicas == [node];
             let only = state.isr.iter().chain(&state.elr).all(|other| *other == node);
             let lost = match left {
@@ -124,7 +125,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The gateway is heard: it leads what nobody else could.
+    /// Unfences a gateway, which then leads the leaderless partitions that it is eligible for.
     pub fn unfence(&mut self, node: NodeId, draining: bool) {
         self.set_state_of(node, false, draining);
         self.claim(node);
@@ -135,13 +136,13 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The gateway shall be stopped: others lead what they can.
+    /// Marks a gateway as draining, and moves its leaderships where possible.
     pub fn drain(&mut self, node: NodeId) {
         self.set_state_of(node, false, true);
         self.relieve(node);
     }
 
-    /// Gives away what others can lead.
+    /// Moves each of a gateway's leaderships that another replica can take over.
     pub fn relieve(&mut self, node: NodeId) {
         for number in self.image.led_by(node) {
             self.change(number, Cause::default(), |_| {});
@@ -156,12 +157,12 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// What became of the log of a gateway that is gone.
+/// The state of the log of a gateway that has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Left {
     WithItsLog,
-    /// It lacks something that was flushed: it counts where nobody else has more.
+    /// The log lacks some flushed data. It counts only if no other replica is complete.
     InDoubt,
-    /// It is another store now.
+    /// The store has been replaced.
     Wiped,
 }

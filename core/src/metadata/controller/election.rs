@@ -19,29 +19,29 @@ use alloc::vec::Vec;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Election {
-    /// The leader stays while it may.
+    /// Keep the current leader as long as it is eligible.
     #[default]
     Any,
-    /// The first of the replicas leads if it may.
+    /// Elect the first replica if it is eligible.
     Preferred,
-    /// When nobody may lead, a replica does that is merely alive: acknowledged records are lost.
+    /// If no replica is eligible, elect any live one. This can lose acknowledged records.
     Unclean,
 }
 
-/// Why a partition changes, as far as it matters.
+/// The circumstances of a partition change that affect its outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cause {
     pub election: Election,
-    /// It no longer has what it had.
+    /// A replica that has lost data.
     pub lost: Option<NodeId>,
-    /// A leader's AlterPartition request is granted, which it learns from a new partition epoch
-    /// even if nothing else changes.
+    /// Whether this grants an AlterPartition request. The leader learns of that from a new
+    /// partition epoch, so the epoch increases even if nothing else changes.
     pub granted: bool,
 }
 
 impl PartitionState {
-    /// In-sync replicas without which nothing is committed: `min.insync.replicas`, but no more than
-    /// there are replicas.
+    /// The number of in-sync replicas needed to commit: `min.insync.replicas`, capped at the number
+    /// of replicas.
     pub fn in_sync_required(&self, min_insync_replicas: usize) -> usize {
         min_insync_replicas.min(self.replicas.len()).max(1)
     }
@@ -51,7 +51,7 @@ impl PartitionState {
     }
 }
 
-/// The state after a change, if there is any.
+/// Derives the full new state from a requested change. `None` if nothing changes.
 pub(super) fn follow(
     before: &PartitionState,
     requested: PartitionState,
@@ -66,7 +66,7 @@ pub(super) fn follow(
     if state == *before && !cause.granted {
         return None;
     }
-    // Who is no replica any more must not go on fetching as if it were one.
+    // A new leader epoch stops a removed replica from fetching.
     let shrunk = before.replicas.iter().any(|node| !state.replicas.contains(node));
     if state.leader != before.leader || shrunk {
         state.leader_epoch = before.leader_epoch.saturating_add(1);
@@ -75,7 +75,8 @@ pub(super) fn follow(
     Some(state)
 }
 
-/// A reassignment is over when everyone whom it adds is in sync, and somebody stays who is.
+/// Completes a reassignment once all added replicas are in sync and at least one in-sync replica
+/// stays.
 fn complete_reassignment(state: &mut PartitionState) {
     let stays = |node: &NodeId| !state.removing.contains(node);
     let added = state.adding.iter().all(|node| state.isr.contains(node));
@@ -129,7 +130,7 @@ fn elect(
     let unclean = || first(&active, replicas).or_else(|| first(&alive, replicas));
     state.leader = clean.or_else(|| unclean().filter(|_| may_be_unclean));
     let Some(leader) = state.leader.filter(|leader| !state.isr.contains(leader)) else { return };
-    // Only the leader is known to have what it has.
+    // After an unclean election, no other replica is known to match the leader's log.
     if clean.is_none() {
         state.elr.clear();
     }

@@ -37,25 +37,25 @@ use alloc::vec::Vec;
 use draft::Draft;
 use election::Cause;
 
-/// How the controller judges.
+/// The controller's identity and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The gateway that the controller runs on.
     pub node: NodeId,
-    /// A gateway that is silent for so long is fenced.
+    /// A gateway that is silent for this long is fenced.
     pub session_ms: u64,
-    /// How often preferred leaders that are back get their partitions.
+    /// The interval at which leadership returns to preferred leaders that are back in sync.
     pub imbalance_check_ms: u64,
 }
 
 impl Settings {
-    /// For a radio-linked site: six heartbeats of the quorum.
+    /// Creates settings for a radio-linked site. A session lasts six quorum heartbeats.
     pub fn new(node: NodeId) -> Settings {
         Settings { node, session_ms: 1_500, imbalance_check_ms: 10_000 }
     }
 }
 
-/// What was decided: the records that make it true, and what is answered once they are.
+/// The records that implement a decision, and the response to send once they are committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision<T> {
     pub records: Vec<Record>,
@@ -63,25 +63,28 @@ pub struct Decision<T> {
 }
 
 impl<T> Decision<T> {
-    /// Nothing changes.
+    /// A decision that changes nothing.
     pub(super) fn only(answer: T) -> Decision<T> {
         Decision { records: Vec::new(), answer }
     }
 }
 
-/// What is left of the session of a gateway that was silent before this controller came.
+/// The minimum session time left to a gateway that was already silent before this controller
+/// started.
 const GRACE_MS: u64 = 300;
-/// What is left of one whose connection has ended: gateways connect again within 200 ms.
+/// The maximum session time left to a gateway whose connection has closed. Gateways reconnect
+/// within 200 ms.
 const RECONNECT_MS: u64 = 700;
 
 #[derive(Clone, Copy, Debug)]
 struct Session {
     heard: Time,
-    /// Whether this controller itself has heard the gateway, and does not only give it time.
+    /// Whether this controller has actually heard from the gateway, as opposed to assuming so at
+    /// its start.
     in_person: bool,
 }
 
-/// The controller of a cluster, from the moment that its gateway leads the quorum.
+/// The cluster's controller. It exists while its gateway leads the quorum.
 #[derive(Clone, Debug)]
 pub struct Controller {
     settings: Settings,
@@ -102,14 +105,14 @@ impl Controller {
         }
     }
 
-    /// When [`tick`](Controller::tick) is due.
+    /// The time of the next [`tick`](Controller::tick).
     pub fn deadline(&self, image: &Image) -> Time {
         let alive = image.brokers().filter(|broker| !broker.fenced);
         let ends = alive.filter_map(|broker| self.session_end(broker.node));
         ends.fold(self.imbalance_check, Time::min)
     }
 
-    /// Fences who was silent for too long, and looks after preferred leaders.
+    /// Fences gateways whose sessions have expired, and restores preferred leaders.
     pub fn tick(&mut self, now: Time, image: &Image) -> Vec<Record> {
         self.run(now, image);
         let mut draft = Draft::new(image);
@@ -129,8 +132,8 @@ impl Controller {
         draft.into_records()
     }
 
-    /// Somebody who has slept through a deadline has not heard anybody meanwhile: what is silent
-    /// is judged again.
+    /// Restarts all sessions if the controller stalled well past its deadline, since it could not
+    /// have received heartbeats meanwhile.
     fn run(&mut self, now: Time, image: &Image) {
         let late = now.since(self.deadline(image));
         if late > Nanos::from_ms(self.settings.session_ms / 4) {
@@ -140,15 +143,16 @@ impl Controller {
         }
     }
 
-    /// A gateway has said something, whatever it was, in its present incarnation.
+    /// Renews a gateway's session after any message from its current incarnation.
     pub fn heard(&mut self, now: Time, node: NodeId) {
         if let Some(session) = self.sessions.get_mut(&node) {
             *session = Session { heard: now, in_person: true };
         }
     }
 
-    /// Its gateway heard that one before it led. Whoever is silent for long gets no full session
-    /// from a new controller.
+    /// Backdates a session to when this gateway last heard from `node`, before it became the
+    /// controller. A gateway that has long been silent thus gets no full session from a new
+    /// controller.
     pub fn heard_before(&mut self, now: Time, node: NodeId, heard: Time) {
         let least = self.at_most_left(now, GRACE_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
@@ -156,7 +160,8 @@ impl Controller {
         }
     }
 
-    /// The connection to a gateway has ended: it is back soon, or dead.
+    /// Shortens the session of a gateway whose connection has closed: it reconnects soon, or is
+    /// dead.
     pub fn disconnected(&mut self, now: Time, node: NodeId) {
         let latest = self.at_most_left(now, RECONNECT_MS);
         if let Some(session) = self.sessions.get_mut(&node) {
@@ -165,7 +170,7 @@ impl Controller {
         }
     }
 
-    /// When somebody was heard whose session ends that soon.
+    /// The last-heard time at which a session has `left_ms` left.
     fn at_most_left(&self, now: Time, left_ms: u64) -> Time {
         let ago = self.settings.session_ms.saturating_sub(left_ms) * 1_000_000;
         Time(now.0.saturating_sub(ago))
@@ -184,7 +189,7 @@ impl Controller {
     }
 }
 
-/// Partitions go back to their preferred leaders where these are in sync again.
+/// Returns partitions to their preferred leaders that are in sync again.
 fn give_back(draft: &mut Draft<'_>) {
     let image = draft.image;
     let away = image.states().filter(|(_, state)| {

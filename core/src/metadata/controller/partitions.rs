@@ -19,16 +19,16 @@ pub struct IsrChange {
     pub number: PartitionNumber,
     pub leader_epoch: i32,
     pub partition_epoch: i32,
-    /// With the broker epoch of each as the leader has seen it in the follower's fetches (KIP-903):
-    /// one that has registered again since then has to catch up again. `None`: the leader itself.
+    /// The members, each with the broker epoch from its fetches (KIP-903), or `None` for the leader
+    /// itself. A follower that has registered again since then must catch up again.
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
 }
 
-/// An election by an operator: who asked for which partition, and what came of it.
+/// The result of an operator's election: topic, partition index and outcome.
 pub type Elected = (String, i32, Result<(), Refusal>);
 
 impl Controller {
-    /// Judges the requests of one leader, each by itself. What was granted stands in the image when
+    /// Handles one leader's requests, each independently. Granted changes appear in the image once
     /// the records are applied.
     pub fn alter_partitions(
         &mut self,
@@ -57,8 +57,8 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(answers) }
     }
 
-    /// A gateway has lost a part of a partition to damage: it is out of sync until it has fetched
-    /// it again, unless nobody else has all of it.
+    /// Removes a replica that has lost records to damage from the in-sync set until it has
+    /// refetched them, unless it is the only member.
     pub fn lost(
         &self,
         image: &Image,
@@ -77,8 +77,8 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// ElectLeaders (KIP-183, KIP-460). `None`: all partitions, of which those are left out of the
-    /// answer that need no election.
+    /// Handles ElectLeaders (KIP-183, KIP-460). `None` means all partitions, and omits those that
+    /// need no election from the response.
     pub fn elect(
         &self,
         image: &Image,

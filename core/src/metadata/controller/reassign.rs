@@ -12,17 +12,17 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Where a partition shall be.
+/// The requested replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
     pub topic: String,
     pub index: i32,
-    /// `None`: back to where it was.
+    /// `None` cancels the reassignment in progress.
     pub replicas: Option<Vec<i32>>,
 }
 
 impl Image {
-    /// Partitions that are on their way, by topic and index.
+    /// The partitions that are being reassigned, ordered by topic and index.
     pub fn reassignments(&self) -> impl Iterator<Item = (&Topic, i32, &PartitionState)> {
         self.topics_by_name().flat_map(move |topic| {
             (0..).zip(&topic.partitions).filter_map(move |(index, number)| {
@@ -34,7 +34,7 @@ impl Image {
 }
 
 impl Controller {
-    /// AlterPartitionReassignments: each partition is judged by itself.
+    /// Handles AlterPartitionReassignments, each partition independently.
     pub fn reassign(
         &self,
         image: &Image,
@@ -83,7 +83,7 @@ fn reassign_one(
     Ok(())
 }
 
-/// Back to the replicas of before: those that were being added go at once.
+/// The state after cancelling a reassignment: the replicas being added are removed immediately.
 fn cancelled(state: &PartitionState, topic: &str, index: i32) -> Result<PartitionState, Refusal> {
     if !state.is_reassigned() {
         let why = "No partition reassignment is in progress.";
@@ -100,9 +100,9 @@ fn cancelled(state: &PartitionState, topic: &str, index: i32) -> Result<Partitio
     Ok(PartitionState { adding: Vec::new(), removing: Vec::new(), ..target })
 }
 
-/// On the way to `target`, also from the middle of another way.
+/// The state that starts a reassignment to `target`, replacing any that is in progress.
 fn begun(state: &PartitionState, target: Vec<NodeId>) -> PartitionState {
-    // Whom the other way added and this one does not leaves at once, unless nobody else is in sync.
+    // Drop replicas that only the replaced reassignment added, unless no other replica is complete.
     let stray = |node: &NodeId| state.adding.contains(node) && !target.contains(node);
     let strays: Vec<NodeId> = state.replicas.iter().copied().filter(stray).collect();
     let trimmed = without(state, &strays);

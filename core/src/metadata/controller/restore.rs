@@ -22,7 +22,7 @@ impl Controller {
         self.clock_epoch = epoch_by_clock(wall);
     }
 
-    /// The metadata comes from a backup: nothing is served until it has a new leader epoch.
+    /// Records a restore from a backup. No partition is served until it has a new leader epoch.
     pub fn restored(&self, image: &Image, random: u64) -> Vec<Record> {
         let point = RestorePoint::beyond(image, self.clock_epoch, random);
         let mut records = Vec::from([Record::NextProducerId { id: point.producer_id }]);

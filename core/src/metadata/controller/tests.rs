@@ -11,7 +11,7 @@ use crate::types::{BrokerEpoch, PartitionNumber};
 use alloc::format;
 use alloc::string::String;
 
-/// A site whose gateways 1 to `gateways` are registered and heard, and the controller on 1.
+/// A site with live gateways 1 to `gateways`, and the controller on gateway 1.
 struct World {
     image: Image,
     controller: Controller,
@@ -71,7 +71,7 @@ impl World {
         self.apply(decision)
     }
 
-    /// Time passes in which only these are heard.
+    /// Advances time, with heartbeats only from the gateways in `heard`.
     fn pass_ms(&mut self, ms: u64, heard: &[i32]) {
         for _ in 0..ms / 250 {
             self.now = self.now.plus_ms(250);
@@ -108,7 +108,7 @@ impl World {
         self.image.state(self.number()).unwrap()
     }
 
-    /// Leader, in-sync set and eligible leader replicas.
+    /// Asserts the leader, the in-sync set and the eligible leader replicas.
     fn check(&self, leader: i32, isr: &[i32], elr: &[i32]) {
         let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
         let state = self.state();
@@ -406,7 +406,7 @@ fn a_gateway_that_lost_a_part_leads_no_more_and_is_out_of_sync() {
     };
     world.apply(lost(&world, 1)).unwrap();
     world.check(2, &[2], &[]);
-    // Nobody else has all of it.
+    // The last in-sync replica stays in the set.
     world.apply(lost(&world, 2)).unwrap();
     world.check(2, &[2], &[]);
     let stale = (NodeId(2), BrokerEpoch(0));

@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// How one config is to change: IncrementalAlterConfigs' operations (KIP-339).
+/// An operation of IncrementalAlterConfigs (KIP-339).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigOperation {
     Set = 0,
@@ -25,14 +25,14 @@ impl ConfigOperation {
     }
 }
 
-/// A config by name, how it is to change, and with what.
+/// A config's name, the operation on it, and the operand.
 pub type Change = (String, ConfigOperation, Option<String>);
 
-/// New values by name; `None`: back to the default.
+/// New values by name. `None` resets a config to its default.
 type Values = BTreeMap<String, Option<String>>;
 
 impl Plan<'_> {
-    /// Changes configs of a topic one by one; all of them or none.
+    /// Changes individual configs of a topic, atomically.
     pub fn alter_configs(&mut self, topic: &Topic, changes: &[Change]) -> Result<(), Refusal> {
         let (set, values) = self.altered(&topic.configs, changes)?;
         self.check_together(&set)?;
@@ -42,7 +42,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Changes the cluster's defaults of topic configs one by one; all of them or none.
+    /// Changes individual cluster-wide topic defaults, atomically.
     pub fn alter_defaults(&mut self, changes: &[Change]) -> Result<(), Refusal> {
         let own = self.image.own_defaults();
         let sets = changes.iter().filter(|(_, operation, _)| *operation != ConfigOperation::Delete);
@@ -64,7 +64,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// What was set and is altered, and the values that are new.
+    /// Applies `changes` to `set`. Returns the resulting configs and the changed values.
     fn altered(&self, set: &Configs, changes: &[Change]) -> Result<(Configs, Values), Refusal> {
         let (mut altered, mut values) = (set.clone(), Values::new());
         for (name, operation, value) in changes {
@@ -81,8 +81,8 @@ impl Plan<'_> {
         Ok((altered, values))
     }
 
-    /// Where fewer in-sync replicas than before are required, and so many there are, the leader
-    /// commits without those that are merely eligible.
+    /// Clears the eligible leader replicas of partitions that meet a lowered `min.insync.replicas`,
+    /// because their leaders now commit without those replicas.
     fn forget_eligible(&mut self, topic: &Topic, policy: &Policy) {
         for (index, number) in (0..).zip(&topic.partitions) {
             let Some(state) = self.image.state(*number) else { continue };
@@ -104,7 +104,7 @@ impl Plan<'_> {
             .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
     }
 
-    /// Sets a topic's configs to these and no others (AlterConfigs, the old way).
+    /// Replaces all configs of a topic, as the legacy AlterConfigs does.
     pub fn replace_configs(
         &mut self,
         topic: &Topic,
@@ -151,7 +151,7 @@ impl Plan<'_> {
                 elements.join(",")
             }
         };
-        // What an earlier release took may be sent again beside what changes.
+        // Skip unchanged values: clients may resend one that only an earlier release accepted.
         if set.get(name) != Some(&new) {
             check_config(name, &new)?;
         }
@@ -159,7 +159,7 @@ impl Plan<'_> {
     }
 }
 
-/// The changes that leave nothing of what was set but `configs`.
+/// The changes that turn `set` into exactly `configs`.
 fn replacing(set: &Configs, configs: &[(String, Option<String>)]) -> Vec<Change> {
     let gone = set.keys().filter(|name| !configs.iter().any(|(n, _)| n == *name));
     let deletes = gone.map(|name| (name.clone(), ConfigOperation::Delete, None));

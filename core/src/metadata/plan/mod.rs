@@ -17,7 +17,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Why a request is refused: Kafka's code, and a sentence for the user.
+/// A rejected metadata request: Kafka's error code, and a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub code: ErrorCode,
@@ -34,7 +34,7 @@ impl Refusal {
 #[derive(Clone, Debug, Default)]
 pub struct NewTopic {
     pub name: String,
-    /// -1: the default, or as many as there are assignments.
+    /// -1 for the default, or for the number of `assignments`.
     pub partitions: i32,
     /// -1: the default.
     pub replication_factor: i16,
@@ -44,16 +44,16 @@ pub struct NewTopic {
     pub configs: Vec<(String, Option<String>)>,
 }
 
-/// What a topic gets that does not say.
+/// The defaults for a topic that does not specify its size.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicDefaults {
     /// Kafka's `num.partitions`.
     pub partitions: i32,
-    /// Kafka's `default.replication.factor`; `None`: as many as there are gateways, 3 at most.
+    /// Kafka's `default.replication.factor`. `None` means the number of gateways, up to 3.
     pub replication_factor: Option<i16>,
 }
 
-/// A topic that is planned.
+/// The id and size of a planned topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CreatedTopic {
     pub id: TopicId,
@@ -61,7 +61,7 @@ pub struct CreatedTopic {
     pub replication_factor: i16,
 }
 
-/// The records of one decision, as far as it is made.
+/// Accumulates the records of one metadata change.
 #[derive(Debug)]
 pub struct Plan<'a> {
     image: &'a Image,
@@ -71,13 +71,13 @@ pub struct Plan<'a> {
     next_partition: u32,
     partitions_count: usize,
     new_names: BTreeSet<String>,
-    /// The topic whose name the one that is being planned may take.
+    /// The existing topic that the one being planned replaces, so that their names may be equal.
     replaced: Option<TopicId>,
     /// Whether the topics that it creates are placeholders.
     creates_placeholders: bool,
 }
 
-/// Where new partitions shall be.
+/// The requested placement of new partitions.
 #[derive(Debug)]
 enum Wanted {
     Placed { partitions: i32, factor: usize },
@@ -85,7 +85,7 @@ enum Wanted {
 }
 
 impl Wanted {
-    /// Partitions, and the replicas of each.
+    /// The number of partitions and the replication factor.
     fn size(&self) -> (i32, i16) {
         match self {
             Wanted::Placed { partitions, factor } => (*partitions, *factor as i16),
@@ -96,16 +96,17 @@ impl Wanted {
     }
 }
 
-/// How many replicas have to confirm a record of a topic for which nobody chose how many it has,
-/// such as those of MQTT and of groups: a majority of three or more, so that what is acknowledged
-/// outlives any minority. Kafka's default of 1 holds for two, of which one shall go on alone.
+/// The `min.insync.replicas` of a topic with the default replication factor, such as those for MQTT
+/// and groups. With three or more replicas it is a majority, so that acknowledged records survive
+/// the loss of any minority. Two replicas keep Kafka's default of 1, so that either can continue on
+/// its own.
 fn outliving(new: &NewTopic, factor: i16) -> Option<String> {
     let nobody_chose = new.replication_factor == -1 && new.assignments.is_empty();
     (nobody_chose && factor >= 3).then(|| (factor / 2 + 1).to_string())
 }
 
 impl<'a> Plan<'a> {
-    /// `node` is the only gateway that there is to place partitions on while none has registered.
+    /// Partitions are placed on `node` until a gateway has registered.
     pub fn new(image: &'a Image, node: NodeId, rng: &'a mut Rng) -> Plan<'a> {
         Plan {
             image,
@@ -120,7 +121,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// What is planned against.
+    /// The image that the plan is based on.
     pub fn image(&self) -> &'a Image {
         self.image
     }
@@ -129,7 +130,7 @@ impl<'a> Plan<'a> {
         self.records
     }
 
-    /// Plans a topic, and says what it gets.
+    /// Plans a topic, and returns its id and size.
     pub fn create_topic(
         &mut self,
         new: &NewTopic,
@@ -149,8 +150,8 @@ impl<'a> Plan<'a> {
         }
         self.check_together(&set)?;
         let (partitions, replication_factor) = wanted.size();
-        // The controller and the leaders have to agree on it, and gateways may differ in their
-        // defaults.
+        // Store the value with the topic: the controller and the leaders must agree on it, and
+        // their defaults may differ.
         let default = self.image.defaults().get(MIN_INSYNC_REPLICAS).cloned();
         if let Some(replicas) = default.or_else(|| outliving(new, replication_factor)) {
             set.entry(MIN_INSYNC_REPLICAS.into()).or_insert(replicas);
@@ -216,7 +217,7 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Takes a block of producer ids and says where it begins.
+    /// Allocates a block of producer ids and returns the first.
     pub fn take_producer_ids(&mut self, count: i64) -> i64 {
         let first = self.image.next_producer_id;
         self.records.push(Record::NextProducerId { id: first.saturating_add(count) });
@@ -261,7 +262,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Replicas by partition, as somebody has chosen them: all partitions have equally many.
+    /// Validates a manual assignment, in which all partitions must have the same number of
+    /// replicas.
     fn assigned<'r>(
         &self,
         assignments: impl Iterator<Item = &'r [i32]>,
@@ -307,7 +309,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// As many replicas as the first partition of the topic has, or will have.
+    /// The replication factor of the topic's first partition, after any reassignment.
     fn factor_of(&self, topic: &Topic) -> usize {
         let state = topic.partition(0).and_then(|number| self.image.state(number));
         state.map_or(1, |state| state.replicas.len() - state.removing.len())
@@ -375,7 +377,8 @@ impl<'a> Plan<'a> {
         Ok((first..self.next_partition).map(PartitionNumber).collect())
     }
 
-    /// Kafka's tools take an id that begins with a dash for an option, so none does.
+    /// Generates a topic id. It never starts with a dash, which Kafka's tools would parse as an
+    /// option.
     fn new_id(&mut self) -> TopicId {
         loop {
             let id = TopicId(self.rng.uuid());

@@ -24,7 +24,7 @@ fn init_as(world: &mut World, producer: (i64, i16)) -> Result<(i64, i16), ErrorC
     world.begun(ticket)
 }
 
-/// EndTxn of the second protocol.
+/// Sends EndTxn of protocol version 2.
 fn end(world: &mut World, producer: (i64, i16), committed: bool) -> Result<(i64, i16), ErrorCode> {
     let request = EndTxnRequest {
         transactional_id: ID.into(),

@@ -21,17 +21,17 @@ struct World {
     transactions: Transactions,
     now: Time,
     epoch: i32,
-    /// Of the next coordinator.
+    /// The settings for the next coordinator.
     settings: Settings,
-    /// What is on flash.
+    /// The durable records.
     log: Vec<Record>,
-    /// What is on its way there.
+    /// Batches that are appended but not flushed.
     unflushed: VecDeque<(AppendToken, Vec<Record>)>,
-    /// Every append is on flash at once.
+    /// Whether each append is flushed immediately.
     flushes_itself: bool,
-    /// Everything is in the log of this gateway alone.
+    /// Whether all partitions have their only replica on this gateway.
     are_local: bool,
-    /// Leaders are asked for these.
+    /// Markers that wait to be written by leaders.
     markers: VecDeque<Markers>,
     answers: BTreeMap<Ticket, AnyResponse>,
     next_ticket: u64,
@@ -63,7 +63,7 @@ impl World {
         Ticket(self.next_ticket)
     }
 
-    /// Does everything that the transactions ask for, but for the markers.
+    /// Performs all outputs, but only queues the markers.
     fn pump(&mut self) {
         loop {
             while let Some(output) = self.transactions.poll(self.now) {
@@ -96,7 +96,7 @@ impl World {
         true
     }
 
-    /// The leaders answer everything that they were asked for.
+    /// Reports the outcome of the oldest queued markers, for all their partitions.
     fn mark(&mut self, is_marked: bool) -> Option<Markers> {
         self.pump();
         let markers = self.markers.pop_front()?;
@@ -120,8 +120,8 @@ impl World {
         self.now = end;
     }
 
-    /// Another gateway coordinates from now on, or this one after a power cut. Of what is on its
-    /// way it has the first `kept` batches; whoever waited is told, if somebody can.
+    /// Simulates a failover or a power cut, which the first `kept` unflushed batches survive.
+    /// Waiting clients get the old coordinator's responses, if it can send any.
     fn lead_anew(&mut self, kept: usize) {
         self.pump();
         let kept = kept.min(self.unflushed.len());

@@ -201,7 +201,8 @@ fn records_have_kafkas_format() {
         let (id, said) = state::read(&record).unwrap().unwrap();
         let said = said.unwrap();
         states.push(said.state as i8);
-        // Those of the second protocol have other bytes. Kafka has partitions in no order.
+        // Only protocol version 1 is compared byte for byte, and Kafka does not sort the
+        // partitions.
         if value.starts_with("0000") {
             let written = said.record(&id);
             assert_eq!(state::read(&written).unwrap(), Some((id, Some(said))));

@@ -4,7 +4,7 @@ use super::*;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 
-/// What the leader of partitions asks on the coordinator's own gateway.
+/// The request of a partition leader on the coordinator's own gateway.
 fn asked(producer: (i64, i16), partitions: &[i32]) -> Enrolment {
     let transaction = AddPartitionsToTxnTransaction {
         transactional_id: ID.into(),
@@ -33,7 +33,7 @@ impl World {
         codes(self.answers.remove(&ticket).expect("an answer"))
     }
 
-    /// Ends a transaction; gives what the next one has.
+    /// Ends a transaction, and returns the producer id and epoch for the next one.
     fn bump(&mut self, producer: (i64, i16), committed: bool) -> Result<(i64, i16), ErrorCode> {
         let ticket = self.ticket();
         let request = EndTxnRequest {
@@ -92,7 +92,7 @@ fn a_repeated_end_txn_gets_the_same_answer_also_from_the_next_coordinator() {
     assert_eq!(world.bump(first, true), Ok(second));
     let ticket = world.ask_begin(init(ID, first));
     assert_eq!(world.begun(ticket), Ok(second), "it begins with what it knows");
-    // A producer that was fenced is none that lost an answer.
+    // A fenced producer must not be mistaken for one that retries after a lost response.
     world.enrol_by_producing(second, &[0]);
     assert_eq!(world.begin(), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     world.mark(true);
@@ -115,7 +115,7 @@ fn after_exhausted_epochs_the_next_transaction_has_another_producer_id() {
     assert_eq!(world.enrol_by_producing(last, &[0]), [NONE]);
     let next = (id + 1, 0);
     assert_eq!(world.bump(last, true), Ok(next));
-    // The producer goes on before the markers are there.
+    // The producer continues before the markers are written.
     let ticket = world.ticket();
     world.transactions.enrol(world.now, asked(next, &[0]), ticket);
     assert_eq!(world.mark(true).unwrap().producer_epoch, i16::MAX);
@@ -176,7 +176,7 @@ fn in_one_log_records_and_markers_do_not_wait_for_the_flush_and_clients_do() {
     assert!(markers.committed && world.markers.is_empty(), "once");
     assert_eq!((world.outcome(ticket), &*world.state()), (Some(NONE), "CompleteCommit"));
 
-    // A client of the first protocol asks.
+    // A client of protocol version 1 still waits for the flush.
     let ticket = world.ask_enrol(ID, first, &[0]);
     assert_eq!(world.outcome(ticket), None);
     assert!(world.flush());
@@ -186,7 +186,7 @@ fn in_one_log_records_and_markers_do_not_wait_for_the_flush_and_clients_do() {
     assert_eq!(world.state(), "CompleteAbort");
 }
 
-/// Apache Flink does so with what a checkpoint has of a producer.
+/// Apache Flink does this with a producer that it restores from a checkpoint.
 #[test]
 fn the_first_protocol_may_end_a_transaction_of_the_second() {
     let mut world = World::new();

@@ -18,13 +18,13 @@ const PARTITIONS: i32 = 3;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mutation {
     None,
-    /// Batches are called durable before they are on flash.
+    /// Batches are reported as durable before they are flushed.
     DurableBeforeFlush,
-    /// A leader says that it has written a marker, and has not.
+    /// A leader acknowledges a marker without writing it.
     LoseMarkers,
-    /// Leaders take what an older epoch writes.
+    /// Leaders accept writes from an older epoch.
     TakeFenced,
-    /// Half of the partitions commit whatever the marker says.
+    /// Half of the partitions commit regardless of the marker.
     CommitAnyway,
 }
 
@@ -32,11 +32,11 @@ enum Mutation {
 #[derive(Clone, Copy, Debug)]
 struct Written {
     producer: (i64, i16),
-    /// Which transaction of which client: a number.
+    /// A number that identifies the transaction across all clients.
     transaction: u64,
     /// `None` while it is open.
     committed: Option<bool>,
-    /// A newer epoch had been given out when it was written.
+    /// Whether a newer epoch had been issued when the record was written.
     is_late: bool,
 }
 
@@ -49,7 +49,7 @@ struct Partition {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    /// Without id and epoch.
+    /// Has no producer id or epoch yet.
     Out,
     Beginning(Ticket),
     /// Between transactions.
@@ -77,9 +77,9 @@ struct Simulation {
     clients: Vec<Client>,
     partitions: Vec<Partition>,
     transactions: u64,
-    /// What was answered of transactions.
+    /// The outcomes that EndTxn reported, by transaction.
     answered: BTreeMap<u64, bool>,
-    /// The newest id and epoch that was given out for each transactional id.
+    /// The newest producer id and epoch issued for each transactional id.
     newest: BTreeMap<String, (i64, i16)>,
 }
 
@@ -133,7 +133,7 @@ impl Simulation {
         if self.mutation == Mutation::DurableBeforeFlush {
             if let Some((token, records)) = self.world.unflushed.pop_front() {
                 self.world.transactions.durable(self.world.now, token);
-                // On flash only later, if there is a later.
+                // The batch may never reach flash.
                 if self.rng.percent(70) {
                     self.world.log.extend(records);
                 }
@@ -149,7 +149,7 @@ impl Simulation {
         self.world.lead_anew(kept);
     }
 
-    /// Leaders write markers; some are away.
+    /// Lets leaders write markers. Some are offline and fail.
     fn mark(&mut self, percent: u64) {
         self.world.pump();
         let Some(markers) = self.world.markers.pop_front() else { return };
@@ -197,7 +197,7 @@ impl Simulation {
                     Err(_) => Step::Out,
                 };
             }
-            // It stops for good now and then, and another takes its place.
+            // Occasionally the instance stops, and a new one replaces it.
             Step::Idle | Step::Open if self.rng.percent(4) => self.clients[who].step = Step::Out,
             Step::Idle => {
                 self.transactions += 1;
@@ -265,7 +265,7 @@ impl Simulation {
         });
     }
 
-    /// Everybody is gone, and everything works.
+    /// Runs without clients or faults, so that all transactions can end.
     fn calm_down(&mut self) {
         for _ in 0..300 {
             while self.world.flush() {}

@@ -76,7 +76,7 @@ fn ids_without_a_transaction_are_forgotten_after_a_week_and_open_ones_never() {
     assert_eq!(listed(&world, |_| {}), [ID], "its tombstone is on flash");
 }
 
-/// With its id and the slack of the map, one takes three times as much: 10,000 are 2 MiB.
+/// The id string and the map's overhead triple the size, so 10,000 ids need 2 MiB.
 #[test]
 fn an_id_without_a_transaction_takes_little_memory() {
     assert!(size_of::<Transaction>() <= 56, "{}", size_of::<Transaction>());
