@@ -138,7 +138,7 @@ pub enum Input {
         now: WallTime,
         trusted: bool,
     },
-    /// The memory still available for responses, given those that clients have not read yet.
+    /// The memory still available for responses, after subtracting unread responses.
     /// Optional: without it, there is no limit on the total size of responses.
     ReplyRoom {
         bytes: usize,

@@ -35,7 +35,7 @@ use alloc::vec::Vec;
 
 /// Kafka's code for "any", in every part of a filter.
 const ANY: i8 = 1;
-/// `PatternType.MATCH`: whatever concerns a resource of that name.
+/// `PatternType.MATCH`: all patterns that apply to a resource of that name.
 const MATCH: i8 = 2;
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, Refusal> {
@@ -100,7 +100,7 @@ fn is_grant(acl: &Acl) -> bool {
     acl.permission == Permission::Allow && acl.closes_resource() && !acl.is_placeholder()
 }
 
-/// What Kafka's tools call an ACL, if it can be one.
+/// Validates a requested ACL and converts it from the wire format.
 fn acl_of(new: AclCreation) -> Result<Acl, Refusal> {
     let unknown = |what: &str, code: i8| {
         let name = match code {
@@ -145,7 +145,8 @@ fn acl_of(new: AclCreation) -> Result<Acl, Refusal> {
     Ok(acl)
 }
 
-/// The first administrator closes the site to everybody else, so there has to be such a user.
+/// Checks that the first administrator is an existing user, because adding one restricts the site
+/// for all other clients.
 fn check_first_administrator(
     access: &Access,
     asking: Asking<'_>,
@@ -209,7 +210,7 @@ pub(super) fn delete(
     (records, Then::reply(caller, &DeleteAclsResponse { filter_results, ..Default::default() }))
 }
 
-/// Placeholders for the resources that lose their last grant.
+/// Returns placeholders for the resources that lose their last grant.
 fn placeholders(acls: &Acls, gone: &BTreeSet<&Acl>) -> BTreeSet<Acl> {
     let grants = gone.iter().filter(|acl| is_grant(acl));
     let mut placeholders: BTreeSet<Acl> = grants.map(|acl| acl.placeholder()).collect();
@@ -260,7 +261,7 @@ fn deleted(acl: &Acl) -> DeleteAclsMatchingAcl {
     }
 }
 
-/// Kafka's `AclBindingFilter`. What is `None` may be anything.
+/// Kafka's `AclBindingFilter`. `None` matches anything.
 struct Filter<'a> {
     resource: Option<ResourceType>,
     pattern: i8,
@@ -271,7 +272,7 @@ struct Filter<'a> {
     permission: Option<Permission>,
 }
 
-/// One part of a filter, by its code.
+/// Decodes one field of a filter. Returns `None` for "any".
 fn part<T>(code: i8, of_code: fn(i8) -> Option<T>, what: &str) -> Result<Option<T>, Refusal> {
     match of_code(code) {
         None if code != ANY => invalid(format!("Unknown {what}.")),
@@ -313,7 +314,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// The ACLs that match. A filter for one resource pattern does not scan the others.
+    /// Returns the matching ACLs. A filter for one resource pattern does not scan the others.
     fn find<'b>(&self, acls: &'b Acls) -> Vec<&'b Acl> {
         let candidates: Box<dyn Iterator<Item = &'b Acl>> =
             match (self.resource, PatternType::of_code(self.pattern), self.name) {
@@ -361,7 +362,7 @@ impl Node {
                 let user = request.principal_filter.as_deref().unwrap_or_default();
                 response.resources.push(describe_settings(self.rights.local(), user));
             }
-            // `kafka-acls --add` looks for the ACLs of a name before it makes the first one.
+            // `kafka-acls --add` lists the ACLs of a name before it creates the first one.
             Ok(filter) if filter.name.is_none() && self.has_no_rights() => {
                 response.error_code = ErrorCode::SECURITY_DISABLED;
                 response.error_message = Some("No Authorizer is configured.".into());
@@ -381,8 +382,8 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Nobody has set up users or rights. Then this is a Kafka without an authorizer, which
-    /// MirrorMaker 2 asks for no ACLs again.
+    /// Whether no users or ACLs have been set up. The gateway then behaves like Kafka without an
+    /// authorizer, so that MirrorMaker 2 stops requesting ACLs.
     fn has_no_rights(&self) -> bool {
         let (access, local) = (self.image.access(), self.rights.local());
         let site_has_none = access.users.is_empty() && access.acls.is_empty();
@@ -403,15 +404,17 @@ fn describe_settings(local: &Local, user: &str) -> DescribeAclsResource {
     DescribeAclsResource { resource_type: LOCAL_SETTINGS, acls, ..Default::default() }
 }
 
-/// Shows that there is a file, which may have no rules: what it does not allow is forbidden. No
-/// user has an empty name.
+/// Returns a rule that signals the presence of an ACL file. Even an empty file matters, because it
+/// forbids everything that it does not allow. The rule matches no user, since user names cannot be
+/// empty.
 fn no_rule() -> Acl {
     let principal = Some(Principal::User("".into()));
     let (publish, receive, permission) = (true, true, Permission::Allow);
     MqttRule { principal, filter: "#".into(), publish, receive, permission }.to_acl()
 }
 
-/// Adds an ACL to its resource: those of one come one after the other.
+/// Adds an ACL to its resource's entry in the response. The ACLs of a resource must be added
+/// consecutively.
 fn describe(resources: &mut Vec<DescribeAclsResource>, acl: &Acl) {
     let (resource_type, pattern_type) = (acl.resource as i8, acl.pattern as i8);
     let described = AclDescription {

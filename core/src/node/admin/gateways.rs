@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 
 pub(in crate::node) const DRAINING: &str = "weir.draining";
 
-/// Answers UnregisterBroker.
+/// Builds the response to UnregisterBroker.
 pub(super) fn removed(
     caller: Caller,
     decided: Result<Decision<Result<(), Refusal>>, Refusal>,
@@ -41,7 +41,8 @@ pub(super) fn is_voter(node: i32) -> Refusal {
     Refusal::new(ErrorCode::INVALID_REQUEST, why)
 }
 
-/// Configs of a broker: all but draining and throttles stand in its `weir.toml`.
+/// Alters the configs of one broker. Only draining and throttles can be altered; the rest is in its
+/// `weir.toml`.
 pub(in crate::node) fn alter_gateway(
     controller: &Controller,
     image: &Image,
@@ -59,8 +60,8 @@ pub(in crate::node) fn alter_gateway(
         records.extend(match config.name.as_str() {
             DRAINING => alter_draining(controller, image, node, config)?,
             name if THROTTLES.contains(&name) => alter_throttle(image, node, config)?,
-            // What cannot be set is not there: Kafka's tools take throttles back that it has and a
-            // gateway has not.
+            // A config that cannot be set has no value to delete. Kafka's tools also delete
+            // throttles that only Kafka has.
             _ if is_deletion(config) => Vec::new(),
             name if DEFINITIONS.iter().any(|definition| definition.broker_name == name) => {
                 return Err(invalid(format!(

@@ -78,7 +78,7 @@ impl Node {
             last_fetch_timestamp: wall(replica.last_fetch),
             last_caught_up_timestamp: wall(replica.last_caught_up),
         };
-        // Stores that wait to be taken in have nothing yet.
+        // Applicants have not replicated anything yet.
         let applicant = |applicant: &Member| ReplicaState {
             replica_id: applicant.node.0,
             replica_directory_id: TopicId(applicant.directory.0),
@@ -172,26 +172,27 @@ impl Node {
         }
     }
 
-    /// The answer leaves when the change has begun and is over.
+    /// Delays the response until the voter change has completed.
     fn await_vote(&mut self, vote: Vote) {
         if let Some(earlier) = self.site.votes.waiting.replace(vote) {
             self.close(earlier.caller);
         }
     }
 
-    /// These are the members since that entry of the metadata's log.
+    /// Handles the quorum membership that took effect at `index` of the metadata log.
     pub(in crate::node) fn on_members(&mut self, index: u64, members: &Members) {
         let is_over = |vote: &mut Vote| index > vote.since && !members.is_changing();
         let Some(vote) = self.site.votes.waiting.take_if(is_over) else { return };
         match members.is_voter(&vote.voter) == vote.given {
             true => self.send(vote.caller, vote.answer),
-            // Another controller has taken the change back.
+            // Another controller has reverted the change.
             false => self.close(vote.caller),
         }
     }
 }
 
-/// Goes the next step on the way of a store to its vote; says by which entry it is to get that.
+/// Takes the next step towards making a store a voter. Returns the index of the entry that starts
+/// its promotion.
 fn add(quorum: &mut Quorum, now: Time, voter: Member) -> Result<u64, Refusal> {
     let node = voter.node.0;
     let later = |why| Refusal::new(ErrorCode::REQUEST_TIMED_OUT, why);

@@ -67,19 +67,19 @@ pub(in crate::node) fn alter_quotas(
     (records, Then::reply(caller, &response))
 }
 
-/// Why a change waits whose record older gateways would not understand.
+/// Returns the error for a change whose record older gateways could not read.
 pub(in crate::node) fn too_early() -> Refusal {
     let why = "This change requires all gateways of the site to be connected and to run a release \
                that supports it.";
     Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why)
 }
 
-/// The records for what is requested for one entity.
+/// Returns the records for the changes requested for one entity.
 fn plan(image: &Image, entity: &Entity, altered: &AlteredQuotas) -> Result<Vec<Record>, Refusal> {
     let mut requested: BTreeMap<QuotaKey, Option<f64>> = BTreeMap::new();
     for operation in &altered.ops {
         match QuotaKey::named(&operation.key) {
-            // What is not there is gone already.
+            // An unknown quota has no value to remove.
             None if operation.remove => {}
             None if operation.key == "controller_mutation_rate" => {
                 return invalid("Quotas on the rate of topic changes are not supported.");
@@ -189,7 +189,7 @@ fn quota_value((key, value): (&QuotaKey, &f64)) -> QuotaValue {
     QuotaValue { key: key.name().into(), value: *value }
 }
 
-/// Entities of which quotas are described.
+/// Selects the entities whose quotas are described.
 struct Filter<'a> {
     kind: EntityKind,
     /// `None`: any name; `Some(None)`: the default entity.

@@ -25,7 +25,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Kafka's `ScramControlManager.MAX_ITERATIONS`: each check of a password takes so many.
+/// Kafka's `ScramControlManager.MAX_ITERATIONS`. It bounds the cost of each password check.
 const ITERATIONS_MAX: u32 = 16_384;
 
 fn unacceptable<T>(why: &str) -> Result<T, Refusal> {
@@ -78,7 +78,7 @@ pub(super) fn alter(
     (records, Then::reply(caller, &response))
 }
 
-/// Makes the changes of one user in `after`; returns them with what they entail.
+/// Applies one user's changes to `after`. Returns them, together with any changes that they imply.
 fn plan(
     after: &mut Access,
     local: &Local,
@@ -104,7 +104,8 @@ fn plan(
     } else {
         let own: BTreeSet<&Acl> = administrators(after).collect();
         let Err(refusal) = check_last_administrator(after, local, &own) else {
-            // No user is left who could log in: the site is as open as before the first one.
+            // No user is left to log in, so the site becomes as open as it was before the first
+            // one.
             changes
                 .extend(own.into_iter().map(|acl| Record::Acl { acl: acl.clone(), exists: false }));
             return Ok(changes);
@@ -162,7 +163,7 @@ fn upsert(asked: &ScramCredentialUpsertion) -> Result<Record, Refusal> {
 fn check(user: &str, mechanism: i8) -> Result<Mechanism, Refusal> {
     match user {
         "" => return unacceptable("Username must not be empty"),
-        // ACLs mean everybody by the one, and those who do not log in by the other.
+        // In ACLs, these names stand for all users and for unauthenticated clients.
         "*" | "ANONYMOUS" => return unacceptable("This username is reserved"),
         _ if user.len() > USER_NAME_BYTES_MAX => return unacceptable("The username is too long"),
         _ if user.contains(char::is_control) => {
@@ -219,8 +220,8 @@ impl Node {
         self.reply(caller, &DescribeUserScramCredentialsResponse { results, ..Default::default() });
     }
 
-    /// Users whom only this gateway's password file has. The message says that; Kafka's tools read
-    /// it where there is an error, and show these users as any others.
+    /// Returns the users that exist only in this gateway's password file, marked by a message.
+    /// Kafka's tools read the message only on errors, so they show these users like any others.
     fn file_users(&self) -> impl Iterator<Item = DescribeUserScramCredentialsResult> {
         let (site, local) = (&self.image.access().users, self.rights.local());
         let names = local.names.iter().filter(|name| !site.contains_key(*name));

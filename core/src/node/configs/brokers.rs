@@ -41,7 +41,8 @@ impl Node {
             return wanted(cluster_configs(&self.image));
         }
         let node = self.settings.node.0;
-        // Whether a gateway is drained is known everywhere; the rest it knows itself.
+        // Every gateway knows whether a gateway is draining, but only the gateway itself knows its
+        // other configs.
         let draining = draining(&self.image, &resource.resource_name);
         let own = resource.resource_name.parse() == Ok(node);
         if !own && draining.is_none() {
@@ -91,7 +92,7 @@ impl Node {
                 ..Default::default()
             },
             true => {
-                // Version 0 asks for subscriptions to metrics only.
+                // Version 0 lists only client metrics subscriptions.
                 let is_asked =
                     |kind| caller.version > 0 && (asked.is_empty() || asked.contains(&kind));
                 let topics = self.image.topics_by_name().map(|topic| (TOPIC, topic.name.clone()));
@@ -112,7 +113,7 @@ impl Node {
     }
 }
 
-/// What was set for all gateways while they run.
+/// Returns the cluster-wide defaults that were set at runtime.
 fn cluster_configs(image: &Image) -> Vec<DescribeConfigsResourceResult> {
     let set = image.cluster_defaults().iter();
     let described = set.filter_map(|(name, value)| {
@@ -130,13 +131,13 @@ fn topic_default(
     let (kind, documentation) = (definition.kind.config_type(), definition.documentation);
     let described = (definition.broker_name, value.into(), kind, documentation);
     DescribeConfigsResourceResult {
-        // `weir.toml` wins over what is altered.
+        // `weir.toml` takes precedence over dynamic configs.
         read_only: source == Source::StaticBroker,
         ..broker_config(described, source)
     }
 }
 
-/// Kafka's broker configs, as far as a gateway has what they are about.
+/// Returns the Kafka broker configs that apply to a gateway.
 fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourceResult> {
     let (host, port) = (&settings.advertised_host, settings.advertised_port);
     let mut listeners = format!("PLAINTEXT://{host}:{port}");
@@ -174,7 +175,7 @@ fn own_configs(settings: &Settings, image: &Image) -> Vec<DescribeConfigsResourc
     own.chain(topics).collect()
 }
 
-/// Type and documentation of a gateway's own config.
+/// Returns the type and documentation of a gateway's own config.
 fn about(name: &str) -> (i8, &'static str) {
     match name {
         "advertised.listeners" => (STRING, "The addresses that clients are told to connect to."),
@@ -210,7 +211,7 @@ fn about(name: &str) -> (i8, &'static str) {
     }
 }
 
-/// Configs of a group, and of what has none at all.
+/// Describes the configs of a group, or of a resource type that has none.
 pub(in crate::node) fn other_configs(
     image: &Image,
     kind: i8,
@@ -252,7 +253,7 @@ fn draining_config(draining: bool) -> DescribeConfigsResourceResult {
     DescribeConfigsResourceResult { read_only: false, ..broker_config(described, source) }
 }
 
-/// Of a config's name, value, type and documentation.
+/// Describes a read-only config from its name, value, type and documentation.
 fn broker_config(
     (name, value, config_type, documentation): (&str, String, i8, &str),
     source: Source,

@@ -11,7 +11,7 @@ use crate::wire::{self, Frame, Request};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The bit of internal connections.
+/// The bit that marks the id of an internal connection.
 const OWN: u64 = 1 << 62;
 
 const LIST_VERSION: i16 = 1;
@@ -46,8 +46,8 @@ impl Node {
         self.ask_gateway(now, gateway, (request, LIST_VERSION), Asked::Transactions);
     }
 
-    /// Takes the answers to requests that this gateway has sent to itself. At once, so that what
-    /// depends on them gets into the same commit of the log.
+    /// Handles the responses to requests that this gateway has sent to itself. This happens
+    /// immediately, so that dependent writes share the same log commit.
     pub(in crate::node) fn take_own_answers(&mut self, now: Time) -> bool {
         let any = !self.coordinators.own_answers.is_empty();
         while !self.coordinators.own_answers.is_empty() {
@@ -59,7 +59,8 @@ impl Node {
         any
     }
 
-    /// Takes answers to requests of the node itself, and returns any other output.
+    /// Consumes an output that responds to one of the node's own requests, and returns any other
+    /// output.
     pub(in crate::node) fn own_answer(&mut self, now: Time, output: Output) -> Option<Output> {
         match output {
             Output::Reply { conn, frame } if is_own(conn) => {
@@ -95,12 +96,12 @@ pub(in crate::node) fn is_own(conn: ConnId) -> bool {
     conn.0 & OWN != 0 && !is_of_peer(conn)
 }
 
-/// A frame without its size.
+/// Returns a frame's bytes without the size prefix.
 fn unframed(frame: &Frame) -> Vec<u8> {
     frame.0.iter().flatten().copied().skip(4).collect()
 }
 
-/// The decoded answer; `None`: the connection ended, or the answer is malformed.
+/// Decodes a response. Returns `None` if the connection was closed or the response is malformed.
 pub(super) fn answer_of<R: Request>(frame: Option<&Frame>, version: i16) -> Option<R::Response> {
     let bytes = unframed(frame?);
     wire::decode_response::<R>(&bytes.into(), version).ok().map(|(_, response)| response)

@@ -10,9 +10,9 @@ use crate::wire::{consumer_group, share_group, streams_group};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A group in an answer. Each protocol has a type of its own.
+/// A group in a describe response. Each protocol has its own type.
 pub(super) trait DescribedGroup: Default {
-    /// Error code, group id and authorized operations.
+    /// Returns the error code, group id and authorized operations.
     fn head(&mut self) -> (&mut ErrorCode, &mut String, &mut i32);
 }
 
@@ -29,7 +29,7 @@ macro_rules! described_groups {
 described_groups! { consumer_group share_group streams_group }
 
 impl Node {
-    /// Describes groups, each by its coordinator, if the client is allowed to.
+    /// Describes each group through its coordinator, if the client is authorized.
     pub(super) fn describe_each<D: DescribedGroup>(
         &mut self,
         caller: Caller,

@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 /// The newest version of AddPartitionsToTxn.
 const VERSION: i16 = 5;
 
-/// From this version on TxnOffsetCommit adds its partition to the transaction.
+/// The first TxnOffsetCommit version that adds its partition to the transaction.
 const OFFSETS_ENROL_FROM: i16 = 5;
 
-/// From this version on TxnOffsetCommit knows TRANSACTION_ABORTABLE.
+/// The first TxnOffsetCommit version that supports TRANSACTION_ABORTABLE.
 const OFFSETS_ABORTABLE_FROM: i16 = 4;
 
-/// An answer that is gathered from several coordinators.
+/// A response that is assembled from the results of several coordinators.
 #[derive(Debug)]
 pub(super) struct Gathered {
     pub caller: Caller,
@@ -37,7 +37,7 @@ pub(super) struct Gathered {
     response: AddPartitionsToTxnResponse,
 }
 
-/// A request to a coordinator, and what it is for.
+/// An AddPartitionsToTxn request in flight, and its purpose.
 #[derive(Debug)]
 pub(super) struct Asked {
     topics: Vec<AddPartitionsToTxnTopic>,
@@ -50,11 +50,12 @@ pub(in crate::node) enum EnrolmentFor {
     Produce(u64),
     /// A transaction that may be hanging.
     Suspect(TransactionKey),
-    /// Offsets of a group, and the producer's last offset in their partition when it was asked.
+    /// A group's offsets, and the producer's last offset in their partition when verification
+    /// started.
     Offsets(Caller, TxnOffsetCommitRequest, Option<Offset>),
 }
 
-/// The coordinator's answer for each partition.
+/// The coordinator's error code for each partition.
 pub(in crate::node) struct Codes(Vec<AddPartitionsToTxnTopicResult>);
 
 impl Codes {
@@ -67,7 +68,7 @@ impl Codes {
 }
 
 impl Node {
-    /// Whether leaders verify transactions: all gateways of the site have to support it.
+    /// Whether leaders verify transactions. All gateways of the site must support that.
     pub(in crate::node) fn asks_coordinators(&self) -> bool {
         self.image.level() >= SECOND_PROTOCOL_LEVEL
     }
@@ -108,7 +109,7 @@ impl Node {
         }
     }
 
-    /// AddPartitionsToTxn of a gateway, for one or several producers.
+    /// Handles AddPartitionsToTxn from a gateway, for one or several producers.
     pub(super) fn on_enrolments(
         &mut self,
         now: Time,
@@ -155,7 +156,8 @@ impl Node {
         }
     }
 
-    /// Verifies the first offsets of a transaction. Returns any other request, which needs none.
+    /// Starts verifying the first offset commit of a transaction. Returns any request that needs no
+    /// verification.
     pub(super) fn enrol_offsets(
         &mut self,
         now: Time,
@@ -205,7 +207,8 @@ impl Node {
                 || view.producers.last_offset_of(producer_id) == last;
             match code {
                 ErrorCode::NONE if is_current => Ok(number),
-                // A marker has come meanwhile: the client retries, as after a transient error.
+                // A marker has arrived in the meantime. The client retries, as after a transient
+                // error.
                 code if code == ErrorCode::NONE || is_transient(code) => {
                     Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
                 }
@@ -220,7 +223,7 @@ impl Node {
         match found {
             Ok(number) => {
                 self.ask_coordinator(now, number, caller, request);
-                // At once, so that no marker is appended before the offsets.
+                // Append the offsets immediately, so that no marker can precede them.
                 self.poll_coordinator(now, number);
             }
             Err(code) => self.refuse_group_request(caller, request, code),

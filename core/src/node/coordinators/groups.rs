@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 #[derive(Debug)]
 pub(super) struct Deletion {
     pub caller: Caller,
-    /// Coordinators that have not answered.
+    /// The number of coordinators that have not responded.
     left: usize,
     results: Vec<DeletableGroupResult>,
 }
 
 impl Coordinators {
-    /// What the groups of all other partitions take.
+    /// Returns the combined usage of the groups in all other partitions.
     pub(super) fn usage_beside(&self, number: PartitionNumber) -> Usage {
         let others = self.by_number.iter().filter(|(other, _)| **other != number);
         let usage = others.map(|(_, one)| match one.machine() {
@@ -39,7 +39,7 @@ impl Coordinators {
         usage.fold(Usage::default(), |all, one| all + one)
     }
 
-    /// The coordinator that has a group, if the client is allowed to describe the group.
+    /// Returns a group's coordinator, if the client is authorized to describe the group.
     pub(super) fn described(
         &mut self,
         asking: &Asking<'_>,
@@ -53,13 +53,13 @@ impl Coordinators {
     }
 }
 
-/// The partition of `__consumer_offsets` whose leader coordinates a group.
+/// Returns the partition of `__consumer_offsets` whose leader coordinates a group.
 pub(super) fn partition_of_group(image: &Image, group: &str) -> Result<PartitionNumber, ErrorCode> {
     partition_for(image, CONSUMER_OFFSETS, group).map(|(number, _)| number)
 }
 
-/// The group that a request is about, and the operation that its client needs to be allowed on it;
-/// `None`: it is not about a single group.
+/// Returns the group that a request is about, and the operation that it requires on that group.
+/// `None` if it is not about a single group.
 fn group_of(request: &AnyRequest) -> Option<(&str, Operation)> {
     Some(match request {
         AnyRequest::JoinGroup(request) => (&request.group_id, Operation::Read),
@@ -77,7 +77,7 @@ fn group_of(request: &AnyRequest) -> Option<(&str, Operation)> {
 }
 
 impl Node {
-    /// The gateway that coordinates a group.
+    /// Returns the gateway that coordinates a group.
     pub(in crate::node) fn coordinator_of(&self, group: &str) -> Result<NodeId, ErrorCode> {
         let number = partition_of_group(&self.image, group)?;
         self.known_leader(number).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
@@ -139,7 +139,7 @@ impl Node {
         self.answer_coordinated(caller, refusal.expect("only requests about groups come here"));
     }
 
-    /// Passes a request about one group to its coordinator, which is loaded.
+    /// Passes a request about one group to its coordinator, which must be loaded.
     pub(super) fn ask_coordinator(
         &mut self,
         now: Time,
@@ -216,7 +216,7 @@ impl Node {
         group::Caller {
             api_version: caller.version,
             client_id: connection.map_or_else(String::new, |one| one.client_id.clone()),
-            // As Java writes an address without a host name.
+            // Java's format for an address without a host name.
             client_host: connection
                 .map_or_else(String::new, |one| format!("/{}", one.identity.host)),
         }
@@ -263,8 +263,8 @@ impl Node {
         self.reply(caller, &DescribeGroupsResponse { groups, ..Default::default() });
     }
 
-    /// The groups of all coordinators of this gateway. Tools ask every gateway, and retry if one is
-    /// still loading.
+    /// Lists the groups of all coordinators on this gateway. Tools query every gateway, and retry
+    /// if one is still loading.
     fn list_groups(&mut self, caller: Caller, request: &ListGroupsRequest) {
         let mut response = ListGroupsResponse::default();
         for coordinator in self.coordinators.by_number.values_mut() {
@@ -318,7 +318,7 @@ impl Node {
         }
     }
 
-    /// One of the coordinators has answered a DeleteGroups request.
+    /// Collects one coordinator's response to a DeleteGroups request.
     pub(super) fn deleted(&mut self, id: u64, response: AnyResponse) {
         let Some(deletion) = self.coordinators.deletions.get_mut(&id) else { return };
         if let AnyResponse::DeleteGroups(response) = response {

@@ -9,14 +9,14 @@ use crate::types::TopicId;
 /// The metadata as coordinators see it.
 pub(super) struct Known<'a> {
     pub image: &'a Image,
-    /// The client, and the operation that it needs to be allowed on topics.
+    /// The client, and the operation that it must be authorized for on topics.
     pub client: Option<(Asking<'a>, Operation)>,
     /// The last applied entry of the metadata log.
     pub version: u64,
 }
 
 impl<'a> Known<'a> {
-    /// For this gateway itself.
+    /// Returns the view of the gateway itself, which is not subject to authorization.
     pub fn new(image: &'a Image) -> Known<'a> {
         Known { image, client: None, version: 0 }
     }

@@ -17,10 +17,10 @@ use alloc::vec::Vec;
 /// transactions supports it.
 const VERSION: i16 = 2;
 
-/// A request to one leader.
+/// A WriteTxnMarkers request in flight to one leader.
 #[derive(Debug)]
 pub(super) struct Asked {
-    /// The partition of the coordinator that has sent it.
+    /// The partition of the coordinator that sent it.
     number: PartitionNumber,
     epoch: LeaderEpoch,
     transactional_id: String,
@@ -28,8 +28,9 @@ pub(super) struct Asked {
 }
 
 impl Node {
-    /// A record was appended for a coordinator. Markers and produced records that depend on a
-    /// record about a transaction follow at once if this gateway has the only replica of all.
+    /// Called after a coordinator's record was appended. Markers and produced records that depend
+    /// on a transaction state record may follow immediately if this gateway has the only replica of
+    /// all partitions involved.
     pub(super) fn after_append(&mut self, number: PartitionNumber, token: AppendToken) {
         let (image, replicas) = (&self.image, &self.replicas);
         let are_local = |partitions: &Partitions| {
@@ -90,7 +91,8 @@ impl Node {
             let topic = topics.iter().find(|topic| topic.name == name);
             let mut partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
             let code = partitions.find(|it| it.partition_index == index).map(|it| it.error_code);
-            // The partition has a later epoch of the producer, so nothing of this one is open.
+            // INVALID_PRODUCER_EPOCH means that the partition has a later epoch of the producer, so
+            // no transaction of this epoch is open.
             matches!(code, Some(ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH))
         };
         let (coordinator, id) = ((asked.number, asked.epoch), &asked.transactional_id);

@@ -48,22 +48,22 @@ pub(super) use shares::{Question, ShareAnswer, SharePlace};
 
 type Coordinator = coordinator::Coordinator<CoordinatorState>;
 
-/// Bytes of one read while a coordinator is loading.
+/// The size of one read while a coordinator is loading.
 const LOAD_BYTES: usize = 1 << 20;
 
-/// How often a failed read is repeated before its offset is skipped.
+/// The number of retries of a failed read before its offset is skipped.
 const READ_AGAIN_MAX: u32 = 3;
 
-/// A request that was sent to another gateway, or to this one, and is not answered yet.
+/// A request in flight to another gateway, or to this one.
 #[derive(Debug)]
 enum Asked {
     Markers(markers::Asked),
     Enrolment(enrolling::Asked),
     /// ListTransactions, to find hanging transactions.
     Transactions,
-    /// The state of a share group in a partition; with the number of the question.
+    /// A request about a share partition, with its request id.
     Share(SharePlace, u64, shares::Question),
-    /// To create the internal topics of a streams group.
+    /// CreateTopics, for the internal topics of a streams group.
     StreamsTopics(String),
 }
 
@@ -72,22 +72,23 @@ pub(super) struct Coordinators {
     by_number: BTreeMap<PartitionNumber, Coordinator>,
     pub memory: Memory,
     reading: Option<Reading>,
-    /// Damaged partitions, up to which offset. Removed with the coordinator.
+    /// The end of the damaged range in each partition whose load is waiting for a repair. Removed
+    /// with the coordinator.
     lost: BTreeMap<PartitionNumber, Offset>,
     next_ticket: u64,
     asked: BTreeMap<Ticket, Asker>,
-    /// DeleteGroups requests that several coordinators answer.
+    /// DeleteGroups requests that span several coordinators.
     deletions: BTreeMap<u64, Deletion>,
-    /// AddPartitionsToTxn requests for several producers, which several coordinators answer.
+    /// AddPartitionsToTxn requests for several producers, which span several coordinators.
     enrolments: BTreeMap<u64, enrolling::Gathered>,
-    /// Requests to this gateway and to others, by their connection.
+    /// Requests in flight to this gateway and to others, by their internal connection.
     asked_gateways: BTreeMap<ConnId, Asked>,
     last_asked: u64,
-    /// Answers to requests that this gateway has sent to itself.
+    /// Responses to requests that this gateway has sent to itself.
     pub own_answers: VecDeque<Output>,
 }
 
-/// What a coordinator's answer is for.
+/// The recipient of a coordinator's response.
 #[derive(Clone, Copy, Debug)]
 enum Asker {
     Caller(Caller),
@@ -95,13 +96,13 @@ enum Asker {
     Enrolments(u64),
 }
 
-/// A read for a coordinator.
+/// A log read that loads a coordinator.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     number: PartitionNumber,
     epoch: LeaderEpoch,
     end: Offset,
-    /// `None`: to be started, or repeated.
+    /// `None` if the read must be started or retried.
     ticket: Option<crate::log::Ticket>,
     failures: u32,
 }
@@ -118,7 +119,7 @@ impl Coordinators {
         ticket
     }
 
-    /// Every waiting client, when the log takes no more writes.
+    /// Removes all pending requests and returns their callers. Used when the log becomes read-only.
     pub fn drain(&mut self) -> impl Iterator<Item = Caller> + use<> {
         let asked = core::mem::take(&mut self.asked).into_values();
         let deletions = core::mem::take(&mut self.deletions).into_values();
@@ -131,7 +132,7 @@ impl Coordinators {
         callers.chain(deletions.map(|deletion| deletion.caller)).chain(enrolments)
     }
 
-    /// The groups of a partition, if they are loaded.
+    /// Returns the groups of a partition, if they are loaded.
     fn serving(&mut self, number: PartitionNumber) -> Result<&mut Groups, ErrorCode> {
         let coordinator = self.by_number.get_mut(&number).ok_or(ErrorCode::NOT_COORDINATOR)?;
         match coordinator.serving()? {
@@ -145,7 +146,7 @@ impl Coordinators {
     }
 }
 
-/// The partition of an internal topic that an id is assigned to, and its index.
+/// Returns the partition of an internal topic that an id is assigned to, and its index.
 fn partition_for(
     image: &Image,
     topic: &str,
@@ -165,7 +166,8 @@ impl Node {
         self
     }
 
-    /// This gateway's role in a partition may have changed: creates or removes the coordinator.
+    /// Creates or removes a partition's coordinator after this gateway's role in it may have
+    /// changed.
     pub(super) fn coordinate(&mut self, now: Time, number: PartitionNumber) {
         let of = self.image.partition_of(number).map(|partition| partition.topic);
         let of = of.and_then(|topic| self.image.topic_by_id(topic));
@@ -206,7 +208,8 @@ impl Node {
         }
     }
 
-    /// A read has ended, or the partition's high watermark has moved.
+    /// Advances a coordinator after a read has completed or its partition's high watermark has
+    /// moved.
     pub(super) fn advance_coordinator(&mut self, now: Time, number: PartitionNumber) {
         let Some(coordinator) = self.coordinators.by_number.get_mut(&number) else { return };
         if coordinator.advance(now, self.replicas.high_watermark(number))
@@ -216,8 +219,9 @@ impl Node {
         }
     }
 
-    /// A transaction marker was appended to a partition; `end` is the offset behind it. Offsets
-    /// that groups have committed in the transaction take effect when all in-sync replicas have it.
+    /// Notifies a coordinator of a transaction marker in its partition; `end` is the offset after
+    /// the marker. Offsets that groups have committed in the transaction take effect when all
+    /// in-sync replicas have it.
     pub(super) fn complete_transaction(
         &mut self,
         number: PartitionNumber,
@@ -350,7 +354,7 @@ impl Node {
         true
     }
 
-    /// A read has ended. Returns false if it was not for a coordinator.
+    /// Handles a completed disk read. Returns false if it was not for a coordinator.
     pub(super) fn on_coordinator_read(
         &mut self,
         now: Time,
@@ -422,7 +426,7 @@ impl Node {
         }
     }
 
-    /// Offsets and transactional ids that nobody has used for long.
+    /// Expires offsets and transactional ids that have long been unused.
     pub(super) fn expire_coordinated(&mut self, now: Time) {
         let Some(latest_ms) = self.log.date_ms() else { return };
         for kept in self.coordinators.all() {
@@ -433,8 +437,8 @@ impl Node {
         }
     }
 
-    /// The time for new records. If the wall clock is behind the log's date, it was set back, and
-    /// offsets committed now would expire too early once it is right again.
+    /// Returns the time for new records. If the wall clock is earlier than the log's date, it was
+    /// set back, and offsets committed now would expire too early once it is corrected.
     fn coordinators_clock(&self, now: Time) -> Option<WallTime> {
         let wall = self.clock.for_expiry(now, self.image.brokers().count() == 1)?;
         Some(wall.max(WallTime(self.log.date_ms().unwrap_or(i64::MIN))))

@@ -33,23 +33,23 @@ pub(in crate::node) struct SharePlace {
     pub group: String,
 }
 
-/// The coordinator's answer to the leader of a partition.
+/// The response to a share partition's request.
 #[derive(Debug)]
 pub(in crate::node) enum ShareAnswer {
     Read(ReadPartitionResult),
-    /// The offset to begin with.
+    /// The start offset for a group that is new to the partition.
     Start(Result<i64, ErrorCode>),
     Written(ErrorCode),
 }
 
-/// What the leader of a partition asks for.
+/// The kind of request that a share partition sends.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) enum Question {
-    /// The group's state in the partition.
+    /// Reads the group's state for the partition.
     Read,
-    /// To store that state.
+    /// Writes that state.
     Write,
-    /// The offset to begin with, by a timestamp.
+    /// Looks up the start offset by timestamp.
     Start,
 }
 
@@ -91,7 +91,8 @@ impl Node {
         }
     }
 
-    /// The partition of `__consumer_offsets` for a request, if the client is allowed to send it.
+    /// Authorizes a request, and returns the partition of `__consumer_offsets` that coordinates its
+    /// group.
     fn coordinator_of_share(
         &mut self,
         caller: Caller,

@@ -15,7 +15,7 @@ pub(super) enum CoordinatorState {
     Transactions(Transactions),
 }
 
-/// Calls the same method of either one.
+/// Calls the same method on either variant.
 macro_rules! each {
     ($kept:expr, $one:ident => $does:expr) => {
         match $kept {

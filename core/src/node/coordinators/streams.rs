@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 
 const CREATE_VERSION: i16 = 7;
 
-/// Failed topics in a member's status.
+/// The maximum number of failed topics listed in a member's status.
 const FAILURES_MAX: usize = 3;
 
 impl Node {
@@ -64,7 +64,8 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Cluster level, topic names and authorization, which the group coordinator does not check.
+    /// Checks the cluster level, topic names and authorization, which the group coordinator does
+    /// not. Returns the error, if any.
     fn refuses_streams(
         &self,
         caller: Caller,
@@ -120,7 +121,8 @@ impl Node {
         }
     }
 
-    /// The next heartbeat of any member tries again.
+    /// Records which internal topics could not be created. The next heartbeat of any member retries
+    /// them.
     pub(super) fn on_streams_topics_created(&mut self, group: &str, frame: Option<&Frame>) {
         let Some(response) = answer_of::<CreateTopicsRequest>(frame, CREATE_VERSION) else {
             return;

@@ -17,14 +17,14 @@ use crate::wire::{AnyRequest, AnyResponse, ApiKey};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// From this version on AddPartitionsToTxn is sent by gateways, for several producers.
+/// The first AddPartitionsToTxn version that is sent by gateways, for several producers.
 const SEVERAL_FROM: i16 = 4;
 
-/// From this version on EndTxn is of the second protocol.
+/// The first EndTxn version of transaction protocol version 2.
 const SECOND_FROM: i16 = 5;
 
 impl Coordinators {
-    /// The transactions of a partition, if they are loaded.
+    /// Returns the transactions of a partition, if they are loaded.
     pub(super) fn transactions(
         &mut self,
         number: PartitionNumber,
@@ -48,7 +48,7 @@ impl Coordinators {
 }
 
 impl Node {
-    /// The gateway that coordinates the transactions of an id.
+    /// Returns the gateway that coordinates a transactional id.
     pub(in crate::node) fn transaction_coordinator_of(
         &self,
         id: &str,
@@ -57,8 +57,8 @@ impl Node {
         self.known_leader(number).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
-    /// InitProducerId with a transactional id. Returns the request if it needs a new producer id
-    /// and `new_id` is missing.
+    /// Handles InitProducerId with a transactional id. Returns the request if it needs a new
+    /// producer id and `new_id` is `None`.
     pub(in crate::node) fn begin_producer(
         &mut self,
         now: Time,
@@ -96,7 +96,7 @@ impl Node {
         Ok((number, self.coordinators.transactions(number)?))
     }
 
-    /// AddPartitionsToTxn for one producer, AddOffsetsToTxn and EndTxn.
+    /// Handles AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
     pub(in crate::node) fn on_transaction_request(
         &mut self,
         now: Time,
@@ -145,7 +145,8 @@ impl Node {
         }
     }
 
-    /// EndTxn of the second protocol; `new_id` if it needs a new producer id.
+    /// Handles EndTxn of transaction protocol version 2. `new_id` is set when the request is
+    /// resumed with a new producer id.
     pub(in crate::node) fn end_and_bump(
         &mut self,
         now: Time,
@@ -174,21 +175,21 @@ impl Node {
         }
     }
 
-    /// The partition of `__consumer_offsets` for a group's offsets.
+    /// Returns the partition of `__consumer_offsets` that stores a group's offsets.
     fn offsets_of(&mut self, now: Time, caller: Caller, group: &str) -> Result<i32, ErrorCode> {
         if !self.asking(caller).may_group(Operation::Read, group) {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         if self.image.topic(CONSUMER_OFFSETS).is_none() {
-            // Producers look for the group's coordinator only after this request has succeeded, so
-            // nothing else may ever create the topic. They retry until it exists.
+            // Producers look up the group's coordinator only after this request has succeeded, so
+            // no other request might ever create the topic. They retry until it exists.
             self.ask(now, Ask::CreateOffsets, After::Nothing);
         }
         partition_for(&self.image, CONSUMER_OFFSETS, group).map(|(_, index)| index)
     }
 
-    /// The refusal if a partition does not exist or the client may not write to it: then none is
-    /// added to the transaction.
+    /// Returns the error response if any partition does not exist or the client may not write to
+    /// it. No partition is then added to the transaction.
     fn refused_partitions(
         &self,
         caller: Caller,
@@ -198,7 +199,7 @@ impl Node {
         let mut is_refused = false;
         let mut topics = Vec::new();
         for asked in &request.v3_and_below_topics {
-            // Only gateways add internal topics: AddOffsetsToTxn leads to it.
+            // Only gateways may add internal topics, which they do for AddOffsetsToTxn.
             let topic = match is_internal(&asked.name) {
                 true => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
                 false => asking.topic(&self.image, &asked.name, Operation::Write),
@@ -238,8 +239,8 @@ impl Node {
         self.answer_coordinated(caller, refusal);
     }
 
-    /// The transactions of all coordinators of this gateway. Tools ask every gateway, and retry if
-    /// one is still loading.
+    /// Lists the transactions of all coordinators on this gateway. Tools query every gateway, and
+    /// retry if one is still loading.
     pub(in crate::node) fn on_list_transactions(
         &mut self,
         now: Time,
@@ -317,7 +318,7 @@ impl Node {
     }
 }
 
-/// An answer for the client's version: older ones know INVALID_PRODUCER_EPOCH and not
+/// Adapts a response to the client's version: older versions use INVALID_PRODUCER_EPOCH instead of
 /// PRODUCER_FENCED.
 pub(super) fn for_version(caller: Caller, mut response: AnyResponse) -> AnyResponse {
     let knows_fenced = match caller.api {

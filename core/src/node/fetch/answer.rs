@@ -7,7 +7,7 @@ use crate::wire::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Adds a partition to the topic that was answered last, or to a new one.
+/// Adds a partition to the last topic of the response, or to a new topic entry.
 pub(super) fn push_partition(
     response: &mut FetchResponse,
     wanted: Wanted,

@@ -1,4 +1,4 @@
-//! How fetches bring forward the flush of lazily appended records: see [`crate::node::lazy`].
+//! Flushes lazily appended records early when a fetch needs them: see [`crate::node::lazy`].
 
 use super::{Fetch, room};
 use crate::node::Node;
@@ -23,14 +23,14 @@ impl Node {
         }
     }
 
-    /// Lets a fetch wait for more records, which may be appended already.
+    /// Parks a fetch until more records are readable. They may have been appended already.
     pub(super) fn wait_for_records(&mut self, now: Time, fetch: Fetch) {
         self.flush_for(now, &fetch);
         self.fetches.park(fetch);
     }
 
     /// Reads for a fetch once the lazily appended records of its partitions are durable. Consumers
-    /// take the high watermark in the response for the end of the partition.
+    /// treat the high watermark in the response as the end of the partition.
     pub(super) fn read_flushed(&mut self, now: Time, mut fetch: Fetch) {
         let may_wait = fetch.flush.is_none()
             && !self.connections.is_background(fetch.caller.conn)

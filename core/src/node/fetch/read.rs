@@ -8,8 +8,9 @@ use crate::node::replication::Replicas;
 use crate::types::Offset;
 use crate::wire::fetch::AbortedTransaction;
 
-/// Reads one target from `from` on. What is quarantined is skipped when nobody else has it, and
-/// the log counts it; else it is KAFKA_STORAGE_ERROR, until another gateway leads.
+/// Reads one target, starting at `from`. A quarantined range is skipped, and counted by the log, if
+/// no other replica has it. Otherwise the result is KAFKA_STORAGE_ERROR until another gateway
+/// leads.
 pub(super) fn read_one(
     log: &mut Log,
     replicas: &Replicas,
@@ -37,7 +38,7 @@ pub(super) fn read_one(
     let end = target.end(&view, high_watermark);
     let last_stable_offset = view.last_stable_offset(high_watermark).0;
     if from > log_end && replicas.leader(partition).is_err() {
-        // The leader may have it already.
+        // The leader may already have this offset.
         return (Found::error(ErrorCode::OFFSET_NOT_AVAILABLE), nothing);
     }
     if from < log_start || from > log_end {
@@ -63,12 +64,12 @@ pub(super) fn read_one(
     (found, nothing)
 }
 
-/// Adds the aborted transactions that have some of the records, if their reader skips those.
+/// Adds the aborted transactions that overlap the records, for a `read_committed` consumer.
 pub(super) fn with_aborted(log: &Log, target: &Target, mut found: Found) -> Found {
     let last = found.records.last().and_then(|batch| Header::parse(batch).ok());
     let Some(last) = last.filter(|_| target.read_committed) else { return found };
     let Some(view) = target.partition.ok().and_then(|number| log.partition(number)) else {
-        // Deleted while it was read: nobody knows any more what was aborted.
+        // The partition was deleted during the read, and its list of aborted transactions with it.
         return Found::error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
     let offsets = Offset(target.wanted.from)..last.last_offset().plus(1);

@@ -9,7 +9,7 @@ use crate::node::identity::Asking;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whoever waits for what he may not read any more is told so now.
+    /// Fails the waiting fetches whose clients are no longer authorized to read their topics.
     pub(in crate::node) fn judge_fetches(&mut self) {
         let (connections, rights, image) = (&self.connections, &self.rights, &self.image);
         let is_refused = |fetch: &Fetch| {

@@ -6,17 +6,17 @@
 
 use crate::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 
-/// The share of the room that one answer may take: an eighth. Clients that do not read then leave
-/// room for many others; whoever reads asks again.
+/// One response may use an eighth of the remaining memory. Clients that do not read their responses
+/// then leave enough for many others, and clients that do read simply fetch again.
 const SHARE: usize = 8;
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Room {
-    /// `None` while the driver has not said: without a bound.
+    /// The memory that the driver last reported as available. Unlimited while `None`.
     bytes: Option<usize>,
-    /// What was answered since the driver took the outputs, and has not counted yet.
+    /// The size of the responses that the driver has not drained yet, and so has not accounted for.
     answered: usize,
-    /// What fetches that read the disk may bring.
+    /// The memory reserved for disk reads in flight.
     reserved: usize,
     reading: usize,
 }
@@ -26,8 +26,8 @@ impl Room {
         self.bytes = Some(bytes);
     }
 
-    /// How many of the wanted bytes a fetch may take now; `None`: it has to wait. The first batch
-    /// is answered whatever its size, so there must be room for the largest.
+    /// Returns how many of the requested bytes a fetch may use now, or `None` if it must wait. The
+    /// first batch is returned regardless of its size, so the largest possible batch must fit.
     pub fn share(&self, wanted: usize) -> Option<usize> {
         if self.reading >= FETCHES_READING_MAX {
             return None;
@@ -37,7 +37,7 @@ impl Room {
         (left >= MESSAGE_BYTES_MAX as usize).then(|| wanted.min(left / SHARE))
     }
 
-    /// A fetch waits for the disk, which brings so many bytes at most.
+    /// Reserves memory for a disk read of at most `bytes`.
     pub fn begin_read(&mut self, bytes: usize) {
         self.reading += 1;
         self.reserved += bytes;
@@ -52,7 +52,7 @@ impl Room {
         self.answered += bytes;
     }
 
-    /// The driver has all answers, and says what room they leave.
+    /// Called when the driver has drained all responses. Its next report accounts for them.
     pub fn taken(&mut self) {
         self.answered = 0;
     }

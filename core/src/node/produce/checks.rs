@@ -25,10 +25,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Places of partitions in a request whose batches are refused.
+/// The rejected batches of a request, by topic and partition index within the request.
 pub(in crate::node) type Verdicts = BTreeMap<(usize, usize), Refused>;
 
-/// What was found out before a request is appended.
+/// The results of the checks that precede the append.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Judged {
     pub refused: Verdicts,
@@ -38,10 +38,10 @@ pub(in crate::node) struct Judged {
 #[derive(Debug, Default)]
 pub(in crate::node) struct Checks {
     next_id: u64,
-    /// In the order of arrival.
+    /// Held requests, in arrival order.
     held: VecDeque<Held>,
     tickets: BTreeMap<Ticket, Asked>,
-    /// A request that is held waits for nothing but room in the log.
+    /// Whether a held request is waiting only for space in the log.
     pub wants_room: bool,
 }
 
@@ -50,14 +50,15 @@ struct Held {
     id: u64,
     caller: Caller,
     request: ProduceRequest,
-    /// Batches that are not unpacked yet, and questions that are not answered.
+    /// The number of decompressions and coordinator requests in flight.
     outstanding: usize,
-    /// The first batches of transactions, which a coordinator is asked about.
+    /// The batches that start a transaction in their partition, and need the coordinator's
+    /// confirmation.
     firsts: Vec<First>,
     judged: Judged,
 }
 
-/// A batch that is being unpacked.
+/// A batch that is being decompressed.
 #[derive(Debug)]
 struct Asked {
     held: u64,
@@ -71,13 +72,14 @@ impl Checks {
         self.held.into_iter().map(|held| held.caller)
     }
 
-    /// The first batches of a request, and its version.
+    /// Returns a held request's API version, and its batches that start a transaction.
     pub fn firsts_of(&self, id: u64) -> Option<(i16, &[First])> {
         let held = self.held.iter().rev().find(|held| held.id == id)?;
         Some((held.caller.version, &held.firsts))
     }
 
-    /// A coordinator has answered about the first batches of a request, with that version.
+    /// Records the coordinator's response for a held request. `judge` receives the request's API
+    /// version and the batches concerned.
     pub fn settle(
         &mut self,
         id: u64,
@@ -89,8 +91,8 @@ impl Checks {
         judge(held.caller.version, &held.firsts, refused, enrolled);
     }
 
-    /// Takes out the first request whose batches are judged, that is its connection's oldest, and
-    /// that does not wait for room.
+    /// Removes the first request that has passed its checks, is the oldest on its connection, and
+    /// is not waiting for log space.
     fn take_ready(&mut self, log: &Log, connections: &Connections) -> Option<Held> {
         let mut blocked = BTreeSet::new();
         self.wants_room = false;
@@ -159,7 +161,7 @@ impl Node {
         self.append_checked(now);
     }
 
-    /// Appends what waits for nothing any more; returns whether there was something.
+    /// Appends the held requests that are ready. Returns whether there were any.
     pub(in crate::node) fn append_checked(&mut self, now: Time) -> bool {
         let mut any = false;
         while let Some(held) = self.produces.checks.take_ready(&self.log, &self.connections) {
@@ -170,8 +172,9 @@ impl Node {
     }
 }
 
-/// The request of a client that is gone does not wait, as no limit counts its bytes any more. Nor
-/// do those for MQTT devices: they are soon sent again, and for QoS 2 none may be appended late.
+/// Whether a request must wait for log space. A disconnected client's request does not wait,
+/// because its bytes no longer count against any limit. Nor do requests for MQTT devices: they are
+/// soon resent, and with QoS 2 none may be appended late.
 fn waits_for_room(
     log: &Log,
     connections: &Connections,
@@ -184,8 +187,8 @@ fn waits_for_room(
         && !connections.is_for_devices(caller.conn)
 }
 
-/// The batches whose keys are to be looked at and are compressed. What is wrong in another way is
-/// refused later, and not unpacked for it.
+/// Returns the compressed batches whose keys must be checked. Batches that are invalid for another
+/// reason are not decompressed, and are rejected later.
 fn packed_batches<'a>(
     image: &'a Image,
     version: i16,
@@ -220,8 +223,8 @@ fn judge(asked: &Asked, batch: &Bytes) -> Result<(), Refused> {
     check_keys(&asked.topic, asked.index, &header, batch)
 }
 
-/// Refuses records without a key, as Kafka's `LogValidator` does: each is named, and the message
-/// names the first three.
+/// Rejects records without a key, as Kafka's `LogValidator` does: each one is listed, and the
+/// message names the first three.
 pub(in crate::node) fn check_keys(
     topic: &str,
     index: i32,

@@ -27,18 +27,19 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// From that version on Produce makes partitions a part of the transaction.
+/// The first Produce version that adds partitions to the transaction.
 const ENROLS_FROM: i16 = 12;
 
-/// From that version on it knows TRANSACTION_ABORTABLE.
+/// The first Produce version that supports TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 11;
 
-/// Places of partitions in a request that belong to the producer's transaction, with the last
-/// offset that the producer had there when its coordinator was asked.
+/// The partitions of a request that are confirmed to be in the producer's transaction, by topic and
+/// partition index within the request. Each has the producer's last offset there when verification
+/// started.
 pub(in crate::node) type Enrolled = BTreeMap<(usize, usize), Option<Offset>>;
 
-/// The lowest sequence of a producer's batches that a partition has sent back while it knew nothing
-/// else of the producer: those behind it have to wait.
+/// The lowest sequence number that a partition has rejected with a retriable error, for each
+/// producer that it has no state for. Later batches must wait until that one is resent.
 pub(in crate::node) type SentBack = BTreeMap<(PartitionNumber, i64), i32>;
 
 /// The first batch of a transaction in a partition.
@@ -54,8 +55,8 @@ pub(in crate::node) struct First {
 }
 
 impl Node {
-    /// The batches whose partitions the coordinator is to be asked for. What is refused anyway is
-    /// not among them.
+    /// Returns the batches whose partitions need the coordinator's confirmation. Batches that will
+    /// be rejected anyway are omitted.
     pub(in crate::node) fn first_batches(
         &self,
         caller: Caller,
@@ -106,7 +107,7 @@ impl Node {
         firsts
     }
 
-    /// Asks for the batches of a request that is held.
+    /// Sends AddPartitionsToTxn for the batches of a held request.
     pub(in crate::node) fn ask_for_batches(
         &mut self,
         now: Time,
@@ -135,7 +136,7 @@ impl Node {
         self.ask_enrolment(now, transaction, EnrolmentFor::Produce(held));
     }
 
-    /// The coordinator has answered for a request that is held.
+    /// Handles the coordinator's response for a held request.
     pub(in crate::node) fn on_batches_enrolled(&mut self, now: Time, held: u64, codes: &Codes) {
         let sent_back = &mut self.produces.sent_back;
         self.produces.checks.settle(held, |version, firsts, verdicts, enrolled| {
@@ -143,7 +144,7 @@ impl Node {
             for first in firsts {
                 let code = match Some(first.producer) == producer {
                     true => codes.of(&first.topic, first.index),
-                    // A request has the batches of one producer.
+                    // All batches of a request must have the same producer.
                     false => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
                 };
                 match refusal(version, code) {
@@ -169,7 +170,7 @@ fn send_back(all: &mut SentBack, key: (PartitionNumber, i64), sequence: i32) {
     }
 }
 
-/// What a client is told when a coordinator says so, in words that its version knows.
+/// Translates a coordinator's error into one that the client's Produce version supports.
 fn refusal(version: i16, code: ErrorCode) -> Option<Refused> {
     Some(match code {
         ErrorCode::NONE => return None,
@@ -188,8 +189,8 @@ fn refusal(version: i16, code: ErrorCode) -> Option<Refused> {
     })
 }
 
-/// Judges a batch in a transaction, which is not repeated, right before it is appended. `enrolled`:
-/// what was found out of its partition.
+/// Validates a transactional batch that is not a duplicate, right before it is appended. `enrolled`
+/// is the verification result for its partition.
 pub(super) fn check_enrolled(
     (version, number): (i16, PartitionNumber),
     producers: &Producers,
@@ -201,7 +202,8 @@ pub(super) fn check_enrolled(
     if producers.has_open((id, header.producer_epoch)) {
         return Ok(());
     }
-    // Of a producer that is not known any sequence may come, but not before earlier ones.
+    // An unknown producer may start at any sequence number, but must not overtake its earlier
+    // batches.
     if !producers.knows_sequences(id) {
         let is_first = match version {
             ENROLS_FROM.. => sequence == 0,
@@ -211,7 +213,7 @@ pub(super) fn check_enrolled(
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
         }
     }
-    // A marker that comes late has a later epoch in the second protocol, which refuses the batch.
+    // In transaction protocol version 2, a late marker has a higher epoch, which fences the batch.
     let is_current = |last| version >= ENROLS_FROM || last == producers.last_offset_of(id);
     if !enrolled.is_some_and(is_current) {
         send_back(sent_back, (number, id), sequence);

@@ -9,38 +9,38 @@ use crate::wire::produce::{PartitionProduceResponse, ProduceResponse};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// Answers that wait for the flash.
+/// Produce requests that are waiting for their checks or for a flush.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Produces {
     next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// Requests whose batches are looked into first.
+    /// Requests whose batches are still being checked.
     pub checks: Checks,
     pub sent_back: SentBack,
     /// Empty topics that the change in flight replaces. They accept no records meanwhile.
     pub replaced: Vec<crate::types::TopicId>,
-    /// Who waits for which end of a partition, ascending by the end that it waits for.
+    /// The requests waiting on each partition, in ascending order of the end offset that they need.
     by_partition: BTreeMap<(PartitionNumber, Acks), VecDeque<(Offset, u64)>>,
     deadlines: BTreeSet<(Time, u64)>,
 }
 
-/// Whose flash a producer waits for.
+/// The replicas whose flush a producer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) enum Acks {
-    /// The leader's.
+    /// The leader only.
     Leader,
-    /// That of every in-sync replica.
+    /// Every in-sync replica.
     All,
 }
 
 #[derive(Debug)]
 struct Waiting {
     caller: Caller,
-    /// As it will be, unless something fails meanwhile. `None`: nobody reads it.
+    /// The response, prepared as if the wait will succeed. `None` for `acks=0`.
     response: Option<ProduceResponse>,
-    /// Partitions whose durable end is not there yet.
+    /// The number of partitions that have not reached their end offset.
     partitions: usize,
-    /// The flash of this gateway is waited for as long as it takes; others are not.
+    /// The timeout for other replicas. The wait for the local flush is unlimited.
     deadline: Option<Time>,
 }
 
@@ -50,8 +50,8 @@ impl Waiting {
         (self.caller, self.response.map_or(Answered::NoReply, reply))
     }
 
-    /// The answer when what was appended may be lost: everything that was not refused is to be sent
-    /// again.
+    /// Builds the response for when the appended records may be lost. Every batch that was not
+    /// already rejected gets `code`, so that it is resent.
     fn failed(mut self, code: ErrorCode) -> (Caller, Answered) {
         let topics = self.response.iter_mut().flat_map(|response| &mut response.responses);
         let partitions = topics.flat_map(|topic| &mut topic.partition_responses);
@@ -87,8 +87,8 @@ impl Produces {
         }
     }
 
-    /// The answers that may leave now that a partition is on this gateway's flash up to `durable`,
-    /// and on that of every in-sync replica up to `high_watermark`.
+    /// Returns the responses that are complete now that a partition is durable up to `durable` on
+    /// this gateway, and up to `high_watermark` on every in-sync replica.
     pub fn advanced(
         &mut self,
         number: PartitionNumber,
@@ -135,7 +135,7 @@ impl Produces {
         self.deadlines.first().map(|(time, _)| *time)
     }
 
-    /// Those who have waited for as long as they said they would.
+    /// Fails the requests whose timeout has expired, and returns their responses.
     pub fn expired(&mut self, now: Time) -> Vec<(Caller, Answered)> {
         let mut answers = Vec::new();
         while let Some((time, id)) = self.deadlines.first().copied()
@@ -148,7 +148,8 @@ impl Produces {
         answers
     }
 
-    /// Everyone who waits for a partition that is gone, or is led elsewhere.
+    /// Fails all requests waiting on a partition that was deleted or has another leader, and
+    /// returns their responses.
     pub fn failed(&mut self, number: PartitionNumber, code: ErrorCode) -> Vec<(Caller, Answered)> {
         let queues =
             [Acks::Leader, Acks::All].map(|acks| self.by_partition.remove(&(number, acks)));

@@ -10,7 +10,7 @@ use crate::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 use bytes::Bytes;
 
 impl Node {
-    /// Sends the fetch that is due, if the leader can be reached.
+    /// Sends the next fetch if one is due and the leader is reachable.
     pub(in crate::node) fn fetch_next(&mut self, now: Time, number: PartitionNumber) {
         self.mend(now, number);
         self.trim_as_leader(now, number);
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// Lets go of records that the leader has deleted.
+    /// Trims the records that the leader has deleted.
     fn trim_as_leader(&mut self, now: Time, number: PartitionNumber) {
         let Some(state) = log_state(&self.log, number) else { return };
         let following = self.replicas.following(number);
@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// The flash has taken enough for those that waited to go on.
+    /// Resumes the paused followers once enough pending bytes have been flushed.
     pub(super) fn fetch_held(&mut self, now: Time) {
         if self.log.pending_bytes() <= self.settings.replica_limits.pending {
             for number in core::mem::take(&mut self.replicas.held) {
@@ -57,7 +57,7 @@ impl Node {
         }
     }
 
-    /// The leader has answered.
+    /// Handles the leader's response to a fetch.
     pub(in crate::node) fn on_replica_answer(
         &mut self,
         now: Time,
@@ -106,7 +106,8 @@ impl Node {
                         if let Some(following) = self.replicas.following(number) {
                             following.follower.failed(now);
                         }
-                        // What the leader has released, and up to where all agree, makes room.
+                        // If the log is full, the remaining steps still run: the leader's log start
+                        // offset and high watermark may free space.
                         if !matches!(error, Unfit::Log(AppendError::Full)) {
                             break;
                         }
@@ -139,14 +140,15 @@ impl Node {
             let mut ours = log_state(&self.log, number).ok_or(Unfit::NotBehindOurLog)?;
             let end = header.last_offset().plus(1);
             if ours.start == ours.end && base_offset < ours.end && ours.end < end {
-                // Records were deleted up to the middle of this batch, where the leader's log, and
-                // so this one, begins. It is stored whole, and trimmed when it is on flash. Kafka
-                // does the same (`Partition.appendRecordsToFollowerOrFutureReplica`).
+                // Records were deleted up to the middle of this batch, which is where the leader's
+                // log, and so this one, starts. The batch is stored in full, and trimmed once it is
+                // durable. Kafka does the same
+                // (`Partition.appendRecordsToFollowerOrFutureReplica`).
                 self.log.restart_at(now, number, base_offset);
                 ours.end = base_offset;
             }
             while ours.end < base_offset {
-                // Compacted away, or lost: the leader has nothing there.
+                // The leader has no records here, because they were compacted or lost.
                 let epoch = LeaderEpoch(header.partition_leader_epoch);
                 let epoch = ours.last_epoch.unwrap_or(epoch);
                 let (empty, batch) = batch::empty(ours.end, base_offset, epoch);
@@ -175,7 +177,7 @@ impl Node {
     }
 }
 
-/// Why fetched batches are not appended.
+/// The reason that fetched batches could not be appended.
 #[derive(Debug)]
 enum Unfit {
     Malformed,

@@ -11,7 +11,7 @@ use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 
-/// Bytes that are kept of all partitions together.
+/// The size limit of the buffer, for all partitions together.
 const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct Fresh {
 }
 
 impl Fresh {
-    /// A batch that ends at `end` was appended.
+    /// Buffers an appended batch that ends at `end`.
     pub fn push(
         &mut self,
         number: PartitionNumber,
@@ -31,7 +31,7 @@ impl Fresh {
         batch: &Bytes,
     ) {
         if self.bytes + batch.len() > BYTES_MAX {
-            // What follows a gap could not be sent.
+            // Batches after a gap could not be sent anyway.
             return self.forget(number);
         }
         let mut stamped = BytesMut::from(&batch[..]);
@@ -50,7 +50,7 @@ impl Fresh {
         }
     }
 
-    /// What begins at `from`; nothing if that is not here.
+    /// Returns the buffered batches that start at `from`, if any.
     pub fn from(&self, number: PartitionNumber, from: Offset, bytes_max: usize) -> Batches {
         let mut found = Batches::new();
         let (mut next, mut bytes) = (from, 0);

@@ -12,12 +12,12 @@ use crate::types::{BrokerEpoch, LeaderEpoch, Nanos, NodeId, Offset, PartitionNum
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How long the controller is given for an answer about in-sync sets. The end of a connection, and
-/// of a controller, are told otherwise.
+/// The timeout of an ISR change request. A disconnect or a change of controller is reported
+/// separately.
 const WISH_TIMEOUT: Nanos = Nanos(2_000_000_000);
 
 impl Node {
-    /// A batch was appended to a partition that this gateway leads.
+    /// Offers a newly appended batch to the partition's followers.
     pub(in crate::node) fn note_appended(
         &mut self,
         now: Time,
@@ -36,7 +36,7 @@ impl Node {
         self.serve_parked(now, number);
     }
 
-    /// A follower asks for what comes behind its log.
+    /// Handles a follower's fetch.
     pub(in crate::node) fn on_replica_fetch(
         &mut self,
         now: Time,
@@ -70,7 +70,7 @@ impl Node {
         self.moved(now, number);
     }
 
-    /// Answers the fetches for which there is news.
+    /// Serves the parked fetches for which something has changed.
     pub(super) fn serve_parked(&mut self, now: Time, number: PartitionNumber) {
         let Some(log) = log_state(&self.log, number) else { return };
         let Some(leading) = self.replicas.leading(number) else { return };
@@ -93,14 +93,14 @@ impl Node {
         self.replicas.schedule.set(number, due);
     }
 
-    /// Answers with what the log has from an offset on.
+    /// Responds to a follower with the records starting at `from`.
     fn serve_fetch(
         &mut self,
         (number, node, fetch): (PartitionNumber, NodeId, Fetch),
         mut from: Offset,
         durable: Offset,
     ) {
-        // So much that all partitions together do not fill the link's queue.
+        // Limit the size so that all partitions together do not fill the peer connection's queue.
         let followed = self.image.replicas_count(node).max(1);
         let limits = &self.settings.replica_limits;
         let bytes_max = (limits.fetch_all / followed).clamp(limits.fetch_min, limits.fetch_max);
@@ -119,8 +119,9 @@ impl Node {
                     self.replicas.reads.insert(ticket, (number, node, fetch));
                     return;
                 }
-                // What is quarantined here cannot be sent. Where nobody else has it either, the
-                // follower goes on behind it; else it waits until one who has it leads.
+                // A quarantined range cannot be sent. If no other replica has it either, the
+                // follower continues after it. Otherwise it waits until a replica that has it
+                // leads.
                 Err(FetchError::Damaged { until })
                     if until > from && !self.replicas.may_come_back(number, until) =>
                 {
@@ -137,7 +138,7 @@ impl Node {
         self.answer_follower(node, number, &fetch, content, Batches::new());
     }
 
-    /// A read for a follower has ended; false when it was for somebody else.
+    /// Handles a completed disk read. Returns false if it was not for a follower.
     pub(in crate::node) fn on_replica_read(
         &mut self,
         ticket: Ticket,
@@ -179,7 +180,7 @@ impl Node {
             Some(leader) if leader.epoch() == fetch.leader_epoch => {
                 leader.answer(fetch.sequence, content)
             }
-            // Of an epoch that is over, or not known here yet.
+            // The fetch has a past leader epoch, or one that this gateway does not know yet.
             _ => crate::replica::Answer {
                 leader_epoch: fetch.leader_epoch,
                 sequence: fetch.sequence,
@@ -200,7 +201,7 @@ impl Node {
         self.tell_peer(to, Message::Records(head.into(), batches));
     }
 
-    /// Tells a leader which incarnations of its followers the controller takes for alive.
+    /// Passes a leader the broker epochs of the gateways that the controller considers alive.
     pub(in crate::node) fn tell_leader_who_lives(&mut self, now: Time, number: PartitionNumber) {
         let (image, replicas) = (&self.image, &mut self.replicas);
         let Some(leading) = replicas.leading(number) else { return };
@@ -208,7 +209,7 @@ impl Node {
         leading.leader.registered(now, alive.map(|broker| (broker.node, broker.epoch.0 as i64)));
     }
 
-    /// A gateway has come, or gone: leaders judge their followers again.
+    /// Makes all leaders re-evaluate their followers after a gateway's registration has changed.
     pub(in crate::node) fn on_brokers_changed(&mut self, now: Time) {
         let led: Vec<PartitionNumber> = self.image.led_by(self.settings.node).collect();
         for number in led {
@@ -217,9 +218,9 @@ impl Node {
         }
     }
 
-    /// Asks the controller for the in-sync sets that leaders here want. One request at a time,
-    /// as Kafka's `AlterPartitionManager`: each is an entry of the metadata's log with a flush of
-    /// its own, and a gateway that comes back joins a thousand sets within a moment.
+    /// Sends the controller the ISR changes that local leaders want. One request is in flight at a
+    /// time, as in Kafka's `AlterPartitionManager`: each becomes a metadata log entry with its own
+    /// flush, and a returning gateway rejoins a thousand ISRs almost simultaneously.
     pub(super) fn alter_partition(&mut self, now: Time) {
         let mut altering = core::mem::take(&mut self.replicas.altering);
         if self.replicas.altering_until.is_some_and(|until| now < until) {
@@ -256,12 +257,12 @@ impl Node {
         }
     }
 
-    /// The controller has answered, or cannot be asked: the next requests may go out.
+    /// Allows the next ISR change request, after the last one was answered or has failed.
     pub(in crate::node) fn on_alter_partitions_answered(&mut self) {
         self.replicas.altering_until = None;
     }
 
-    /// The controller refused the in-sync sets that these leaders requested.
+    /// Notifies a leader that the controller has rejected its ISR change.
     pub(in crate::node) fn on_alter_partition_refused(
         &mut self,
         now: Time,

@@ -15,7 +15,7 @@ use crate::peer::Message;
 use crate::replica::{RangeAnswer, RangeContent, RangeFetch};
 use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
-/// Who asked for what.
+/// A repair request, and the replica that sent it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loan {
     to: NodeId,
@@ -24,7 +24,7 @@ pub(super) struct Loan {
 }
 
 impl Replicas {
-    /// The leader epoch in which this gateway's log is a beginning of the leader's.
+    /// Returns the leader epoch in which the local log is known to be a prefix of the leader's.
     pub(super) fn matched_epoch(&self, number: PartitionNumber) -> Option<LeaderEpoch> {
         match &self.by_number.get(&number)?.role {
             Role::Leads(leading) => Some(leading.leader.epoch()),
@@ -38,7 +38,7 @@ impl Replicas {
 }
 
 impl Node {
-    /// Another replica asks for what it has lost.
+    /// Handles another replica's request for a range that it has lost.
     pub(in crate::node) fn on_range_fetch(
         &mut self,
         to: NodeId,
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Begins to read what is asked for, or says why not.
+    /// Starts reading the requested range, or returns the response to send instead.
     fn read_for(&mut self, loan: &Loan) -> Result<Answer<Batches>, RangeContent> {
         let Loan { to, number, fetch } = *loan;
         let refuse = |code: ErrorCode| Err(RangeContent::Refused(code.0));
@@ -98,7 +98,7 @@ impl Node {
         self.log.fetch(spec).map_err(|error| failed(&fetch, error))
     }
 
-    /// A read for another replica has ended; false when it was for somebody else.
+    /// Handles a completed disk read. Returns false if it was not for a repair request.
     pub(in crate::node) fn on_range_read(
         &mut self,
         ticket: Ticket,
@@ -134,7 +134,8 @@ impl Node {
     }
 }
 
-/// What of these batches was asked for, and what they say about it.
+/// Keeps the batches that belong to the requested range, and describes how much of the range they
+/// cover.
 fn divide(fetch: &RangeFetch, mut batches: Batches, leads: bool) -> (RangeContent, Batches) {
     let (mut next, mut keep) = (fetch.from, 0);
     let mut behind = None;
@@ -158,11 +159,11 @@ fn divide(fetch: &RangeFetch, mut batches: Batches, leads: bool) -> (RangeConten
     (content, batches)
 }
 
-/// Why a range cannot be sent.
+/// Converts a read error into the response to a repair request.
 fn failed(fetch: &RangeFetch, error: FetchError) -> RangeContent {
     match error {
         FetchError::Damaged { until } => RangeContent::Lost { until: until.min(fetch.until) },
-        // What exactly cannot be read is found out when this gateway looks after it.
+        // This gateway's own damage check will determine exactly which range is unreadable.
         FetchError::Device => RangeContent::Refused(ErrorCode::KAFKA_STORAGE_ERROR.0),
         FetchError::OutOfRange => RangeContent::Refused(ErrorCode::OFFSET_NOT_AVAILABLE.0),
         FetchError::UnknownPartition => {

@@ -39,59 +39,61 @@ use fresh::Fresh;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
 
-/// How long a follower waits for an answer. Leaders hold fetches until there is news, and the end
-/// of a connection is told otherwise: so this is for what gets lost though nothing breaks.
+/// The time that a follower waits for a response. Leaders hold fetches until something changes, and
+/// disconnects are reported separately, so this only covers messages that are lost silently.
 const FETCH_TIMEOUT: Nanos = Nanos(30_000_000_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     by_number: BTreeMap<PartitionNumber, Replica>,
     schedule: Schedule,
-    /// What is appended to partitions that others follow, and not durable yet.
+    /// Batches that were appended to partitions with followers, and are not durable yet.
     fresh: Fresh,
-    /// Reads from the disk for followers.
+    /// Disk reads in flight for followers.
     reads: BTreeMap<Ticket, (PartitionNumber, NodeId, Fetch)>,
-    /// Followed partitions that ask for nothing before less waits for the flash.
+    /// Followed partitions that pause fetching until fewer bytes are waiting for the flush.
     held: BTreeSet<PartitionNumber>,
-    /// Leaders that may request another in-sync set.
+    /// Led partitions that may need an ISR change.
     altering: BTreeSet<PartitionNumber>,
-    /// Those that came up since the controller was asked, which answers until then.
+    /// Led partitions that may need an ISR change once the request in flight has been answered, or
+    /// has timed out at `altering_until`.
     altering_next: BTreeSet<PartitionNumber>,
     altering_until: Option<Time>,
     look: Look,
-    /// What is done about damage, when it is looked at again, and how many requests there were.
+    /// The repairs in progress.
     menders: BTreeMap<PartitionNumber, repair::Mending>,
-    /// What is damaged and asked to be out of sync.
+    /// Damaged partitions that have requested removal from the ISR.
     leaving: BTreeSet<PartitionNumber>,
     mending: Schedule,
     range_sequence: u64,
-    /// All that are connected know requests for ranges. Partitions that are compacted are fetched
-    /// whole.
+    /// Whether all connected gateways support range requests. Compacted partitions are always
+    /// copied in full instead.
     knows_ranges: bool,
     compacted: BTreeSet<PartitionNumber>,
-    /// Reads from the disk for those who have lost something.
+    /// Disk reads in flight for other replicas' repair requests.
     lending: BTreeMap<Ticket, lending::Loan>,
-    /// Since the start: damaged ranges that were restored from other gateways, and partitions that
-    /// were copied again as a whole.
+    /// Counts since startup: damaged ranges that were restored from other gateways, and partitions
+    /// that were copied again in full.
     pub repairs: u64,
     pub refills: u64,
     unguarded: Unguarded,
-    /// No controller is heard: clients are told that nobody leads here.
+    /// Whether the controller is unreachable. Clients are then told that this gateway leads
+    /// nothing.
     pub cut_off: bool,
 }
 
-/// When this gateway looks for damage.
+/// The schedule of the periodic check for damage.
 #[derive(Debug, Default)]
 struct Look {
     last: Option<Time>,
-    /// Somebody could not read.
+    /// Whether a read has failed since the last check.
     is_due: bool,
 }
 
 #[derive(Debug)]
 struct Replica {
     role: Role,
-    /// The highest that was known here.
+    /// The highest value known on this gateway.
     high_watermark: Offset,
 }
 
@@ -99,14 +101,14 @@ struct Replica {
 enum Role {
     Leads(Box<Leading>),
     Follows(Box<Following>),
-    /// Nobody leads.
+    /// The partition has no leader.
     Waits,
 }
 
 #[derive(Debug)]
 struct Leading {
     leader: Leader,
-    /// Fetches that wait for news.
+    /// Followers' fetches that are waiting for a change.
     parked: BTreeMap<NodeId, Fetch>,
 }
 
@@ -122,7 +124,7 @@ impl Replicas {
         Replicas { knows_ranges, unguarded: settings.unguarded, ..Replicas::default() }
     }
 
-    /// The leader of a partition, if clients may ask it.
+    /// Returns the leader state of a partition, if this gateway may serve clients as its leader.
     pub fn leader(&self, number: PartitionNumber) -> Result<&Leader, ErrorCode> {
         let leader = self.led(number).filter(|_| !self.cut_off);
         leader.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
@@ -135,30 +137,30 @@ impl Replicas {
         }
     }
 
-    /// What consumers may see of a partition ends here.
+    /// Returns the end of the records that consumers may see.
     pub fn high_watermark(&self, number: PartitionNumber) -> Offset {
         self.by_number.get(&number).map_or(Offset::ZERO, |replica| replica.high_watermark)
     }
 
-    /// Records below that offset are to be deleted on all replicas of a partition that is led here.
+    /// Deletes the records below `offset` on all replicas of a partition that this gateway leads.
     pub fn delete_below(&mut self, number: PartitionNumber, offset: Offset) {
         if let Some(leading) = self.leading(number) {
             leading.leader.delete_below(offset);
         }
     }
 
-    /// Whether this gateway leads it and others have replicas of it.
+    /// Whether this gateway leads the partition, and it has followers.
     pub fn is_followed(&self, number: PartitionNumber) -> bool {
         self.led(number).is_some_and(|leader| leader.followers().next().is_some())
     }
 
-    /// Whether this gateway leads it and has the only replica: what is appended is lost or kept
-    /// together with the rest of this gateway's log.
+    /// Whether this gateway leads the partition and has its only replica. Appended records are then
+    /// lost or kept together with the rest of this gateway's log.
     pub fn is_only_replica(&self, number: PartitionNumber) -> bool {
         self.leader(number).is_ok_and(|leader| leader.followers().next().is_none())
     }
 
-    /// Whether another gateway counts as having everything: what is damaged here can be had there.
+    /// Whether another gateway is in sync, so that records damaged here are available there.
     pub fn is_elsewhere(&self, number: PartitionNumber) -> bool {
         match self.by_number.get(&number).map(|replica| &replica.role) {
             Some(Role::Leads(leading)) => leading.leader.isr().len() > 1,
@@ -167,9 +169,9 @@ impl Replicas {
         }
     }
 
-    /// Whether what is damaged here below `until` may be on another gateway: on one that is in
-    /// sync, or will be when it has caught up, or that can still be asked for it. A follower that
-    /// has not been heard of in this epoch may have everything.
+    /// Whether the damaged records below `until` may exist on another gateway: one that is in sync,
+    /// is catching up, or has yet to be sent a repair request. A follower that has not fetched in
+    /// this epoch may have everything.
     pub fn may_come_back(&self, number: PartitionNumber, until: Offset) -> bool {
         let mending = self.menders.get(&number);
         let waits = mending.is_none_or(|mending| !mending.gave_up);
@@ -184,13 +186,14 @@ impl Replicas {
         self.is_elsewhere(number) || self.leader(number).is_ok_and(followed)
     }
 
-    /// Whether of this partition what is lost can be asked for by itself.
+    /// Whether this partition can be repaired by requesting only its lost ranges.
     fn mends_ranges(&self, number: PartitionNumber) -> bool {
         let known = self.knows_ranges || self.unguarded.ranges_at_any_level;
         known && !self.unguarded.whole_partitions && !self.compacted.contains(&number)
     }
 
-    /// Whether this gateway leads it and does not know yet how far earlier leaders have committed.
+    /// Whether this gateway leads the partition but does not know yet how far earlier leaders
+    /// committed.
     pub fn is_unsettled(&self, number: PartitionNumber) -> bool {
         self.leader(number).is_ok_and(|leader| !leader.is_settled())
     }
@@ -203,7 +206,8 @@ impl Replicas {
         due.map(|(time, _)| time).chain(look).chain(alter_partitions).min()
     }
 
-    /// Damage kept somebody from reading what another gateway has.
+    /// Brings the damage check forward, because a read has failed on records that another gateway
+    /// has.
     pub fn met_damage(&mut self) {
         self.look.is_due = true;
     }
@@ -229,7 +233,7 @@ impl Replicas {
         })
     }
 
-    /// The partition is not held here any more.
+    /// Drops the state of a partition that this gateway no longer holds.
     pub fn forget(&mut self, number: PartitionNumber) {
         self.by_number.remove(&number);
         self.schedule.set(number, None);
@@ -242,7 +246,7 @@ impl Replicas {
         self.altering_next.remove(&number);
     }
 
-    /// Partitions that are followed from that gateway.
+    /// Returns the partitions that this gateway follows from a leader.
     fn followed_from(&self, node: NodeId) -> Vec<PartitionNumber> {
         let from =
             |replica: &Replica| matches!(&replica.role, Role::Follows(it) if it.leader == node);
@@ -257,14 +261,15 @@ pub(super) fn log_state(log: &Log, number: PartitionNumber) -> Option<LogState> 
         start: view.log_start,
         end: view.log_end,
         durable: view.durable_end,
-        // A log that has just started over elsewhere may come back as it was.
+        // A log that has just been restarted at another offset may revert to its old state after a
+        // crash.
         durable_start: view.durable_start.min(view.durable_end),
         last_epoch: view.last_epoch,
     })
 }
 
 impl Node {
-    /// Takes up what the image says of a partition.
+    /// Applies a partition's state in the image to the local replica.
     pub(super) fn follow_partition(&mut self, now: Time, number: PartitionNumber) {
         if !self.start.is_joined() {
             return;
@@ -303,7 +308,8 @@ impl Node {
             self.replicas.altering.remove(&number);
         }
         if led {
-            // Whoever waits may not be told what another leader has not: they ask that one.
+            // The new leader may lack the records that requests are waiting for, so clients must
+            // retry there.
             self.fail_waiting(number, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.wake_fetches(number);
@@ -368,7 +374,7 @@ impl Node {
         self.fetch_next(now, number);
     }
 
-    /// Another gateway holds it, or nobody does: what is here of it goes.
+    /// Stops the local replica of a partition that was reassigned or deleted.
     fn stop_holding(&mut self, now: Time, number: PartitionNumber) {
         self.fail_waiting(number, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         self.replicas.forget(number);
@@ -376,7 +382,8 @@ impl Node {
         self.coordinate(now, number);
     }
 
-    /// Others hold the partition, and have all of it: the room is for what is held here.
+    /// Frees the space of a partition that has been moved to other gateways, which have all of its
+    /// records.
     fn empty(&mut self, now: Time, number: PartitionNumber) {
         if self.log.partition(number).is_some_and(|view| view.log_end > Offset::ZERO) {
             log::info!("partition {}: moved to other gateways; deleting the local copy", number.0);
@@ -384,14 +391,15 @@ impl Node {
         }
     }
 
-    /// Whoever waits for the replicas of a partition has to ask another gateway, or nobody.
+    /// Fails all requests that are waiting for a partition's replicas.
     pub(super) fn fail_waiting(&mut self, number: PartitionNumber, code: ErrorCode) {
         self.fail_produces(number, code);
         self.fail_deletions(number, code);
         self.fail_markers(number, code);
     }
 
-    /// The log of a partition has grown, was flushed or trimmed, or its leader has heard something.
+    /// Re-evaluates a partition after its log has grown, been flushed or been trimmed, or a
+    /// follower has fetched.
     pub(super) fn moved(&mut self, now: Time, number: PartitionNumber) {
         let Some(state) = log_state(&self.log, number) else { return };
         let Some(leading) = self.replicas.leading(number) else {
@@ -418,7 +426,7 @@ impl Node {
         self.wake_fetches(number);
     }
 
-    /// Everything about replicas that is due.
+    /// Runs all replication work that is due.
     pub(super) fn tick_replicas(&mut self, now: Time) {
         self.fetch_held(now);
         for number in self.replicas.schedule.take_due(now) {

@@ -8,7 +8,7 @@ use crate::replica::Leader;
 use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
 impl Replicas {
-    /// Kafka's check of the leader epoch that a client believes in; -1: none.
+    /// Validates a client's current leader epoch, as Kafka does. An epoch of -1 skips the check.
     pub fn check_epoch(
         &self,
         number: PartitionNumber,
@@ -19,8 +19,8 @@ impl Replicas {
         Ok(leader)
     }
 
-    /// The same for a consumer that reads. `nearby`: it takes records from followers too (KIP-392),
-    /// whose log has to be a beginning of the leader's.
+    /// Checks that a consumer may read the partition here. `nearby` is whether it can read from a
+    /// follower (KIP-392), whose log must be a prefix of the leader's.
     pub fn check_reader(
         &self,
         number: PartitionNumber,
@@ -51,8 +51,8 @@ fn same_epoch(believed: i32, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
 }
 
 impl Node {
-    /// A replica in that rack that a consumer there rather reads from (KIP-392): in sync, so that
-    /// it is not far behind, with the offset that is asked for, and known to answer consumers.
+    /// Returns the preferred read replica in a consumer's rack (KIP-392). It must be in sync, have
+    /// the requested offset, and be known to serve consumers.
     pub(in crate::node) fn nearby_replica(
         &self,
         number: PartitionNumber,

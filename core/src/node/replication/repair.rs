@@ -40,23 +40,23 @@ use crate::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How often damage is looked for, at most: by itself, since a gateway of a site wakes up for its
-/// heartbeats, and when somebody could not read.
+/// The minimum interval between damage checks: normally, and after a failed read. The normal check
+/// needs no timer, because a gateway of a site wakes up for its heartbeats.
 const LOOK_EVERY: Nanos = Nanos(1_000_000_000);
 const LOOK_AGAIN: Nanos = Nanos(100_000_000);
 
-/// Partitions that leave the in-sync set at the same time.
+/// The maximum number of partitions that leave their ISR at the same time.
 const LEFT_MAX: usize = 2;
 
-/// How long a replica is waited for that is away and may have what all others have lost.
+/// The time to wait for an offline replica that may have a range that all others have lost.
 const AWAY_MAX: Nanos = Nanos(600_000_000_000);
 
-/// What is being done about the damage of one partition.
+/// The repair of one damaged partition.
 #[derive(Debug)]
 pub(super) struct Mending {
     pub mender: Mender,
     since: Time,
-    /// Those that are away, or do not answer, were waited for long enough.
+    /// Whether the wait for offline or unresponsive replicas has expired.
     pub gave_up: bool,
 }
 
@@ -74,7 +74,7 @@ impl Look {
 }
 
 impl Node {
-    /// Looks for partitions with damage, now and then.
+    /// Runs the periodic check for damaged partitions, if it is due.
     pub(in crate::node) fn repair(&mut self, now: Time) {
         if now < self.replicas.look.next() {
             return;
@@ -104,7 +104,8 @@ impl Node {
         }
     }
 
-    /// Does what is due about what a partition has lost here, unless it is in sync with others.
+    /// Takes the next step in repairing a partition, unless it still shares the ISR with other
+    /// replicas.
     pub(in crate::node) fn mend(&mut self, now: Time, number: PartitionNumber) {
         let Some(view) = self.log.partition(number) else { return };
         if !view.is_damaged {
@@ -134,7 +135,8 @@ impl Node {
         let sources: Vec<(NodeId, bool)> =
             sources.into_iter().filter(|(_, there)| *there || !mending.gave_up).collect();
         if suspect.is_some() {
-            // What a card cannot read now it may find again: that is not given up for nothing.
+            // A failed read may succeed later, so declare the range lost only if another replica
+            // can supply it.
             if somebody {
                 self.log.probe(number);
             }
@@ -162,7 +164,7 @@ impl Node {
         self.replicas.mending.set(number, due);
     }
 
-    /// Whether this gateway counts for nobody, or is the only one that does.
+    /// Whether this replica is out of the ISR, or is its only member.
     fn may_mend(&self, number: PartitionNumber) -> bool {
         let me = self.settings.node;
         let Some(state) = self.image.state(number) else { return false };
@@ -173,7 +175,7 @@ impl Node {
         }
     }
 
-    /// The other replicas, the leader first, and whether each can be asked.
+    /// Returns the other replicas, the leader first, and whether each is reachable.
     fn sources(&self, number: PartitionNumber) -> Vec<(NodeId, bool)> {
         let me = self.settings.node;
         let Some(state) = self.image.state(number) else { return Vec::new() };
@@ -186,7 +188,7 @@ impl Node {
         all.map(is_there).collect()
     }
 
-    /// Another replica has answered.
+    /// Handles another replica's response to a repair request.
     pub(in crate::node) fn on_range_answer(
         &mut self,
         now: Time,
@@ -232,8 +234,8 @@ impl Node {
         self.mend(now, number);
     }
 
-    /// Batches take the place of what is lost at these offsets, and holes where there are none.
-    /// Says whether it is on its way to flash.
+    /// Replaces a lost range with the given batches, leaving holes where there are none. Returns
+    /// whether the log accepted the write.
     fn put_in_place(
         &mut self,
         now: Time,
@@ -252,7 +254,7 @@ impl Node {
         for (header, batch) in batches {
             fill(&mut replacements, next, header.base_offset, end, epoch);
             next = header.last_offset().plus(1);
-            // A copy, so that the frame that it came in does not stay in memory.
+            // Copy the batch, so that the frame that it arrived in can be freed.
             replacements.push(Replacement::Batch(Bytes::copy_from_slice(&batch)));
         }
         fill(&mut replacements, next, until, end, epoch);
@@ -267,7 +269,7 @@ impl Node {
         placed.is_ok()
     }
 
-    /// Every replica was asked for what is lost.
+    /// Handles a lost range that no replica could supply.
     fn on_nobody_has(
         &mut self,
         now: Time,
@@ -275,7 +277,7 @@ impl Node {
         (from, until): (Offset, Offset),
         unfit: bool,
     ) {
-        // Whoever leads leaves it out, and takes what becomes of it from the next leader.
+        // A leader skips the range, and later adopts the next leader's version of it.
         if self.replicas.following(number).is_none() {
             return;
         }
@@ -290,8 +292,8 @@ impl Node {
         self.put_in_place(now, number, (from, until), Vec::new());
     }
 
-    /// Begins the partition again: a follower that is not in sync has nothing that anybody counts
-    /// on.
+    /// Discards the local copy and fetches the partition again. This is safe, because nothing
+    /// depends on an out-of-sync follower's records.
     fn refill(&mut self, now: Time, number: PartitionNumber) {
         let me = self.settings.node;
         let eligible = self.image.state(number).is_none_or(|state| state.elr.contains(&me));
@@ -309,8 +311,8 @@ impl Node {
         self.log.restart_at(now, number, start);
     }
 
-    /// What is durable here, as a leader is to count it: while something is missing, less than what
-    /// is in sync at least.
+    /// Returns the durable end to report to the leader. During a repair it is kept below the high
+    /// watermark, so that this replica cannot rejoin the ISR.
     pub(super) fn reported_durable(&self, number: PartitionNumber, durable: Offset) -> Offset {
         let state = self.image.state(number);
         let stays = state.is_none_or(|state| state.is_in_sync(self.settings.node));
@@ -322,7 +324,7 @@ impl Node {
         durable.min(first).min(committed.plus(-1)).max(Offset::ZERO)
     }
 
-    /// Where that begins which is lost here.
+    /// Returns the first lost or suspect offset of the local replica.
     pub(super) fn first_lost(&self, number: PartitionNumber) -> Option<Offset> {
         let view = self.log.partition(number).filter(|view| view.is_damaged)?;
         let first = view.damaged.first().map(|(from, _)| *from);
@@ -330,8 +332,9 @@ impl Node {
     }
 }
 
-/// What is lost and may be asked for. Ranges that touch are one: a batch may lie across them, as a
-/// start knows no better than that nothing is to be found up to one thing, and up to the next.
+/// Returns the lost ranges that can be requested. Adjacent ranges are merged, because a batch may
+/// span them: recovery only knows that nothing was found up to one boundary, and again up to the
+/// next.
 fn lost(view: &PartitionView<'_>) -> Vec<(Offset, Offset)> {
     let mut ranges: Vec<(Offset, Offset)> = Vec::new();
     for &(from, until) in view.damaged {
@@ -345,7 +348,8 @@ fn lost(view: &PartitionView<'_>) -> Vec<(Offset, Offset)> {
     ranges.into_iter().map(clip).filter(|(from, until)| from < until).collect()
 }
 
-/// Offsets that have no records any more. A log never ends with a hole.
+/// Fills a range of offsets that no longer has records. A log must not end with a hole, so empty
+/// batches are used there.
 fn fill(
     replacements: &mut Vec<Replacement>,
     mut from: Offset,

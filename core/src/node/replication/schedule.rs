@@ -24,7 +24,8 @@ impl Schedule {
         }
     }
 
-    /// What is due. Each is there once, whatever it is set to meanwhile.
+    /// Removes and returns the partitions that are due. Each appears once, even if the caller
+    /// reschedules it.
     pub fn take_due(&mut self, now: Time) -> Vec<PartitionNumber> {
         let mut due = Vec::new();
         while let Some((_, number)) = self.first().filter(|(time, _)| *time <= now) {

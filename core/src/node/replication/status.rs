@@ -7,39 +7,39 @@ use crate::types::PartitionNumber;
 use alloc::vec::Vec;
 use serde::Serialize;
 
-/// What part this gateway has in a partition.
+/// This gateway's role in a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaRole {
     Leads,
     Follows,
-    /// Nobody leads, or this gateway has not taken its part up yet.
+    /// The partition has no leader, or this gateway has not assumed its role yet.
     #[default]
     Waits,
 }
 
-/// A partition that this gateway holds, as it stands here.
+/// The local state of a partition that this gateway holds.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ReplicaStatus {
     pub number: u32,
     pub role: ReplicaRole,
-    /// The epoch in which this gateway leads or follows; -1: neither.
+    /// The epoch in which this gateway leads or follows, or -1 if it does neither.
     pub epoch: i32,
     pub log_start: i64,
     pub log_end: i64,
     pub durable_end: i64,
     pub high_watermark: i64,
-    /// Consumers may read it here, also those that ask a follower.
+    /// Whether consumers may read it here, including from a follower.
     pub is_readable: bool,
-    /// Something of it is lost here, and where that begins.
+    /// Whether records are lost locally, and the first such offset.
     pub is_damaged: bool,
     pub damaged_from: Option<i64>,
-    /// What the metadata says of it here.
+    /// The partition's state in this gateway's metadata image.
     pub state: PartitionState,
 }
 
 impl ReplicaStatus {
-    /// Whether somebody leads it and all its replicas are in sync.
+    /// Whether the partition has a leader and all of its replicas are in sync.
     pub fn is_whole(&self) -> bool {
         self.state.leader.is_some()
             && self.state.isr.len() == self.state.replicas.len()
@@ -59,7 +59,7 @@ impl Replicas {
 }
 
 impl Node {
-    /// The partitions of which this gateway holds a replica, by number.
+    /// Returns the status of this gateway's replicas, ordered by partition number.
     pub fn replicas_status(&self) -> Vec<ReplicaStatus> {
         let me = self.settings.node;
         let held = self.image.states().filter(|(_, state)| state.is_replica(me));

@@ -11,7 +11,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 
 impl Node {
-    /// Rates, in-sync sets or topics have changed.
+    /// Recomputes the followers' throttles after rates, ISRs or topics have changed.
     pub(in crate::node) fn set_throttles(&mut self) {
         let me = self.settings.node;
         let own = self.image.broker(me);

@@ -13,21 +13,22 @@ use crate::share::{Span, Want};
 use crate::types::{Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
 
-/// Reads in a row that bring no record for anybody, such as markers of transactions, before others
-/// have their turn.
+/// The maximum number of consecutive reads that yield no deliverable record, such as transaction
+/// markers, before other work gets a turn.
 const EMPTY_READS_MAX: u32 = 16;
 
-/// What there is of a partition now.
+/// The outcome of trying to acquire records from one partition.
 enum Found {
     Nothing,
-    /// Records, which stand in the target.
+    /// Records were acquired, and are stored in the target.
     Records,
     Reading,
 }
 
 impl Node {
-    /// Gives a call what there is; it is answered, or waits on. Whoever waits for the flash gets
-    /// nothing before, or its records would wait in memory, too.
+    /// Acquires the available records for a call, and then responds or keeps it waiting. A call
+    /// that is waiting for a state write acquires nothing, or its records would sit in memory
+    /// meanwhile.
     pub(super) fn pull_share(&mut self, now: Time, id: u64) {
         if !self.shares.calls.get(&id).is_some_and(Call::is_free) {
             return;
@@ -101,7 +102,7 @@ impl Node {
         }
         for _ in 0..EMPTY_READS_MAX {
             let Some((from, end)) = self.next_of_share(&place)? else { return Ok(Found::Nothing) };
-            // One batch is given whatever its size, so there must be room for the largest.
+            // One batch is returned regardless of its size, so the largest possible batch must fit.
             let Some(bytes_max) = self.fetches.room.share(wants.bytes) else {
                 return Ok(Found::Nothing);
             };
@@ -122,12 +123,12 @@ impl Node {
                 Err(error) => self.pass_damage(&place, from, error)?,
             }
         }
-        // Others come first: this one is looked at again behind them.
+        // Yield to other work, and check this partition again afterwards.
         self.shares.moved.insert(number);
         Ok(Found::Nothing)
     }
 
-    /// Rights may have been withdrawn since the call came.
+    /// Authorizes a call again, because permissions may have been revoked since it arrived.
     fn check_share_reader(&self, call: &Call, at: usize) -> Result<(), ErrorCode> {
         let asking = self.asking(call.caller);
         if !asking.may_group(Operation::Read, &call.key.0) {
@@ -137,7 +138,7 @@ impl Node {
         asking.topic_by_id(&self.image, topic, Operation::Read).map(|_| ())
     }
 
-    /// From where to where a group may read on.
+    /// Returns the range of offsets that a group may read next.
     fn next_of_share(&mut self, place: &SharePlace) -> Result<Option<(Offset, Offset)>, ErrorCode> {
         let view = self.log.partition(place.number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let high_watermark = self.replicas.high_watermark(place.number);
@@ -157,7 +158,8 @@ impl Node {
         self.image.group_config(group, SHARE_ISOLATION) == "read_committed"
     }
 
-    /// What is lost for good is for nobody; what another gateway has comes back.
+    /// Handles a failed read. A range that is permanently lost is skipped, but one that another
+    /// gateway has is not.
     fn pass_damage(
         &mut self,
         place: &SharePlace,
@@ -185,7 +187,8 @@ impl Node {
         }
     }
 
-    /// Gives a member what nobody holds of these batches; says whether that is anything.
+    /// Acquires the available records of these batches for a member. Returns whether there were
+    /// any.
     fn acquire_share(
         &mut self,
         now: Time,
@@ -215,8 +218,8 @@ impl Node {
         !target.acquired.is_empty()
     }
 
-    /// The batches with records for members: no markers, and nothing that was aborted if only what
-    /// is committed counts.
+    /// Returns the spans of the deliverable batches: no markers, and no aborted transactions if the
+    /// group uses `read_committed`.
     fn readable(&self, place: &SharePlace, headers: &[Header]) -> Vec<Span> {
         let view = self.log.partition(place.number).filter(|_| self.reads_committed(&place.group));
         let is_aborted = |header: &Header| {
@@ -230,7 +233,7 @@ impl Node {
         readable.map(span).collect()
     }
 
-    /// A read of the disk has ended; false when it was for somebody else.
+    /// Handles a completed disk read. Returns false if it was not for a share group.
     pub(in crate::node) fn on_share_read(
         &mut self,
         now: Time,
@@ -270,7 +273,7 @@ impl Node {
         true
     }
 
-    /// Notes that a partition has other records, or another leader.
+    /// Notes that a partition has new records or another leader.
     pub(in crate::node) fn note_moved_share(&mut self, number: PartitionNumber) {
         if self.shares.is_waiting_for(number) {
             self.shares.moved.insert(number);
@@ -284,7 +287,7 @@ impl Node {
     }
 }
 
-/// Whether it does not help to ask again at once.
+/// Whether the error would only recur if the client retried immediately.
 fn is_unknown(code: ErrorCode) -> bool {
     use ErrorCode as Code;
     let unknown = [
@@ -295,5 +298,5 @@ fn is_unknown(code: ErrorCode) -> bool {
     unknown.contains(&code)
 }
 
-/// What one call may have of memory, beside what the client allows.
+/// The size limit of one response, in addition to the client's own limit.
 pub(super) const BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX as usize;

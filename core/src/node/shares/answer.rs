@@ -17,7 +17,8 @@ use crate::wire::share_fetch::{
 use alloc::vec::Vec;
 
 impl Node {
-    /// What a call has acknowledged is on flash, or never will be.
+    /// Completes a call's acknowledgements for one partition: its state write has succeeded or
+    /// failed.
     pub(super) fn on_acknowledged(&mut self, id: u64, place: &SharePlace, code: ErrorCode) {
         let Some(call) = self.shares.calls.get_mut(&id) else { return };
         call.unkept = call.unkept.saturating_sub(1);
@@ -26,7 +27,7 @@ impl Node {
             target.acknowledged = Some(code);
         }
         if let Some(wants) = call.wants.filter(|_| call.unkept == 0) {
-            // Now it may have records.
+            // The call may acquire records now.
             let wanted = call.targets.iter().filter(|target| target.is_wanted);
             self.shares.moved.extend(wanted.filter_map(|target| target.partition.ok()));
             self.shares.wake_at(wants.deadline);
@@ -34,7 +35,7 @@ impl Node {
         self.answer_share(id);
     }
 
-    /// Answers a call that has all it waits for.
+    /// Responds to a call if it has nothing left to wait for.
     pub(super) fn answer_share(&mut self, id: u64) {
         let is_done = |call: &Call| call.is_free() && call.wants.is_none();
         if !self.shares.calls.get(&id).is_some_and(is_done) {
@@ -125,7 +126,7 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Who leads a partition, for a client that has asked the wrong gateway.
+    /// Returns a partition's current leader, for a client that has contacted the wrong gateway.
     fn share_leader(
         &self,
         caller: Caller,

@@ -16,18 +16,18 @@ use crate::wire::share_state::{
 };
 use alloc::vec::Vec;
 
-/// Between two attempts to reach a coordinator.
+/// The delay between attempts to reach a coordinator.
 const AGAIN_MS: u64 = 200;
 
-/// For so long the coordinator may be away: then members are told that something is wrong.
+/// The time after which an unavailable coordinator is reported to the members.
 const GIVE_UP_MS: u64 = 10_000;
 
-/// Kafka's `RecordState`: what is kept of a record.
+/// The stored delivery states of a record (Kafka's `RecordState`).
 const FREE: i8 = 0;
 const DONE: i8 = 2;
 
 impl Node {
-    /// Has the state of a partition read for a group that is new to it here.
+    /// Creates a share partition, and starts reading its state from the coordinator.
     pub(super) fn lead_share(
         &mut self,
         now: Time,
@@ -49,7 +49,7 @@ impl Node {
         self.ask_for_share(now, place);
     }
 
-    /// Numbers a request: an answer to another one says nothing.
+    /// Assigns the id of the next request. Responses to earlier requests are then ignored.
     fn next_question(&mut self, place: &SharePlace) -> u64 {
         self.shares.last_asked += 1;
         let number = self.shares.last_asked;
@@ -69,7 +69,7 @@ impl Node {
         self.ask_share_state(now, (place, number), Question::Read, &request);
     }
 
-    /// The state has changed; `call` waits until that is on flash.
+    /// Writes a changed state to the coordinator. `call` waits until it is durable.
     pub(super) fn keep_share(&mut self, now: Time, place: &SharePlace, call: Option<u64>) {
         let Some(led) = self.shares.led.get_mut(place) else { return };
         let keeping = &mut led.keeping;
@@ -110,7 +110,7 @@ impl Node {
         self.ask_share_state(now, (place, number), Question::Write, &request);
     }
 
-    /// Asks once more for what a coordinator did not answer.
+    /// Retries a failed state request, if the retry is due.
     pub(super) fn keep_share_again(&mut self, now: Time, place: &SharePlace) {
         let Some(led) = self.shares.led.get_mut(place) else { return };
         let Some(again) = led.keeping.again else { return };
@@ -121,14 +121,14 @@ impl Node {
         if led.partition.is_none() {
             return self.ask_for_share(now, place);
         }
-        // What has changed meanwhile goes with it.
+        // The retry includes the changes made in the meantime.
         led.keeping.is_changed = false;
         let later = core::mem::take(&mut led.keeping.later);
         led.keeping.calls.extend(later);
         self.send_share(now, place);
     }
 
-    /// The coordinator has answered, or nobody has.
+    /// Handles the response to a state request, or its failure.
     pub(in crate::node) fn on_share_answered(
         &mut self,
         now: Time,
@@ -188,7 +188,8 @@ impl Node {
         self.shares.moved.insert(place.number);
     }
 
-    /// The group has never read this partition: `share.auto.offset.reset` says where it begins.
+    /// Finds the start offset of a group that has never read this partition, according to
+    /// `share.auto.offset.reset`.
     fn find_share_start(&mut self, now: Time, place: &SharePlace) {
         let Some(view) = self.log.partition(place.number) else { return };
         let start = match self.image.share_reset(&place.group) {
@@ -205,15 +206,15 @@ impl Node {
         self.begin_share(now, place, start);
     }
 
-    /// Kept at once: else a group that begins with the latest record would begin behind what it
-    /// missed when this gateway dies before the first acknowledgement.
+    /// Sets the start offset and writes it immediately. Otherwise a group that starts at the latest
+    /// offset would skip records if this gateway failed before the first acknowledgement.
     fn begin_share(&mut self, now: Time, place: &SharePlace, start: Offset) {
         let Some(led) = self.shares.led.get_mut(place) else { return };
         led.partition = Some(SharePartition::new(&State { start, runs: Vec::new() }));
         self.keep_share(now, place, None);
     }
 
-    /// What was asked last is on flash.
+    /// Handles a successful state write.
     fn on_share_kept(&mut self, now: Time, place: &SharePlace) {
         let Some(led) = self.shares.led.get_mut(place) else { return };
         let keeping = &mut led.keeping;
@@ -230,14 +231,15 @@ impl Node {
         self.shares.moved.insert(place.number);
     }
 
-    /// The state is not known any more: who waits for it is told, and it is read once more.
+    /// Drops a share partition's state and fails the calls waiting for its write. The next fetch
+    /// reads the state again.
     pub(super) fn fail_share(&mut self, place: &SharePlace, code: ErrorCode) {
         for id in self.shares.forget(place) {
             self.on_acknowledged(id, place, code);
         }
     }
 
-    /// Nobody of the group reads here any more, and all is kept.
+    /// Drops a share partition if its group has no sessions here and its state has been written.
     pub(super) fn forget_share_if_unused(&mut self, place: &SharePlace) {
         let is_idle = self.shares.led.get(place).is_some_and(|led| {
             led.keeping.asked.is_none() && !led.keeping.is_changed && led.keeping.again.is_none()

@@ -37,52 +37,53 @@ use sessions::{Key, Sessions};
 pub(super) struct Shares {
     sessions: Sessions,
     led: BTreeMap<SharePlace, Led>,
-    /// Requests without an answer.
+    /// Requests that have not been answered.
     calls: BTreeMap<u64, Call>,
     last_call: u64,
     last_asked: u64,
-    /// Which of them wait for records of a partition.
+    /// The calls that are waiting for records, by partition.
     waiting: BTreeMap<PartitionNumber, BTreeSet<u64>>,
     reads: BTreeMap<Ticket, Read>,
-    /// Partitions that have changed since their waiting calls were looked at.
+    /// Partitions that have changed since their waiting calls were last checked.
     moved: BTreeSet<PartitionNumber>,
-    /// Records that are free or held, of all groups.
+    /// The number of in-flight records, available or acquired, in all groups.
     open: usize,
-    /// Nothing is due before this.
+    /// A lower bound on the next deadline.
     wake: Option<Time>,
 }
 
-/// A partition as one group reads it.
+/// A share partition: one group's view of a partition that this gateway leads.
 #[derive(Debug)]
 struct Led {
     topic_id: TopicId,
     index: i32,
-    /// In which this gateway leads it.
+    /// The epoch in which this gateway leads the partition.
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
-    /// `None` until the group's coordinator has said how far the group is.
+    /// `None` until the group's state has been read from its coordinator.
     partition: Option<SharePartition>,
-    /// A fetch reads it from the disk: others wait for what that one leaves.
+    /// Whether a disk read is in flight. Other fetches wait for the records that it does not
+    /// acquire.
     is_read: bool,
     keeping: Keeping,
 }
 
-/// What the coordinator is asked to keep.
+/// The progress of reading or writing a share partition's state at its coordinator.
 #[derive(Debug, Default)]
 struct Keeping {
-    /// The request that is on its way, by its number.
+    /// The id of the request in flight.
     asked: Option<u64>,
-    /// The state has changed since.
+    /// Whether the state has changed since that request was sent.
     is_changed: bool,
-    /// Calls that wait for that request, and for the next.
+    /// The calls waiting for that request, and for the next one.
     calls: Vec<u64>,
     later: Vec<u64>,
-    /// When to ask again, and when to give up.
+    /// The times at which to retry, and to give up.
     again: Option<Time>,
     until: Option<Time>,
 }
 
-/// A request of a member.
+/// A ShareFetch or ShareAcknowledge request in progress.
 #[derive(Debug)]
 struct Call {
     caller: Caller,
@@ -90,13 +91,13 @@ struct Call {
     key: Key,
     holder: Holder,
     targets: Vec<Target>,
-    /// Partitions whose new state is not on flash.
+    /// The number of partitions whose new state is not durable yet.
     unkept: usize,
-    /// `None`: it only acknowledges, or has all that it gets.
+    /// `None` if the call only acknowledges, or has finished fetching.
     wants: Option<Wants>,
-    /// Reads of the disk without a result.
+    /// The number of disk reads in flight.
     reads: usize,
-    /// It opens the session: all partitions are named in the answer.
+    /// Whether the call opens the session, so that the response lists all partitions.
     is_first: bool,
 }
 
@@ -107,22 +108,22 @@ struct Wants {
     deadline: Time,
 }
 
-/// A partition that a call is about.
+/// One partition of a call.
 #[derive(Debug)]
 struct Target {
     topic_id: TopicId,
     index: i32,
     partition: Result<PartitionNumber, ErrorCode>,
-    /// Records are wanted, not only something acknowledged.
+    /// Whether the call fetches from this partition, rather than only acknowledging.
     is_wanted: bool,
-    /// What became of the acknowledgements, if there were some.
+    /// The result of the acknowledgements, if there were any.
     acknowledged: Option<ErrorCode>,
     error_code: ErrorCode,
     records: Batches,
     acquired: Vec<Acquired>,
 }
 
-/// What is read of the disk for a call.
+/// A disk read in flight for a call.
 #[derive(Debug)]
 struct Read {
     call: u64,
@@ -133,7 +134,7 @@ struct Read {
 }
 
 impl Call {
-    /// Neither the flash nor the disk has to be waited for.
+    /// Whether the call is waiting for neither a state write nor a disk read.
     fn is_free(&self) -> bool {
         self.reads == 0 && self.unkept == 0
     }
@@ -154,7 +155,8 @@ impl Shares {
         self.wake
     }
 
-    /// Rights have changed: whoever waits is answered, and asks again.
+    /// Expires all waiting fetches after permissions have changed, so that their members fetch
+    /// again.
     pub fn end_waits(&mut self) {
         for wants in self.calls.values_mut().filter_map(|call| call.wants.as_mut()) {
             wants.deadline = Time::ZERO;
@@ -166,7 +168,8 @@ impl Shares {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Lets a partition take a step, if the group's state is known.
+    /// Runs `step` on a share partition if its state is loaded, and updates the in-flight count and
+    /// the deadline.
     fn step<T>(
         &mut self,
         image: &Image,
@@ -192,7 +195,7 @@ impl Shares {
         Some(done)
     }
 
-    /// Forgets a partition of a group; gives back the calls that wait for its state to be kept.
+    /// Removes a share partition. Returns the calls that were waiting for its state to be written.
     fn forget(&mut self, place: &SharePlace) -> Vec<u64> {
         let Some(led) = self.led.remove(place) else { return Vec::new() };
         self.open -= led.partition.as_ref().map_or(0, SharePartition::open);
@@ -226,7 +229,7 @@ impl Shares {
     }
 }
 
-/// What was set for a group.
+/// Returns the limits configured for a group.
 fn limits(image: &Image, group: &str) -> Limits {
     let of = |name: &str| image.group_number(group, name).max(0);
     Limits {
@@ -237,7 +240,7 @@ fn limits(image: &Image, group: &str) -> Limits {
 }
 
 impl Node {
-    /// Locks that time out, requests whose time is over, states that are to be kept.
+    /// Expires record locks and waiting calls, and retries state requests.
     pub(super) fn tick_shares(&mut self, now: Time) {
         if self.shares.wake.is_none_or(|wake| now < wake) {
             return;
@@ -263,14 +266,14 @@ impl Node {
         next.into_iter().for_each(|at| self.shares.wake_at(at));
     }
 
-    /// There may be records for members of share groups, or another leader.
+    /// Serves the calls waiting on a partition that may have new records or another leader.
     pub(super) fn wake_shares(&mut self, now: Time, number: PartitionNumber) {
         let Some(waiting) = self.shares.waiting.get(&number) else { return };
         let waiting: Vec<u64> = waiting.iter().copied().collect();
         waiting.into_iter().for_each(|id| self.pull_share(now, id));
     }
 
-    /// A client is gone: what it held is for others.
+    /// Ends the calls and sessions of a closed connection, releasing their records.
     pub(super) fn close_shares(&mut self, now: Time, conn: ConnId) {
         let calls = self.shares.calls.iter().filter(|(_, call)| call.caller.conn == conn);
         let calls: Vec<u64> = calls.map(|(id, _)| *id).collect();

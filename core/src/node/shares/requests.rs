@@ -23,10 +23,11 @@ type Partition = (TopicId, i32);
 /// Acknowledgements by partition.
 type Said = BTreeMap<Partition, Vec<AcknowledgementBatch>>;
 
-/// `share_acquire_mode`: not more records than were asked for, even if a batch has more (KIP-1206).
+/// The `share_acquire_mode` that returns no more records than requested, even if a batch has more
+/// (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
 
-/// What a member asks for.
+/// The common form of ShareFetch and ShareAcknowledge, after the session has been resolved.
 struct Request {
     key: Key,
     holder: Holder,
@@ -124,7 +125,7 @@ impl Node {
         self.begin_share_call(now, caller, request);
     }
 
-    /// Who asks, if he may.
+    /// Validates and authorizes a request's group and member id.
     fn share_member(
         &self,
         caller: Caller,
@@ -201,7 +202,8 @@ impl Node {
         }
     }
 
-    /// The call waits if there is something to keep.
+    /// Applies a call's acknowledgements to one partition. If they change the state, the call waits
+    /// for it to be written.
     fn acknowledge_share(
         &mut self,
         now: Time,
@@ -229,7 +231,7 @@ impl Node {
         Ok(())
     }
 
-    /// What a member holds is for others from now on.
+    /// Ends a session, and releases the records that its member holds.
     pub(super) fn end_share_session(&mut self, now: Time, key: &Key, holder: Holder) {
         self.shares.sessions.end(key);
         let of_group = self.shares.led.keys().filter(|place| place.group == key.0);
@@ -247,8 +249,8 @@ impl Node {
     }
 }
 
-/// What a member says, span by span. Batches come in order, with one type for all records or one
-/// for each.
+/// Validates acknowledgement batches and converts them to spans. The batches must be in order, with
+/// either one type for all records or one per record.
 fn acknowledgements(
     batches: &[AcknowledgementBatch],
     may_renew: bool,
@@ -258,7 +260,7 @@ fn acknowledgements(
     for batch in batches {
         let span = Span { first: Offset(batch.first_offset), last: Offset(batch.last_offset) };
         let types = &batch.acknowledge_types;
-        // Nobody holds more records than that.
+        // No member can hold more records than this.
         let is_long = acknowledgements.len() + types.len() > SHARE_RECORDS_MAX;
         let fits = batch.last_offset < i64::MAX
             && !is_long

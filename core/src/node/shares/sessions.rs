@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 const FIRST: i32 = 0;
 pub(super) const LAST: i32 = -1;
 
-/// A group and a member of it.
+/// A group id and a member id.
 pub(super) type Key = (String, String);
 
 type Partition = (TopicId, i32);
@@ -30,7 +30,7 @@ struct Session {
     conn: ConnId,
     /// The epoch that the next request must have.
     epoch: i32,
-    /// In the order in which they are read: whoever had records goes last.
+    /// The partitions, in the order in which they are read. One that had records moves to the end.
     partitions: Vec<Partition>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Sessions {
     partitions: usize,
 }
 
-/// What a fetch says of its session.
+/// The session fields of a ShareFetch request.
 pub(super) struct Asked {
     pub epoch: i32,
     pub conn: ConnId,
@@ -55,19 +55,20 @@ impl Sessions {
         self.by_key.get(key).map(|session| session.holder)
     }
 
-    /// Whether members of a group read here.
+    /// Whether any member of the group has a session on this gateway.
     pub fn has_group(&self, group: &str) -> bool {
         let from = (String::from(group), String::new());
         self.by_key.range(from..).next().is_some_and(|((first, _), _)| first == group)
     }
 
-    /// The sessions of a connection.
+    /// Returns the sessions of a connection.
     pub fn of(&self, conn: ConnId) -> Vec<(Key, Holder)> {
         let of = self.by_key.iter().filter(|(_, session)| session.conn == conn);
         of.map(|(key, session)| (key.clone(), session.holder)).collect()
     }
 
-    /// Who fetches, and from where. A session that is opened again has ended before.
+    /// Applies a fetch to its session, and returns the member and the partitions to read. Before a
+    /// session is reopened, the caller must end the old one.
     pub fn fetch(
         &mut self,
         key: &Key,
@@ -90,7 +91,7 @@ impl Sessions {
                 session.partitions.push(partition);
             }
         }
-        // Also those that were only named to acknowledge something.
+        // This includes partitions that were listed only to acknowledge records.
         session.partitions.retain(|it| !asked.forgotten.contains(it));
         let (holder, partitions) = (session.holder, session.partitions.clone());
         self.partitions = self.partitions - before + partitions.len();
@@ -134,7 +135,7 @@ impl Sessions {
         Ok(session)
     }
 
-    /// A partition had records: others come first next time.
+    /// Moves a partition that had records to the end of its session's order.
     pub fn served(&mut self, key: &Key, partition: Partition) {
         let Some(session) = self.by_key.get_mut(key) else { return };
         if let Some(at) = session.partitions.iter().position(|it| *it == partition) {

@@ -24,30 +24,30 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// How often a gateway asks that is not in yet, or about to go, and how often one that has nothing
-/// to ask for.
+/// The heartbeat interval while a gateway is joining or leaving, and otherwise.
 const HEARTBEAT_MS: u64 = 300;
 const HEARTBEAT_IDLE_MS: u64 = 3_000;
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Asks {
     last: u64,
-    /// What was asked, of which controller.
+    /// Requests in flight, with the controller that each was sent to.
     open: BTreeMap<u64, (NodeId, After)>,
-    /// What waits until the image has that entry.
+    /// Actions waiting until the entry with that index has been applied to the image.
     until: BTreeMap<u64, Vec<Then>>,
     heartbeat: Time,
-    /// When the address for TLS is told again.
+    /// The earliest time to publish the TLS address again.
     tls_address: Time,
-    /// Why the controller refuses this gateway, as it was last said.
+    /// The last logged reason that the controller rejected this gateway's registration.
     refused: String,
-    /// This gateway is about to stop, and asks whether it may.
+    /// Whether this gateway is shutting down, and whether the controller has allowed it to.
     pub stopping: bool,
     pub may_stop: bool,
 }
 
 impl Asks {
-    /// Numbers begin elsewhere with each incarnation: what the last one asked may be answered yet.
+    /// Request ids start at a different value in each incarnation, because responses to the
+    /// previous one may still arrive.
     pub fn new(incarnation: [u8; 16]) -> Asks {
         let [a, b, c, d, ..] = incarnation;
         Asks { last: u64::from(u32::from_le_bytes([a, b, c, d])) << 32, ..Asks::default() }
@@ -57,7 +57,7 @@ impl Asks {
         self.heartbeat
     }
 
-    /// Asks again at once: something has changed.
+    /// Makes the next heartbeat due immediately.
     pub fn hurry(&mut self) {
         self.heartbeat = Time::ZERO;
     }
@@ -78,7 +78,7 @@ impl Node {
         self.tell_peer(controller, Message::Ask(ask.encode(id).into()));
     }
 
-    /// Somebody asks this gateway, which is the controller.
+    /// Queues a gateway's request on this gateway, which is the controller.
     pub(super) fn asked(&mut self, now: Time, asker: Asker, ask: Ask) {
         match ask {
             Ask::CreateTransactions => self.want_level(now, TRANSACTIONS_LEVEL),
@@ -88,7 +88,7 @@ impl Node {
         self.change(now, Change::Asked(asker, ask));
     }
 
-    /// The controller says what became of something.
+    /// Sends the controller's response to the gateway that made the request.
     pub(in crate::node) fn tell(&mut self, now: Time, asker: Asker, told: Told) {
         match asker {
             Asker::Own(id) => self.on_told(now, self.settings.node, id, told),
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// What was asked reaches nobody.
+    /// Fails a request that could not be delivered to a controller.
     fn ask_failed(&mut self, now: Time, after: After) {
         match after {
             After::Nothing => {}
@@ -151,7 +151,7 @@ impl Node {
         }
     }
 
-    /// A peer is gone, or is not the controller any more.
+    /// Fails the requests sent to gateways that have disconnected or are no longer the controller.
     pub(super) fn fail_asks(&mut self, now: Time, gone: impl Fn(NodeId) -> bool) {
         let open = core::mem::take(&mut self.site.asks.open);
         let (failed, open) = open.into_iter().partition(|(_, (controller, _))| gone(*controller));
@@ -162,7 +162,7 @@ impl Node {
         }
     }
 
-    /// The image has all entries up to there.
+    /// Runs the actions that were waiting for entries up to `index` to be applied.
     pub(super) fn after_applied(&mut self, now: Time, index: u64) {
         let later = self.site.asks.until.split_off(&(index + 1));
         let due = core::mem::replace(&mut self.site.asks.until, later);
@@ -192,7 +192,7 @@ impl Node {
         }
     }
 
-    /// Registers, or says that this gateway is there. The controller hears its own without that.
+    /// Sends a registration or heartbeat, if one is due.
     pub(super) fn beat(&mut self, now: Time) {
         if now < self.site.asks.heartbeat || !self.site.beats(&self.image) {
             return;

@@ -8,11 +8,13 @@
 use super::super::Node;
 use crate::types::Time;
 
-/// How long the others are waited for. They register within a heartbeat of the first election.
+/// The time to wait for the other gateways. They register within one heartbeat of the first
+/// election.
 const OTHERS_MS: u64 = 5_000;
 
 impl Node {
-    /// This gateway is in, or somebody else is, or it has waited.
+    /// Finishes startup if this gateway is registered, and either all voters are too or the wait
+    /// has expired.
     pub(super) fn enter(&mut self, now: Time) {
         let own = self.image.broker(self.settings.node);
         if !own.is_some_and(|own| own.incarnation == self.site.incarnation && !own.fenced) {

@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 /// The cluster level itself.
 const LEVEL_FEATURE: &str = "weir.level";
 
-/// Kafka's features: name, version, and the cluster level from which that version is on.
+/// Kafka's features: name, version, and the cluster level that enables that version.
 const KAFKA_FEATURES: [(&str, i16, u16); 4] = [
     ("transaction.version", 2, SECOND_PROTOCOL_LEVEL), // KIP-890
     ("group.version", 1, GROUPS_LEVEL),                // KIP-848
@@ -43,7 +43,7 @@ struct Feature {
     min: i16,
     max: i16,
     current: i16,
-    /// The cluster level that turns it on; `None` for the level itself.
+    /// The cluster level that enables the feature; `None` for the level itself.
     level: Option<u16>,
 }
 
@@ -53,7 +53,7 @@ impl Node {
             let supported =
                 SupportedFeatureKey { name: name.into(), min_version: min, max_version: max };
             response.supported_features.push(supported);
-            // Like Kafka, does not list a feature that is off.
+            // Like Kafka, omit a disabled feature.
             if current > 0 {
                 response.finalized_features.push(FinalizedFeatureKey {
                     name: name.into(),
@@ -72,7 +72,7 @@ impl Node {
         request: UpdateFeaturesRequest,
     ) {
         match self.level_needed(caller, &request) {
-            // A controller below level 7 cannot be asked for a level.
+            // A controller below level 7 does not support the request to raise the level.
             Ok(Some(level))
                 if !request.validate_only && self.controller_knows(level.max(GROUPS_LEVEL)) =>
             {
@@ -116,7 +116,8 @@ impl Node {
         self.reply(caller, &response);
     }
 
-    /// Checks a request; returns the cluster level that it needs, unless the cluster is there.
+    /// Validates a request. Returns the cluster level that it needs, unless the cluster has reached
+    /// it.
     fn level_needed(
         &self,
         caller: Caller,

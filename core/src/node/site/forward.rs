@@ -22,20 +22,20 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How long a request waits for a controller. Clients wait 30 s, and elections take 2 s.
+/// The time that a request waits for a controller. Clients wait 30 s, and elections take 2 s.
 const PARKED_MS: u64 = 10_000;
-/// How many requests wait for one.
+/// The maximum number of requests waiting for a controller.
 const PARKED_MAX: usize = 64;
 
-/// So many bits of a connection's number say which one of its peer it is.
+/// The bits of a virtual connection's id that count the peer's reconnects.
 const ENDED_MASK: u32 = 0x3fff_ffff;
 
-/// Who asks, as his gateway tells the controller.
+/// A client's identity, as its gateway sends it to the controller.
 #[derive(Debug, Serialize, Deserialize)]
 struct Who {
     principal: Named,
     host: String,
-    /// He may do everything, by what his gateway knows.
+    /// Whether the client has all permissions, according to its gateway.
     is_administrator: bool,
 }
 
@@ -78,10 +78,10 @@ impl Who {
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Forwarded {
-    /// Whoever waits for an answer of which peer, in the order of the requests.
+    /// The callers waiting for each peer's responses, in request order.
     sent: BTreeMap<NodeId, VecDeque<Caller>>,
     parked: VecDeque<(Time, Caller, Bytes)>,
-    /// How many connections with a peer have ended.
+    /// The number of times that each peer has disconnected.
     ended: BTreeMap<NodeId, u32>,
 }
 
@@ -90,14 +90,14 @@ impl Forwarded {
         self.parked.front().map(|(until, ..)| *until)
     }
 
-    /// The connection of a peer as it is now.
+    /// Returns the id of a peer's current virtual connection.
     fn conn_of(&self, peer: NodeId) -> ConnId {
         let ended = self.ended.get(&peer).copied().unwrap_or(0) & ENDED_MASK;
         ConnId(OF_PEERS | u64::from(ended) << 32 | u64::from(peer.0.unsigned_abs()))
     }
 }
 
-/// Whether only the controller answers this.
+/// Whether only the controller can handle this API.
 pub(in crate::node) fn is_for_controller(api: ApiKey) -> bool {
     matches!(
         api,
@@ -121,7 +121,7 @@ pub(in crate::node) fn is_for_controller(api: ApiKey) -> bool {
 }
 
 impl Node {
-    /// Whether the controller's release answers a request that is handed to it.
+    /// Whether the controller's release supports this API.
     pub(in crate::node) fn is_known_to_controller(&self, api: ApiKey) -> bool {
         let controller = self.site.controller_id().and_then(|it| self.site.peers.get(&it));
         let level = match api {
@@ -134,7 +134,7 @@ impl Node {
         controller.is_none_or(|it| it.version >= level)
     }
 
-    /// Whether the controller's release knows transactions.
+    /// Whether the controller's release supports transactions.
     pub(in crate::node) fn controller_has_transactions(&self) -> bool {
         self.controller_knows(TRANSACTIONS_LEVEL)
     }
@@ -144,7 +144,7 @@ impl Node {
         controller.is_none_or(|it| it.version >= level)
     }
 
-    /// Hands a request to the controller, which is another gateway or not known.
+    /// Forwards a request to the controller, or parks it until one is known.
     pub(in crate::node) fn forward(&mut self, now: Time, caller: Caller, frame: Bytes) {
         let parked = &mut self.site.forwarded.parked;
         if parked.len() >= PARKED_MAX {
@@ -154,7 +154,7 @@ impl Node {
         self.forward_parked(now);
     }
 
-    /// Hands on what waits, if there is a controller.
+    /// Forwards the parked requests, if a controller is reachable.
     pub(in crate::node) fn forward_parked(&mut self, now: Time) {
         let me = self.settings.node;
         let controller = self.site.controller_id();
@@ -174,7 +174,8 @@ impl Node {
         }
     }
 
-    /// Asks another gateway in place of a client, whose connection gets the answer.
+    /// Sends a request to a peer on a client's behalf. The response goes to the client's
+    /// connection.
     pub(in crate::node) fn ask_peer(&mut self, peer: NodeId, caller: Caller, frame: Bytes) {
         let version = self.site.peers.get(&peer).map_or(0, |hello| hello.version);
         let identity = self.connections.identity(caller).cloned();
@@ -211,7 +212,8 @@ impl Node {
         }
     }
 
-    /// Nobody knows what became of what this peer was asked: clients ask again.
+    /// Fails the requests in flight to a disconnected peer. Their outcome is unknown, so clients
+    /// must retry.
     pub(super) fn fail_forwarded(&mut self, peer: NodeId) {
         for caller in self.site.forwarded.sent.remove(&peer).into_iter().flatten() {
             self.close(caller);
@@ -222,12 +224,12 @@ impl Node {
         *ended = ended.wrapping_add(1);
     }
 
-    /// A peer's client asks this gateway, which is the controller or was it.
+    /// Handles a request that a peer has forwarded to this gateway as its controller.
     pub(super) fn on_forwarded(&mut self, now: Time, from: NodeId, frame: &Bytes) {
         self.on_request(now, self.site.forwarded.conn_of(from), frame, None);
     }
 
-    /// The same, and it is said who asks.
+    /// Handles a forwarded request that carries its client's identity.
     pub(super) fn on_client_request(
         &mut self,
         now: Time,
@@ -236,7 +238,7 @@ impl Node {
         frame: &Bytes,
     ) {
         let conn = self.site.forwarded.conn_of(from);
-        // A peer waits for an answer to whatever it sends.
+        // The peer expects a response to every request, even a malformed one.
         let who = postcard::from_bytes::<Who>(who)
             .map_or_else(|_| Identity::nobody(&self.rights), |who| who.identity());
         self.on_request(now, conn, frame, Some(who));
@@ -245,7 +247,7 @@ impl Node {
     pub(super) fn on_forwarded_answer(&mut self, from: NodeId, frame: Bytes) {
         let sent = self.site.forwarded.sent.get_mut(&from);
         let Some(caller) = sent.and_then(VecDeque::pop_front) else { return };
-        // A peer answers with nothing when it would end the connection.
+        // An empty response means that the peer would have closed the connection.
         if frame.is_empty() {
             return self.close(caller);
         }
@@ -260,7 +262,7 @@ impl Node {
     }
 }
 
-/// An answer to a peer's client goes to the peer.
+/// Redirects an output for a peer's client to that peer.
 pub(in crate::node) fn to_peer(output: Output) -> Output {
     let peer = |conn: ConnId| NodeId(conn.0 as u32 as i32);
     match output {

@@ -30,13 +30,13 @@ use crate::types::Time;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// How much a gateway knows of its site's users and ACLs.
+/// The state of a gateway's knowledge of its site's users and ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessState {
-    /// They are being read from the log or fetched from the controller: serve nobody.
+    /// They are being read from the log or fetched from the controller. No client may be served.
     Loading,
-    /// The log does not have them and there is no controller to ask, as with a new card. The
-    /// gateway's own status is all that may be shown.
+    /// The log does not have them and no controller is reachable, as with a new card. Only the
+    /// gateway's own status may be shown.
     Missing,
     /// The last ones in the gateway's own log apply.
     Stored,
@@ -44,8 +44,8 @@ pub enum AccessState {
     Current,
 }
 
-/// A second copy of the users and ACLs, kept outside the log. Damage that takes an ACL from the
-/// metadata would otherwise open what that ACL had closed.
+/// A second copy of the users and ACLs, kept outside the log. Without it, damage that removes an
+/// ACL from the metadata would open the resources that the ACL had restricted.
 ///
 /// | bytes | content |
 /// |---|---|
@@ -114,7 +114,7 @@ impl Node {
         }
     }
 
-    /// The copy to keep for the next start; `None` until the gateway has caught up.
+    /// Returns the copy to store for the next start, or `None` until the gateway has caught up.
     pub fn access_copy(&self) -> Option<AccessCopy> {
         (matches!(self.site.access, KnownAccess::Current) && !self.site.lost_administrator).then(
             || AccessCopy {
@@ -125,12 +125,12 @@ impl Node {
         )
     }
 
-    /// Hands over the copy that an earlier run kept. Call it before the first input.
+    /// Provides the copy that an earlier run stored. Call it before the first input.
     pub fn set_access_copy(&mut self, copy: AccessCopy) {
         self.site.access_copy = Some(copy);
     }
 
-    /// Takes the last known users and ACLs from what the start has read.
+    /// Recovers the last known users and ACLs from the replayed log.
     pub(super) fn read_access(&mut self, found: &quorum::Found, is_alone: bool) {
         let (me, store) = (self.settings.node, self.log.store());
         let is_damaged = self.start.metadata_damaged;
@@ -171,8 +171,8 @@ impl Node {
         };
     }
 
-    /// Writes again what damage has taken from the users and ACLs of a sole voter, which has no
-    /// peer to fetch them from. Its registration is queued behind these changes.
+    /// Rewrites the users and ACLs that a sole voter has lost to damage, since it has no peer to
+    /// fetch them from. Its registration is queued after these changes.
     pub(super) fn repair_access(&mut self, now: Time) {
         let is_sole = self.site.quorum().is_some_and(|it| it.members().voters.len() == 1);
         let KnownAccess::Stored(stored) = &self.site.access else { return };
@@ -231,7 +231,7 @@ impl Node {
         }
         self.rights = Arc::new(Rights::new(access, local).of_cluster(self.cluster()));
         // The response that confirms this change may already be queued. MQTT and HTTP run on other
-        // threads, so they must have the new rights before a client can act on that response.
+        // threads, so they must have the new permissions before a client can act on that response.
         self.outputs.retain(|output| !matches!(output, Output::Rights(_)));
         self.outputs.push_front(Output::Rights(self.rights.clone()));
         self.connections.judge(&self.rights, &mut self.outputs);

@@ -21,9 +21,10 @@ use crate::types::{Nanos, NodeId, PartitionNumber, Time};
 use crate::wire::ApiKey;
 use alloc::vec::Vec;
 
-/// More than an election of a controller takes.
+/// The lease duration, which is longer than a controller election.
 const LEASE_MS: u64 = 2_000;
-/// What is left of it for who was the controller: it has missed a majority for long.
+/// The remaining lease of a deposed controller, which has already been without a majority for a
+/// long time.
 const DEPOSED_MS: u64 = 500;
 
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ pub(super) struct Lease {
 }
 
 impl Node {
-    /// A peer has said something.
+    /// Renews the lease if a message came from the controller.
     pub(super) fn renew_lease(&mut self, now: Time, from: NodeId) {
         if self.site.controller_id() == Some(from) {
             self.site.lease.in_touch = now;
@@ -45,27 +46,27 @@ impl Node {
         self.site.lease.in_touch = Time(now.0.saturating_sub(ago.0));
     }
 
-    /// Who leads a partition, as clients are told. This gateway does not name itself while it is
-    /// cut off.
+    /// Returns a partition's leader as reported to clients. This gateway does not report itself
+    /// while it is cut off.
     pub(in crate::node) fn known_leader(&self, number: PartitionNumber) -> Option<NodeId> {
         let itself = |leader: &NodeId| self.replicas.cut_off && *leader == self.settings.node;
         self.image.leader(number).filter(|leader| !itself(leader))
     }
 
-    /// Whether a request asks for the way to others, and this gateway is cut off from them.
+    /// Whether a request looks up leaders or coordinators while this gateway is cut off.
     pub(in crate::node) fn lacks_way(&self, api: ApiKey) -> bool {
         use ApiKey::{DescribeTopicPartitions, FindCoordinator, Metadata};
         self.replicas.cut_off && matches!(api, Metadata | FindCoordinator | DescribeTopicPartitions)
     }
 
-    /// When this gateway is cut off unless it hears something.
+    /// Returns the time at which this gateway is cut off unless it hears from the controller.
     pub(in crate::node) fn lease_end(&self) -> Option<Time> {
         let counts = self.start.is_joined() && !self.site.leads() && !self.replicas.cut_off;
         counts.then(|| self.site.lease.in_touch.plus_ms(LEASE_MS))
     }
 
-    /// Takes note of whether this gateway is cut off. Before anything else is done: it may have
-    /// slept.
+    /// Updates whether this gateway is cut off. Must run before any input is handled, because the
+    /// process may have been suspended.
     pub(in crate::node) fn keep_lease(&mut self, now: Time) {
         if self.site.leads() || !self.start.is_joined() {
             self.site.lease.in_touch = now;

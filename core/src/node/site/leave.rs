@@ -11,7 +11,7 @@
 use super::super::{Node, Phase};
 use crate::types::Time;
 
-/// How long a gateway waits for the others: two elections of a controller.
+/// The time to wait for the other gateways to take over: two controller elections.
 const LEAVE_MS: u64 = 5_000;
 
 impl Node {

@@ -23,14 +23,14 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Bytes of a snapshot in one record: far below what a group of the flash log takes.
+/// The size of a snapshot chunk, far below the capacity of a commit group in the flash log.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The partitions in the order in which a start reads them.
+/// The quorum's partitions, in the order in which they are replayed.
 pub(in crate::node) const PARTITIONS: [PartitionNumber; 3] =
     [PartitionNumber::ELECTION_STATE, PartitionNumber::SNAPSHOT, PartitionNumber::METADATA];
 
-/// What a start has read.
+/// The quorum's state, as replayed at startup.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Found {
     election_state: Option<ElectionState>,
@@ -38,13 +38,13 @@ pub(in crate::node) struct Found {
     snapshot: Option<Snapshot>,
     first_index: u64,
     entries: Vec<Entry>,
-    /// The first entry that is lost while later ones are there.
+    /// The index of the first lost entry that is followed by later ones.
     first_lost: Option<u64>,
-    /// Something was lost to damage, or is of a newer release.
+    /// Whether any record was lost to damage, or was written by a newer release.
     pub damaged: bool,
 }
 
-/// Which part of which snapshot a record is.
+/// The key of a snapshot chunk: its snapshot, and its position within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct Piece {
     position: Position,
@@ -53,7 +53,7 @@ struct Piece {
 }
 
 impl Found {
-    /// A batch of one of the three partitions, in their order.
+    /// Replays one batch. The three partitions must be replayed in the order of [`PARTITIONS`].
     pub fn take(&mut self, partition: PartitionNumber, batch: &[u8]) {
         let taken = match partition {
             PartitionNumber::ELECTION_STATE => self.take_election_state(batch),
@@ -82,7 +82,7 @@ impl Found {
                 {
                     (of, bytes)
                 }
-                // A piece whose first is missing is the rest of an older snapshot.
+                // A chunk without its predecessors is the remainder of an older snapshot.
                 _ if piece.at != 0 => continue,
                 _ => (piece, Vec::new()),
             };
@@ -115,7 +115,7 @@ impl Found {
         Ok(())
     }
 
-    /// Entries that are lost before this index become entries that say nothing.
+    /// Replaces the entries that are missing before `index` with empty ones.
     fn fill(&mut self, index: u64) {
         while !self.entries.is_empty() && self.first_index + (self.entries.len() as u64) < index {
             let term = self.entries.last().map_or(0, |entry| entry.term);
@@ -126,8 +126,8 @@ impl Found {
         }
     }
 
-    /// Makes a log that Raft accepts of what damage has left, for a gateway without a peer to fetch
-    /// the rest from: it has no gap at its start, and each term begins with its leader's entry.
+    /// Turns a damaged log into one that Raft accepts, for a gateway without a peer to fetch the
+    /// rest from. The result has no gap at its start, and each term begins with its leader's entry.
     fn close_gaps(&mut self, log_start: Offset) {
         let base = self.snapshot.as_ref().map_or(Position::default(), |it| it.position);
         let first = base.index.max(log_start.0 as u64) + 1;
@@ -143,8 +143,8 @@ impl Found {
         }
     }
 
-    /// Forgets all entries from the first that is lost on: the others have them, and a store that
-    /// only left some out would know another cluster than they do.
+    /// Drops all entries from the first lost one onwards, to be fetched from other gateways. A
+    /// store that merely skipped some would build different metadata than they do.
     fn leave_to_others(&mut self, (log_start, log_end): (Offset, Offset)) {
         let begins = log_start.0 as u64 + 1;
         let all_lost = self.entries.is_empty() && log_end > log_start;
@@ -161,8 +161,9 @@ impl Found {
         }
     }
 
-    /// What the quorum starts with. `alone`: this gateway is the only voter, so that what is lost
-    /// is lost and what is left counts; else the others send it again.
+    /// Returns the state that the quorum starts with. `alone` is set if this gateway is the only
+    /// voter, which must make do with the surviving entries. Otherwise lost entries are fetched
+    /// again.
     pub fn into_store(
         self,
         directory: Directory,
@@ -184,7 +185,7 @@ impl Found {
         if let Some(formation) = alone {
             let behind = found.snapshot.as_ref().is_none_or(|it| it.position.index + 1 < first);
             if first > 1 && behind {
-                // What an older gateway wrote again and trimmed, or what is left of a damaged log.
+                // The log starts late: an older release rewrote and trimmed it, or it is damaged.
                 let position = Position { index: first - 1, term: 0 };
                 let members = Members { voters: formation.voters.clone(), ..Members::default() };
                 let payload = super::payload(&[]);
@@ -212,7 +213,7 @@ impl Found {
     }
 }
 
-/// An entry without records, in place of one that is lost.
+/// Returns an entry without records, to stand in for a lost one.
 fn blank(term: u64) -> Entry {
     let payload = if term == 0 { Bytes::new() } else { super::payload(&[]) };
     Entry { term, content: Content::Payload(payload) }
@@ -221,7 +222,7 @@ fn blank(term: u64) -> Entry {
 /// Key and value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// Keys and values of a batch of ours.
+/// Returns the keys and values of a batch that this store wrote.
 fn records(batch: &[u8]) -> Result<Vec<Pair<'_>>, Malformed> {
     let header = Header::parse(batch).map_err(|_| Malformed)?;
     let section = batch.get(batch::HEADER_BYTES..).ok_or(Malformed)?;
@@ -233,11 +234,11 @@ fn records(batch: &[u8]) -> Result<Vec<Pair<'_>>, Malformed> {
     Ok(pairs)
 }
 
-/// What was asked to be persisted and is not durable yet.
+/// Writes the quorum's state to the log, and tracks the writes that are not durable yet.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Ledger {
     waits: VecDeque<Wait>,
-    /// What the wall clock said: the timestamp of what is appended.
+    /// The wall clock time, used as the timestamp of appended records.
     pub wall_ms: i64,
 }
 
@@ -249,7 +250,7 @@ struct Wait {
     then: Vec<Then>,
 }
 
-/// What follows when something is durable.
+/// An action to take once a write is durable.
 #[derive(Clone, Copy, Debug)]
 enum Then {
     Trim(PartitionNumber, Offset),
@@ -273,7 +274,7 @@ impl Ledger {
                     &[],
                     &bytes(election_state),
                 )?;
-                // Once it is durable, what came before says nothing.
+                // Once the new state is durable, the earlier ones are obsolete.
                 let trim = Then::Trim(PartitionNumber::ELECTION_STATE, end.plus(-1));
                 (PartitionNumber::ELECTION_STATE, end, Vec::from([trim]))
             }
@@ -312,14 +313,15 @@ impl Ledger {
         Ok(())
     }
 
-    /// What was cut before it was durable never will be: what replaces it stands for it.
+    /// Caps pending waits at `end`. Truncated records never become durable, so their waits complete
+    /// with the records that replace them.
     fn end_waits_at(&mut self, partition: PartitionNumber, end: Offset) {
         for wait in self.waits.iter_mut().filter(|wait| wait.partition == partition) {
             wait.end = wait.end.min(end);
         }
     }
 
-    /// Whether a snapshot is on its way to the flash.
+    /// Whether a snapshot is being written.
     pub fn takes_snapshot(&self) -> bool {
         self.waits.iter().any(|wait| wait.partition == PartitionNumber::SNAPSHOT)
     }
@@ -364,7 +366,7 @@ impl Ledger {
         Ok(base_offset.plus(1))
     }
 
-    /// The last token up to which everything is durable, if there is a new one.
+    /// Returns the latest token up to which all writes are durable, if it has advanced.
     pub fn durable(&mut self, now: Time, log: &mut Log) -> Option<Token> {
         let mut last = None;
         while let Some(wait) = self.waits.front() {

@@ -45,40 +45,41 @@ use alloc::vec::Vec;
 
 const LOOK_EVERY_MS: u64 = 500;
 
-/// From that level on a replica asks others for what it has lost, and answers.
+/// The level at which replicas request and serve lost ranges.
 pub(in crate::node) const RANGES_LEVEL: u16 = 2;
 
-/// From that level on the metadata has client quotas and topic defaults.
+/// The level that adds client quotas and topic defaults to the metadata.
 pub(in crate::node) const TOOLS_LEVEL: u16 = 3;
 
-/// From that level on the metadata has users and ACLs.
+/// The level that adds users and ACLs to the metadata.
 pub(in crate::node) const ACCESS_LEVEL: u16 = 4;
 
-/// From that level on clients have transactions.
+/// The level that enables transactions.
 pub(in crate::node) const TRANSACTIONS_LEVEL: u16 = 5;
 
-/// From that level on producers may speak the second protocol of transactions.
+/// The level that enables transaction protocol version 2.
 pub(in crate::node) const SECOND_PROTOCOL_LEVEL: u16 = 6;
 
-/// From that level on there are consumer groups of KIP-848, which any gateway may coordinate.
+/// The level that enables consumer groups (KIP-848).
 pub(in crate::node) const GROUPS_LEVEL: u16 = 7;
 
-/// From that level on there are share groups, which any gateway may coordinate.
+/// The level that enables share groups.
 pub(in crate::node) const SHARES_LEVEL: u16 = 8;
 
-/// From that level on there are streams groups, which any gateway may coordinate.
+/// The level that enables streams groups.
 pub(in crate::node) const STREAMS_LEVEL: u16 = 9;
 
-/// What a gateway's release knows. Simulations have older ones.
+/// The capabilities of a gateway's release. Simulations use this to model older releases.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
     pub level: u16,
-    /// How long all gateways have known a level when it is raised to that.
+    /// The time for which all gateways must have supported a level before the cluster is raised to
+    /// it.
     pub settle: Nanos,
 }
 
 impl Default for Release {
-    /// An update that fails is taken back within three minutes of its start.
+    /// The wait exceeds the three minutes within which a failed update is rolled back.
     fn default() -> Release {
         Release { level: peer::VERSION, settle: Nanos::from_ms(600_000) }
     }
@@ -87,13 +88,13 @@ impl Default for Release {
 #[derive(Debug, Default)]
 pub(super) struct Level {
     next: Time,
-    /// What all know, above the level of the cluster, and since when.
+    /// The level that all gateways support, if it is above the cluster's, and since when.
     known: Option<(u16, Time)>,
     proposed: Option<u16>,
 }
 
 impl Node {
-    /// What every gateway has to know that wants to join.
+    /// Returns the level that a gateway must support to join.
     pub(super) fn level(&self) -> u16 {
         self.image.level().max(self.site.level.proposed.unwrap_or_default())
     }
@@ -104,7 +105,7 @@ impl Node {
         if !self.site.leads() || waits {
             return;
         }
-        // What was proposed is in the image by now, or was not taken.
+        // A proposed level is in the image by now, or was not accepted.
         let before = core::mem::take(&mut self.site.level);
         let all = self.level_of_all(now).filter(|level| *level > self.image.level());
         let since = match (before.known, all) {
@@ -125,8 +126,8 @@ impl Node {
         }
     }
 
-    /// Raises the cluster to a level that an operator's request needs, if all gateways are here and
-    /// know it. Else the controller refuses the request.
+    /// Raises the cluster to the level that a request needs, if all gateways are connected and
+    /// support it. Otherwise the request is rejected when it is decided.
     pub(in crate::node) fn want_level(&mut self, now: Time, level: u16) {
         if !self.site.leads() || self.level() >= level {
             return;
@@ -142,7 +143,8 @@ impl Node {
         self.change(now, Change::Record(Record::Level { level }));
     }
 
-    /// The level that every gateway knows; `None` while one that belongs here is away.
+    /// Returns the highest level that every gateway supports, or `None` while any of them is
+    /// offline.
     fn level_of_all(&self, now: Time) -> Option<u16> {
         let me = self.settings.node;
         let members = self.quorum_status(now)?.members;
@@ -152,21 +154,22 @@ impl Node {
         members.chain(registered).all(is_here).then(|| self.level_of_those_here())
     }
 
-    /// The level that this gateway and all that it is connected with know.
+    /// Returns the highest level that this gateway and all connected peers support.
     pub(in crate::node) fn level_of_those_here(&self) -> u16 {
         let own = self.settings.release.level;
         self.site.peers.values().map(|hello| hello.version).fold(own, u16::min)
     }
 
-    /// Nothing is proposed any more, and who is refused for that is welcome again.
+    /// Withdraws the proposed level, so that gateways that were rejected because of it can connect
+    /// again.
     pub(super) fn forget_proposed_level(&mut self) {
         if core::mem::take(&mut self.site.level).proposed.is_some() {
             self.name_peers();
         }
     }
 
-    /// Whether a peer knows what everybody here has to know. The driver ends the connection with
-    /// one that does not, whose handshake was under way when the level was raised.
+    /// Whether a peer supports the required level. One that does not was in its handshake when the
+    /// level was raised, and the driver is told to disconnect it.
     pub(super) fn is_understood_by(&mut self, node: NodeId, version: u16) -> bool {
         let level = self.level();
         if version < level {
@@ -180,8 +183,9 @@ impl Node {
         version >= level
     }
 
-    /// The records of an entry. What this release cannot read it must not leave out either: it
-    /// would have another image than the others, and drop what it does not know of.
+    /// Decodes the records of an entry, and stops the node if this release cannot read them.
+    /// Skipping them would give it a different image than the other gateways, and make it drop data
+    /// that it does not know about.
     pub(super) fn understand(&mut self, position: Position, payload: &[u8]) -> Option<Vec<Record>> {
         let known = self.settings.release.level;
         let newer = |record: &Record| matches!(record, Record::Level { level } if *level > known);

@@ -21,13 +21,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 const LOOK_EVERY_MS: u64 = 500;
-/// Several sessions, so that a mistaken gateway is rather refused than taken.
+/// The time for which the old store must be silent. It spans several broker sessions, so that a
+/// misconfigured gateway is rejected rather than accepted.
 const SILENT_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Tended {
     next: Time,
-    /// Since when stores are seen in place of those that are recorded.
+    /// The connected stores that differ from the recorded ones, and when each was first seen.
     replaced: BTreeMap<NodeId, (Directory, Time)>,
 }
 
@@ -57,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Stores that are connected under the id of a recorded one.
+    /// Returns the applicant stores that are connected, and records when each was first seen.
     fn seen_replaced(&mut self, now: Time, status: &Status) -> Vec<Member> {
         let applicants = status.applicants.iter().copied();
         let connected = applicants.filter(|it| {
@@ -75,8 +76,8 @@ impl Node {
         seen
     }
 
-    /// What has to be written down first: that a store is to vote in place of a lost one, or that
-    /// it does.
+    /// Returns the record to commit before the next step: that a new store is to replace a lost
+    /// voter, or that it has done so.
     fn new_intent(&self, now: Time, status: &Status, seen: &[Member]) -> Option<Record> {
         let members = &status.members;
         let is_done = |(node, directory): &(NodeId, [u8; 16])| {
@@ -136,7 +137,7 @@ impl Node {
     }
 }
 
-/// One change of the members.
+/// One membership change.
 #[derive(Clone, Copy, Debug)]
 enum MemberStep {
     Observe(Member),

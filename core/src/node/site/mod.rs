@@ -56,49 +56,50 @@ pub use rollback::History;
 pub use status::SiteStatus;
 pub(super) use votes::{Vote, Votes};
 
-/// A snapshot of the image takes the place of the log when that is this many times as long, and
-/// never below the floor: then reading it at the start costs nothing worth the flash's wear.
+/// The metadata log is replaced by a snapshot once it is this many times the snapshot's size, but
+/// never while it is below the floor. Replaying such a short log at startup is too cheap to justify
+/// the flash wear.
 const SNAPSHOT_RATIO: u64 = 4;
 const SNAPSHOT_FLOOR_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Site {
     node: NodeId,
-    /// While the start reads.
+    /// The quorum's records, collected during replay.
     pub found: Found,
     access: known_access::KnownAccess,
-    /// From an earlier run, until the start has read the log.
+    /// The copy from an earlier run, until the log has been replayed.
     access_copy: Option<AccessCopy>,
-    /// Damage has left users or ACLs but no administrator, and there is no copy.
+    /// Whether damage has left users or ACLs without an administrator, and there is no copy.
     lost_administrator: bool,
     ledger: ledger::Ledger,
     quorum: Option<Quorum>,
-    /// While this gateway leads the quorum.
+    /// Present while this gateway leads the quorum.
     pub controller: Option<Controller>,
-    /// The last entry that the image has.
+    /// The index of the last entry applied to the image.
     pub applied: u64,
-    /// Bytes of the metadata's log above which a snapshot is considered.
+    /// The size of the metadata log, in bytes, above which a snapshot is considered.
     snapshot_above: u64,
-    /// Who is connected.
+    /// The connected peers.
     peers: BTreeMap<NodeId, Hello>,
-    /// When each was heard last.
+    /// The time of the last message from each peer.
     heard: BTreeMap<NodeId, Time>,
     lease: lease::Lease,
-    /// This gateway is about to stop, and does so then at the latest.
+    /// The latest time at which this gateway stops, once it is shutting down.
     leave_by: Option<Time>,
     asks: asks::Asks,
     forwarded: forward::Forwarded,
     successors: successor::Successors,
     tended: members::Tended,
     level: level::Level,
-    /// Whoever waits for a change of the voters.
+    /// The request waiting for a voter change, if any.
     pub votes: Votes,
-    /// The controller that was known last.
+    /// The last known controller.
     controller_before: Option<NodeId>,
-    /// The others of the site are not waited for any longer than that.
+    /// The time at which startup stops waiting for the other gateways.
     serve_by: Option<Time>,
     rollback: rollback::Rollback,
-    /// Made at the start.
+    /// A random id for this run of the gateway.
     incarnation: [u8; 16],
 }
 
@@ -108,8 +109,8 @@ impl Site {
         Site { node, incarnation, asks, snapshot_above: SNAPSHOT_FLOOR_BYTES, ..Site::default() }
     }
 
-    /// `decides`: no change is under way, so the controller can look after its gateways.
-    /// `starting`: this gateway does not serve yet.
+    /// Returns the next deadline. `decides`: no change is in progress, so the controller can run
+    /// its periodic checks. `starting`: this gateway is not serving yet.
     pub fn deadline(&self, image: &Image, decides: bool, starting: bool) -> Option<Time> {
         let quorum = self.quorum.as_ref().and_then(Quorum::deadline);
         let controller = self.controller.as_ref().filter(|_| decides);
@@ -125,8 +126,8 @@ impl Site {
         self.controller.is_some()
     }
 
-    /// Whether this gateway has to say that it is there. The controller's own is heard without
-    /// that, once it is in.
+    /// Whether this gateway must send heartbeats. The controller's own gateway needs none once it
+    /// is registered.
     fn beats(&self, image: &Image) -> bool {
         let joined = |own: &Broker| own.incarnation == self.incarnation && !own.fenced;
         let needless = self.leads() && !self.asks.stopping;
@@ -145,12 +146,12 @@ impl Site {
         self.peers.contains_key(&node)
     }
 
-    /// The gateway that decides, if it is known.
+    /// Returns the controller's node id, if it is known.
     pub fn controller_id(&self) -> Option<NodeId> {
         self.quorum.as_ref().and_then(Quorum::leader)
     }
 
-    /// Proposes records; they count when they are committed.
+    /// Proposes records to the quorum. They take effect when they are committed.
     pub fn propose(&mut self, now: Time, records: &[Record]) -> Option<Position> {
         let proposed = self.quorum.as_mut()?.propose(now, payload(records));
         proposed
@@ -159,19 +160,19 @@ impl Site {
     }
 }
 
-/// Whether records can be proposed together.
+/// Whether the records fit in one proposal.
 pub(super) fn fits(records: &[Record]) -> bool {
     payload(records).len() <= QUORUM_PAYLOAD_BYTES_MAX
 }
 
-/// Records as an entry of the log.
+/// Encodes records as the payload of a log entry.
 fn payload(records: &[Record]) -> Bytes {
     let bytes = postcard::to_allocvec(records).expect("a record has no type that postcard lacks");
     Bytes::from(bytes)
 }
 
-/// The records of an entry. Those of term 0 are records by themselves. `None`: this release does
-/// not know them.
+/// Decodes the records of an entry, or returns `None` if this release cannot read them. An entry of
+/// term 0 holds a single record.
 fn records(position: Position, payload: &[u8]) -> Option<Vec<Record>> {
     let decoded = match position.term {
         0 if payload.is_empty() => Ok(Vec::new()),
@@ -182,7 +183,7 @@ fn records(position: Position, payload: &[u8]) -> Option<Vec<Record>> {
 }
 
 impl Node {
-    /// Everything that the quorum has on flash was read.
+    /// Starts the quorum once its stored state has been replayed.
     pub(super) fn start_quorum(&mut self, now: Time) {
         let me = self.settings.node;
         let directory = Directory(self.log.store());
@@ -208,7 +209,7 @@ impl Node {
         self.poll_quorum(now);
     }
 
-    /// Does what the quorum wants done; says whether there was anything.
+    /// Performs the quorum's outputs. Returns whether there were any.
     pub(super) fn poll_quorum(&mut self, now: Time) -> bool {
         let mut any = false;
         while let Some(output) = self.site.quorum.as_mut().and_then(Quorum::poll) {
@@ -257,7 +258,7 @@ impl Node {
         any
     }
 
-    /// What was asked of another controller than there is now is lost.
+    /// Handles a change of controller. Requests to the previous one are lost.
     fn follow_controller(&mut self, now: Time) {
         let controller = self.site.controller_id();
         if controller == self.site.controller_before {
@@ -295,8 +296,8 @@ impl Node {
         self.take_snapshot();
     }
 
-    /// What the rest of the node makes of records that are in the image now: once for each topic
-    /// and partition that they are about, however many records of an entry that are.
+    /// Updates the rest of the node for newly applied records. Each affected topic and partition is
+    /// updated once, however many of the entry's records concern it.
     fn follow_image(&mut self, now: Time, records: &[Record], deleted: &[metadata::Topic]) {
         let mut gateways = false;
         let (mut topics, mut partitions) = (BTreeSet::new(), BTreeSet::new());
@@ -352,7 +353,7 @@ impl Node {
         self.name_peers();
     }
 
-    /// The image is another one: this gateway was so far behind that it got a snapshot.
+    /// Updates the rest of the node after a snapshot has replaced the image.
     fn follow_snapshot(&mut self, now: Time, before: &Image) {
         let gone = |topic: &&metadata::Topic| self.image.topic_by_id(topic.id).is_none();
         let deleted: Vec<metadata::Topic> = before.topics().filter(gone).cloned().collect();
@@ -364,7 +365,7 @@ impl Node {
         self.set_throttles();
     }
 
-    /// Says whom this gateway has to be connected with.
+    /// Tells the driver which peers to connect to.
     fn name_peers(&mut self) {
         let me = self.settings.node;
         let others = self.image.brokers().filter(|broker| broker.node != me);
@@ -375,7 +376,6 @@ impl Node {
         self.outputs.push_back(Output::Peers { addresses, cluster, directory, incarnation, level });
     }
 
-    /// What the image says of this gateway has changed.
     fn on_own_state(&mut self) {
         let own = self.image.broker(self.settings.node);
         let Some(own) = own.filter(|own| own.incarnation == self.site.incarnation) else { return };
@@ -384,7 +384,7 @@ impl Node {
         }
     }
 
-    /// What this gateway tells the controller of itself, once it is registered.
+    /// Returns this gateway's heartbeat, or `None` if it is not registered yet.
     pub(in crate::node) fn heartbeat(&self) -> Option<Heartbeat> {
         let own = self.image.broker(self.settings.node)?;
         (own.incarnation == self.site.incarnation).then_some(Heartbeat {
@@ -395,7 +395,7 @@ impl Node {
         })
     }
 
-    /// This gateway decides from now on.
+    /// Makes this gateway the controller.
     fn on_leads(&mut self, now: Time, term: u64) {
         log::debug!("this gateway is now the controller (term {term})");
         let settings = metadata::controller::Settings::new(self.settings.node);
@@ -404,8 +404,8 @@ impl Node {
             controller.heard_before(now, *node, *heard);
         }
         self.site.controller = Some(controller);
-        // Requests may have queued up since the election. They go behind the repairs: this
-        // gateway's registration would otherwise make it enforce the damaged users and ACLs.
+        // Requests may have queued up since the election. They go after the repairs: this gateway's
+        // registration would otherwise make it enforce the damaged users and ACLs.
         let is_damaged = self.start.metadata_damaged;
         let waiting = is_damaged.then(|| core::mem::take(&mut self.changes.queue));
         let quorum = self.site.quorum.as_ref();
@@ -415,7 +415,7 @@ impl Node {
         }
         self.announce_rollback(now);
         if let Some(waiting) = waiting {
-            // Numbers that the damaged records gave out must not be given out again.
+            // Partition numbers that the damaged records assigned must not be reused.
             let numbers = self.log.partitions().map(|(number, _)| number);
             let highest = numbers.filter(|number| !number.is_reserved()).max();
             self.change(now, Change::NextPartition(highest.map_or(0, |number| number.0)));
@@ -453,7 +453,8 @@ impl Node {
         }
     }
 
-    /// Gives the quorum the image when its log is several times as long.
+    /// Gives the quorum a snapshot of the image if the metadata log has grown to several times its
+    /// size.
     fn take_snapshot(&mut self) {
         let view = self.log.partition(PartitionNumber::METADATA);
         let log_bytes = view.map_or(0, |view| view.bytes);
@@ -492,7 +493,6 @@ impl Node {
     }
 }
 
-/// Makes the internal partitions known to the log.
 pub(super) fn make_known(log: &mut Log, policy: crate::log::Policy) {
     for partition in PARTITIONS {
         log.set_partition(partition, policy);

@@ -97,7 +97,7 @@ impl Node {
 }
 
 impl Node {
-    /// A peer has said something: it lives, if it is the one that the controller knows.
+    /// Notes that a peer is alive, if its incarnation is the registered one.
     fn hear(&mut self, now: Time, from: NodeId) {
         let known = self.image.broker(from).map(|broker| broker.incarnation);
         let said = self.site.peers.get(&from).map(|hello| hello.incarnation);

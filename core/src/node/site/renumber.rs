@@ -15,10 +15,10 @@ use crate::types::{NodeId, Offset, PartitionNumber, Time};
 use alloc::format;
 use alloc::string::String;
 
-/// The topic in which a gateway keeps what its MQTT clients have subscribed to.
+/// The name prefix of the topic in which a gateway stores its MQTT clients' subscriptions.
 const SESSIONS: &str = "__mqtt_sessions-";
 
-/// Changes a log that no node has open. Its superblocks are left to the caller.
+/// Changes the node id in a log that no node has open. The caller must update the superblocks.
 pub fn renumber(
     medium_bytes: u64,
     (from, to): (NodeId, NodeId),
@@ -117,7 +117,7 @@ fn read(
     Ok(())
 }
 
-/// What a record says of one gateway, said of another.
+/// Replaces the node id `from` with `to` in a record.
 fn rename(record: Record, from: NodeId, to: NodeId) -> Record {
     let change = |node: &mut NodeId| {
         if *node == from {

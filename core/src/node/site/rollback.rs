@@ -16,7 +16,7 @@ use crate::types::Time;
 /// hold entries of terms that this one has never seen, and no term may have two leaders.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
-/// What the data folder says about the log's past.
+/// The data directory's record of the log's past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The log comes from a backup, and the gateway has not served since.
@@ -29,7 +29,7 @@ pub struct History {
 pub(super) enum Rollback {
     #[default]
     None,
-    /// The other gateways know what this one has lost.
+    /// Only this gateway went back. The others still have the data that it lost.
     Gateway,
     /// The metadata went back as well.
     Site,
@@ -61,8 +61,9 @@ impl Node {
         }
     }
 
-    /// This gateway has become the controller. If another one registered it before, that one has
-    /// either set a restore point already or never lost its metadata.
+    /// Sets a restore point, if one is needed, when this gateway becomes the controller. If another
+    /// controller registered it before, that one has either set a restore point already or never
+    /// lost its metadata.
     pub(super) fn announce_rollback(&mut self, now: Time) {
         if self.site.rollback == Rollback::Site && self.heartbeat().is_none() {
             self.change(now, Change::Restored);

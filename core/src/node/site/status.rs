@@ -8,15 +8,15 @@ use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SiteStatus {
-    /// The gateway that decides, if it is known.
+    /// The controller's node id, if it is known.
     pub controller: Option<i32>,
-    /// Whether it is this one.
+    /// Whether this gateway is the controller.
     pub leads: bool,
     pub term: u64,
-    /// The last entry of the metadata's log, and the last one that is in the image.
+    /// The index of the last entry in the metadata log, and of the last one applied to the image.
     pub last_index: u64,
     pub applied: u64,
-    /// What every gateway of the cluster knows: the releases that may join.
+    /// The cluster level, which a release must support to join.
     pub level: u16,
 }
 
@@ -33,12 +33,12 @@ impl Node {
         }
     }
 
-    /// How the quorum stands, as this gateway knows it; before its start has read it there is none.
+    /// Returns this gateway's view of the quorum, or `None` until its state has been replayed.
     pub fn quorum_status(&self, now: Time) -> Option<quorum::Status> {
         self.site.quorum.as_ref().map(|quorum| quorum.status(now))
     }
 
-    /// Tells images apart: gateways that have applied the same entries have the same.
+    /// Returns a checksum of the image. It is equal on gateways that have applied the same entries.
     pub fn metadata_digest(&self) -> u32 {
         checksum::crc32c(&super::payload(&self.image.snapshot()))
     }

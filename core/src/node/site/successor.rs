@@ -18,15 +18,15 @@ use crate::wire::metadata::MetadataRequest;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// More than it takes until another gateway leads. A gateway that cannot reach the leader, while
-/// the controller can, keeps its clients no longer than that.
+/// The maximum delay, which is longer than a failover. It also bounds the delay on a gateway that
+/// cannot reach a leader that the controller can.
 const WAIT_MS: u64 = 3_000;
-/// Requests that wait. More are answered with what is known.
+/// The maximum number of delayed requests. Further ones are answered immediately.
 const WAITING_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Successors {
-    /// Who has hung up, and until when his successors are waited for.
+    /// The gateways that have disconnected, and until when to wait for their successors.
     gone: BTreeMap<NodeId, Time>,
     waiting: Vec<(Caller, MetadataRequest)>,
 }
@@ -50,7 +50,7 @@ impl Successors {
 }
 
 impl Node {
-    /// Takes a request that has to wait, or gives it back.
+    /// Delays a request if necessary. Returns it if it can be answered now.
     pub(in crate::node) fn await_successors(
         &mut self,
         now: Time,
@@ -68,7 +68,7 @@ impl Node {
         None
     }
 
-    /// Whether the answer would name a leader who has just hung up.
+    /// Whether the response would name a leader that has just disconnected.
     fn lacks_successor(&self, caller: Caller, request: &MetadataRequest) -> bool {
         let gone = &self.site.successors.gone;
         if gone.is_empty() {
@@ -89,8 +89,8 @@ impl Node {
         }
     }
 
-    /// Answers whoever has nothing more to wait for. Cut off itself, this gateway knows no way: see
-    /// [`super::lease`].
+    /// Responds to the delayed requests that no longer need to wait. If this gateway is itself cut
+    /// off, their connections are closed instead: see [`super::lease`].
     pub(super) fn tell_successors(&mut self, now: Time) {
         self.site.successors.forget_old(now);
         for (caller, request) in core::mem::take(&mut self.site.successors.waiting) {

@@ -4,27 +4,28 @@ use super::super::connections::Caller;
 use crate::quorum::{Member, Quorum};
 use crate::wire::Frame;
 
-/// Who waits for a change of the voters: nobody, or one, since there is one change at a time.
+/// The request waiting for a voter change. There is at most one, because changes happen one at a
+/// time.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Votes {
     pub waiting: Option<Vote>,
 }
 
-/// A vote that was given or taken.
+/// A pending addition or removal of a voter.
 #[derive(Debug)]
 pub(in crate::node) struct Vote {
     pub caller: Caller,
     pub answer: Frame,
     pub voter: Member,
     pub given: bool,
-    /// The entry of the metadata's log that began the change.
+    /// The index of the metadata log entry that started the change.
     pub since: u64,
 }
 
 impl Votes {
-    /// Whoever waits for a change that a controller which has lost `quorum` cannot bring to its
-    /// end. One that took its own vote has come to its end by that, and is answered when it is
-    /// read.
+    /// Returns the caller waiting for a change that this gateway can no longer complete, having
+    /// lost leadership of `quorum`. A controller that removed itself as a voter has thereby
+    /// completed its change, which is answered when its entry is applied.
     pub fn drain(&mut self, quorum: Option<&Quorum>) -> Option<Caller> {
         let is_over = |vote: &mut Vote| {
             let members = quorum.map(Quorum::members);

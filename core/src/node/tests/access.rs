@@ -45,7 +45,7 @@ impl World {
         response.results.iter().map(|result| result.error_code).collect()
     }
 
-    /// Users whose password is "right".
+    /// Creates users whose password is "right".
     pub fn add_users(&mut self, users: &[&str]) -> Vec<ErrorCode> {
         let upsertions = users.iter().map(|user| upsertion(user, Mechanism::Sha256)).collect();
         let request = AlterUserScramCredentialsRequest { upsertions, ..Default::default() };
@@ -80,7 +80,8 @@ impl World {
         self.node.rights.allows(&client, acl.operation, acl.resource, &acl.name)
     }
 
-    /// What there is, as type, pattern and name: `filter` has those three, and `-` for no name.
+    /// Lists the matching ACLs as type, pattern and name. `filter` has the same three fields, with
+    /// `-` for no name.
     fn described(&mut self, filter: &str) -> Vec<String> {
         let words: Vec<&str> = filter.split(' ').collect();
         let request = DescribeAclsRequest {
@@ -117,7 +118,7 @@ fn acls_are_found_as_kafkas_filters_say() {
         // Any pattern: names are compared.
         ("2 1 plant", vec!["2 3 plant"]),
         ("2 1 pl", vec!["2 4 pl"]),
-        // What concerns the topic.
+        // All patterns that apply to the topic.
         ("2 2 plant", vec!["2 3 *", "2 3 plant", "2 4 pl"]),
         ("2 2 other", vec!["2 3 *"]),
         ("2 3 plant", vec!["2 3 plant"]),
@@ -131,7 +132,7 @@ fn acls_are_found_as_kafkas_filters_say() {
     }
     let unknown = DescribeAclsRequest { resource_type_filter: 99, ..Default::default() };
     assert_eq!(world.ask(3, unknown).error_code, ErrorCode::INVALID_REQUEST);
-    // What two filters match is named by both, and deleted once.
+    // An ACL that matches two filters is listed by both, and deleted once.
     let filter = |name: Option<&str>| DeleteAclsFilter {
         resource_type_filter: 2,
         resource_name_filter: name.map(String::from),
@@ -190,7 +191,7 @@ fn somebody_always_looks_after_the_users() {
     };
     let results = world.ask(3, DeleteAclsRequest { filters: vec![all] }).filter_results;
     assert_eq!(results[0].error_code, ErrorCode::POLICY_VIOLATION);
-    // The last user takes his right with him, and the site is open again.
+    // Deleting the last user deletes that user's administrator ACL, and the site is open again.
     assert_eq!(world.remove_user("ann"), ErrorCode::NONE);
     assert_eq!(world.remove_user("root"), ErrorCode::NONE);
     assert!(!world.node.rights.has_administrator());

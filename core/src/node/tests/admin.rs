@@ -16,7 +16,7 @@ use crate::wire::replicas::{
     ReassignablePartition, ReassignableTopic, TopicPartitions, UnregisterBrokerRequest,
 };
 
-/// The store of the world's gateway.
+/// The directory id of the test gateway.
 const STORE: TopicId = TopicId([7; 16]);
 
 fn quorum(world: &mut World, version: i16, topic: &str, index: i32) -> DescribedPartition {

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Sends 384 MB to a log of 256 MiB, 32 requests at a time. Returns the error code and the
-/// base offset of each answer.
+/// Sends 384 MB to a log of 256 MiB, 32 requests at a time. Returns the error code and the base
+/// offset of each response.
 fn burst(configs: &[(&str, &str)]) -> Vec<(ErrorCode, i64)> {
     let start = Start::Format { store: [7; 16], slot_bytes: 4 << 20, slots: 64 };
     let mut world = World::start(Vec::new(), start, |it| it.tail_cache_bytes = 4 << 20);

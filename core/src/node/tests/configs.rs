@@ -125,8 +125,8 @@ fn the_old_way_of_altering_replaces_all_configs() {
     assert_eq!(describe(&mut world, 2, "t", "retention.bytes").1, 5);
 }
 
-/// CVE-2025-27817 and -27818 (Kafka): settings that clients may change read files and ran code.
-/// What leads anywhere stands in the gateway's own file here.
+/// CVE-2025-27817 and -27818 (Kafka): settings that clients may change could read files and run
+/// code. Here, all paths and addresses are in the gateway's own configuration file.
 #[test]
 fn nobody_sets_where_a_gateway_connects_by_kafkas_protocol() {
     let mut world = World::new();

@@ -23,7 +23,7 @@ fn find(world: &mut World, key_type: i8) {
     assert_eq!((found.error_code, found.node_id), (ErrorCode::NONE, 1), "{found:?}");
 }
 
-/// What InitProducerId says once it says something final.
+/// Sends InitProducerId until the response is not a retriable error.
 pub(super) fn begin(world: &mut World) -> Producer {
     for _ in 0..100 {
         let request = InitProducerIdRequest {
@@ -46,7 +46,7 @@ pub(super) fn begin(world: &mut World) -> Producer {
 }
 
 impl Producer {
-    /// Its id and epoch.
+    /// Returns the producer id and epoch.
     pub(super) fn stamp(&self) -> (i64, i16) {
         (self.id, self.epoch)
     }
@@ -92,7 +92,7 @@ impl Producer {
         world.ask(4, request).error_code
     }
 
-    /// The group `g` has read `t` up to there, if the transaction is committed.
+    /// Commits an offset of group `g` for topic `t` within the transaction.
     fn commit_offset(&self, world: &mut World, offset: i64) -> ErrorCode {
         let add = AddOffsetsToTxnRequest {
             transactional_id: "pump".into(),
@@ -118,8 +118,8 @@ impl Producer {
     }
 }
 
-/// What a `read_committed` consumer sees: values up to the last stable offset, but for what the
-/// answer says was aborted.
+/// Returns the values that a `read_committed` consumer sees: those below the last stable offset,
+/// except for aborted transactions.
 pub(super) fn stable(world: &mut World) -> (i64, Vec<String>) {
     let request = FetchRequest { isolation_level: 1, ..fetch_request("t", 0) };
     let data = world.ask(12, request).responses.remove(0).partitions.remove(0);
@@ -218,7 +218,7 @@ fn a_commit_that_was_answered_survives_a_cut_before_its_markers() {
     assert_eq!(producer.enrol(&mut world, &[0]), NONE);
     assert_eq!(producer.write(&mut world, "a"), NONE);
     assert_eq!(producer.end(&mut world, true), NONE);
-    // Nothing that was written since is there after the cut.
+    // The power cut loses everything written since.
     let mut world = world.restarted();
     world.pass_ms(1_000);
     assert_eq!(stable(&mut world).1, ["a"]);

@@ -168,7 +168,7 @@ fn committed_offsets_survive_restarts_and_compaction() {
     assert_eq!(committed(&mut world, "other"), -1);
 }
 
-/// Another gateway, or this one again, leads the partitions of the offsets topic from now on.
+/// Sets the leader of the offsets topic's partitions, which may be this gateway again.
 fn lead(world: &mut World, leader: i32) {
     let topic = world.node.image.topic(crate::metadata::CONSUMER_OFFSETS).unwrap().clone();
     for (index, number) in (0..).zip(topic.partitions) {

@@ -12,12 +12,12 @@ use alloc::string::ToString;
 
 const MEMBERS: usize = 100;
 
-/// How often they are heard by default.
+/// The default heartbeat interval.
 const INTERVAL_MS: u64 = 5_000;
 
-/// Each of a hundred members of a group sends a heartbeat every five seconds, for the minute that
-/// it takes them to share a topic, and then for an hour. `beat` sends the one of a member, whose
-/// epoch it is given, and gives the next epoch.
+/// Has a hundred group members each send a heartbeat every five seconds: for the minute that it
+/// takes to assign a topic, and then for an hour. `beat` sends one member's heartbeat with the
+/// given epoch, and returns the next epoch.
 fn an_hour_writes_nothing(mut beat: impl FnMut(&mut World, usize, i32) -> i32) {
     let mut world = World::new();
     world.create_topic("t", MEMBERS as i32, &[]);
@@ -40,7 +40,7 @@ fn an_hour_writes_nothing(mut beat: impl FnMut(&mut World, usize, i32) -> i32) {
     assert_eq!(world.node.log.stats().flushes - before, 0);
 }
 
-/// Java's consumers also commit where they are with each heartbeat.
+/// Java consumers also commit their positions with each heartbeat.
 #[test]
 fn an_idle_consumer_group_writes_nothing() {
     let mut has = vec![Some(vec![]); MEMBERS];
@@ -54,7 +54,7 @@ fn an_idle_consumer_group_writes_nothing() {
                 member_epoch: epoch,
                 rebalance_timeout_ms: if epoch == 0 { 60_000 } else { -1 },
                 subscribed_topic_names: (epoch == 0).then(|| vec!["t".into()]),
-                // Nothing if it has not changed, as Kafka's clients do.
+                // Like Kafka's clients, omit the field if it has not changed.
                 topic_partitions: has[member].take(),
                 ..Default::default()
             },

@@ -1,4 +1,4 @@
-//! Tests that records without an acknowledgement share their flushes, and who ends their wait.
+//! Tests that unacknowledged records share their flushes, and which readers bring a flush forward.
 
 use super::*;
 use crate::node::lazy::LAZY_BYTES_MAX;

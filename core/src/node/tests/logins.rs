@@ -13,7 +13,7 @@ use crate::wire::sasl::{
 const CLIENT: ConnId = ConnId(7);
 const HOST: &str = "10.0.0.9";
 
-/// A gateway on which ann has a password, and nobody is anonymous.
+/// Starts a gateway on which ann has a password, and anonymous access is disabled.
 pub(super) fn closed(settings: &mut Settings) {
     let credentials = Mechanism::ALL.map(|mechanism| credential(mechanism, "right"));
     settings.local_access = Arc::new(Local {
@@ -46,7 +46,7 @@ impl World {
         self.answer::<SaslAuthenticateRequest>(conn, 2)
     }
 
-    /// Logs in by SCRAM; returns the last answer.
+    /// Logs in with SCRAM, and returns the last response.
     pub fn log_in(
         &mut self,
         conn: ConnId,
@@ -108,7 +108,7 @@ fn before_the_login_nothing_but_the_login_is_answered() {
     world.answer::<ApiVersionsRequest>(CLIENT, 4);
     world.send(CLIENT, 12, &MetadataRequest::default());
     assert!(world.is_closed(CLIENT));
-    // Nor in the middle of one, whoever may be anonymous.
+    // The same holds in the middle of a login, even if anonymous access is allowed.
     let mut world = World::new();
     world.open(CLIENT, HOST, false);
     world.shake(CLIENT, "SCRAM-SHA-256");
@@ -183,7 +183,7 @@ fn each_failure_delays_the_next_answer_also_a_right_one() {
         took.push(world.now.since(begun).0 / 1_000_000);
     }
     assert_eq!(took, [0, 100, 200, 400, 400]);
-    // From elsewhere the name alone counts, and after a while nothing does.
+    // From another address only the user name counts, and the delay expires after a while.
     let begun = world.now;
     world.open(ConnId(20), "10.0.0.8", false);
     world.log_in(ConnId(20), Mechanism::Sha256, "ann", "right");

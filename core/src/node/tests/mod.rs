@@ -46,7 +46,7 @@ const SLOT_BYTES: u32 = 1 << 20;
 const SLOTS: u32 = 128;
 const CLIENT: ConnId = ConnId(1);
 
-/// What came out for one connection.
+/// An output for one connection.
 #[derive(Debug)]
 enum Came {
     Reply(Bytes),
@@ -59,21 +59,21 @@ struct World {
     now: Time,
     medium: Vec<u8>,
     came: BTreeMap<ConnId, VecDeque<Came>>,
-    /// Connections that are not read.
+    /// Connections that are muted.
     muted: BTreeSet<ConnId>,
-    /// Flushes are not done before this is lifted.
+    /// While set, flushes do not complete.
     holds_flushes: bool,
     held: VecDeque<OpId>,
-    /// Batches are not unpacked before this is lifted.
+    /// While set, batches are not decompressed.
     holds_codecs: bool,
     held_codecs: VecDeque<Io>,
     fails_writes: bool,
     correlation_id: i32,
     is_ready: bool,
     is_stopped: bool,
-    /// Passwords that the driver is to check.
+    /// Pending password checks.
     checks: VecDeque<(ConnId, String, Vec<u8>)>,
-    /// What the driver has passed on to MQTT and HTTP.
+    /// The users and ACLs that the driver has passed on to MQTT and HTTP.
     published_rights: Arc<Rights>,
 }
 
@@ -87,7 +87,7 @@ impl World {
         World::start(Vec::new(), start, change)
     }
 
-    /// As after a cut: what was written is there.
+    /// Restarts the node as after a power cut, keeping everything that was written.
     fn restarted(self) -> World {
         World::start(self.medium, Start::Recover, |settings| settings.seed = 8)
     }
@@ -199,7 +199,7 @@ impl World {
         }
     }
 
-    /// Performs what a log wants on this medium, without a node.
+    /// Performs a log's I/O on this medium, without a node.
     fn run_log(&mut self, log: &mut Log) {
         self.now = log.deadline().unwrap_or(self.now).max(self.now);
         while let Some(io) = log.poll_io(self.now) {
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// Moves the clock from deadline to deadline until something holds.
+    /// Advances the clock from deadline to deadline until a condition holds.
     fn until(&mut self, holds: impl Fn(&World) -> bool) {
         for _ in 0..10_000 {
             if holds(self) {
@@ -273,7 +273,7 @@ impl World {
         self.input(Input::Tick);
     }
 
-    /// Hands in a request and does not wait for its answer.
+    /// Sends a request without waiting for its response.
     fn send<R: Request>(&mut self, conn: ConnId, version: i16, request: &R) {
         self.correlation_id += 1;
         let frame = wire::encode_request(request, version, self.correlation_id, Some("test"));
@@ -320,13 +320,13 @@ impl World {
         response.topics[0].topic_id
     }
 
-    /// Produces to partition 0 with the newest version that goes by name.
+    /// Produces to partition 0 with the newest version that uses topic names.
     fn produce(&mut self, topic: &str, batch: Vec<u8>) -> PartitionProduceResponse {
         let mut response = self.ask(12, produce_request(topic, -1, batch));
         response.responses.remove(0).partition_responses.remove(0)
     }
 
-    /// Fetches partition 0 from an offset, as a client without session does.
+    /// Fetches partition 0 from an offset, without a session.
     fn fetch(&mut self, topic: &str, from: i64) -> wire::fetch::PartitionData {
         let mut response = self.ask(12, fetch_request(topic, from));
         response.responses.remove(0).partitions.remove(0)
@@ -371,7 +371,7 @@ fn stamped(values: &[&str], stamp: Option<ProducerStamp>) -> Vec<u8> {
     builder.build(stamp)
 }
 
-/// The values of all records that a partition's answer holds.
+/// Returns the values of all records in a partition's response.
 fn values(data: &wire::fetch::PartitionData) -> Vec<String> {
     let mut values = Vec::new();
     for piece in data.records.pieces() {
@@ -388,7 +388,7 @@ fn values(data: &wire::fetch::PartitionData) -> Vec<String> {
     values
 }
 
-/// A frame of bytes that no client would send.
+/// Builds a frame from raw bytes, for requests that no client would send.
 fn raw(api: i16, version: i16, body: &[u8]) -> Bytes {
     let mut frame = Vec::new();
     frame.extend_from_slice(&api.to_be_bytes());

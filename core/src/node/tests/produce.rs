@@ -31,7 +31,7 @@ fn every_version_of_produce_and_fetch_passes_records_through() {
         let response = world.ask(version, request);
         let data = &response.responses[0].partitions[0];
         assert_eq!((data.error_code, data.high_watermark), (ErrorCode::NONE, 22));
-        // A batch is whole though it begins before the offset that was asked for.
+        // The entire batch is returned, although it starts before the requested offset.
         assert_eq!(values(data).len(), 20, "version {version}");
     }
 }
@@ -109,7 +109,7 @@ fn what_kafka_refuses_is_refused_with_its_codes() {
     check(&[("max.message.bytes", "70")], batch(&["a"]), ErrorCode::MESSAGE_TOO_LARGE);
 }
 
-/// As a producer with a codec sends it.
+/// Compresses a batch as a producer would.
 fn packed(batch: Vec<u8>) -> Vec<u8> {
     let IoResult::Read(packed) = flip::pack(&batch, Codec::Gzip) else { panic!("a whole batch") };
     packed.to_vec()
@@ -182,7 +182,7 @@ fn a_clock_that_was_set_refuses_nobody_for_an_hour() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
     assert_eq!(world.produce("t", ahead.clone()).error_code, ErrorCode::INVALID_TIMESTAMP);
-    // Back, as it was ahead until now: what was stamped before is on its way.
+    // Step the clock back. Records with the old, later timestamps are still in flight.
     world.input(Input::WallClock { now: WallTime(500_000), trusted: true });
     assert_eq!(world.produce("t", ahead.clone()).error_code, ErrorCode::NONE);
     world.now = world.now.plus_ms(3_600_000);

@@ -41,7 +41,7 @@ fn an_unknown_api_an_old_version_and_malformed_bytes_end_the_connection() {
         let mut world = World::new();
         world.input(Input::Request { conn: CLIENT, frame });
         assert!(matches!(world.next(CLIENT), Came::Closed));
-        // What the client pipelined behind it is not answered any more.
+        // Requests pipelined after it get no response.
         world.send(CLIENT, 4, &MetadataRequest::default());
         assert!(!world.has_come(CLIENT));
     }

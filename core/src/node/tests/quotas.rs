@@ -87,7 +87,7 @@ fn a_user_has_a_quota_whatever_his_client_calls_itself() {
     assert!(world.answer::<ProduceRequest>(conn, 12).throttle_time_ms > 0);
 }
 
-/// A client with an address, as the driver says it.
+/// Opens a connection that has an address.
 fn connect(world: &mut World, conn: ConnId) {
     world.input(Input::Opened {
         dialed_host: None,
@@ -102,7 +102,7 @@ fn connect(world: &mut World, conn: ConnId) {
 fn a_producer_beyond_its_quota_is_told_and_not_read_until_the_rate_holds() {
     let mut world = World::new();
     world.create_topic("t", 1, &[]);
-    // "test" is what the world's clients call themselves.
+    // The test clients use the client id "test".
     let client = [("client-id", Some("test"))];
     assert_eq!(alter(&mut world, &client, "producer_byte_rate", Some(1000.0)), ErrorCode::NONE);
     let request = produce_request("t", -1, batch(&["x".repeat(15_000).as_str()]));

@@ -162,8 +162,8 @@ fn the_metadata_stays_short_though_it_changes_often() {
     assert!(epoch(after) > epoch(&before), "it has registered again");
 }
 
-/// The medium of a release that had no quorum: plain records, of which the first two are trimmed
-/// because the image was written again behind them.
+/// Builds the log of a release that had no quorum: plain records, of which the first two are
+/// trimmed because the image was rewritten after them.
 fn older_store() -> Vec<u8> {
     let mut world = World::new();
     let start = Start::Format { store: [9; 16], slot_bytes: SLOT_BYTES, slots: SLOTS };

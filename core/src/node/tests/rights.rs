@@ -36,8 +36,8 @@ const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 
-/// Where ann may read `plant`, has nothing to do with `secret`, and nobody has said anything of
-/// `open`.
+/// Starts a gateway where ann may read `plant` and has no access to `secret`, and `open` has no
+/// ACL.
 fn guarded() -> World {
     let local = Local { anonymous: false, ..Local::default() };
     let mut world = World::with(|settings| settings.local_access = local.into());
@@ -67,8 +67,8 @@ impl World {
     }
 }
 
-/// Asks the same of each topic, and expects codes for `plant`, `secret`, `open` and one that is not
-/// there, whose name is closed.
+/// Sends the same request for each topic, and checks the codes for `plant`, `secret`, `open` and a
+/// missing topic whose name is restricted.
 fn check(
     world: &mut World,
     what: &str,

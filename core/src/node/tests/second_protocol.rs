@@ -9,7 +9,7 @@ use crate::wire::txn::*;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 
-/// A producer sends one record in a transaction, by that version of Produce.
+/// Sends one record in a transaction, with the given Produce version.
 fn send(world: &mut World, version: i16, producer: (i64, i16), sequence: i32) -> ErrorCode {
     let stamp = ProducerStamp {
         producer_id: producer.0,
@@ -73,7 +73,7 @@ fn producing_begins_a_transaction_and_its_end_gives_the_next_epoch() {
     assert_eq!(stable(&mut world).1, ["0 0", "0 1", "3 0"]);
 }
 
-/// The wear of a card goes by them.
+/// Flushes determine how fast a card wears out.
 #[test]
 fn a_transaction_takes_two_flushes_and_one_more_in_the_first_protocol() {
     let mut world = world();
@@ -95,7 +95,8 @@ fn a_transaction_takes_two_flushes_and_one_more_in_the_first_protocol() {
     assert_eq!(stable(&mut world).1.len(), 3);
 }
 
-/// Otherwise nothing would ever end it, and readers of committed records would wait for good.
+/// Otherwise nothing would ever end the transaction, and `read_committed` consumers would be
+/// blocked forever.
 #[test]
 fn requests_that_come_after_the_end_of_their_transaction_are_refused() {
     let mut world = world();
@@ -109,7 +110,7 @@ fn requests_that_come_after_the_end_of_their_transaction_are_refused() {
     assert_eq!(commit_offset(&mut world, 3, late, 1), ErrorCode::INVALID_TXN_STATE);
     assert_eq!(commit_offset(&mut world, 4, late, 1), ErrorCode::TRANSACTION_ABORTABLE);
     assert_eq!(stable(&mut world), (2, vec!["a".into()]));
-    // What is repeated is answered as before.
+    // A retry gets the same response as before.
     assert_eq!(send(&mut world, 11, late, 0), NONE);
     assert_eq!((producer.enrol(&mut world, &[0]), producer.write(&mut world, "b")), (NONE, NONE));
 }
@@ -141,7 +142,7 @@ fn clients_are_told_of_the_second_protocol_when_all_gateways_know_it() {
     assert_eq!((features(&mut before), features(&mut world())), (None, Some(2)));
 }
 
-/// As when damage on all gateways has taken the marker.
+/// Models a marker that was lost to damage on all gateways.
 #[test]
 fn a_hanging_transaction_is_aborted_within_minutes() {
     let mut world = world();
@@ -149,7 +150,7 @@ fn a_hanging_transaction_is_aborted_within_minutes() {
     assert_eq!(send(&mut world, 12, producer, 0), NONE);
     let next = end(&mut world, producer, true);
     world.pass_ms(100);
-    // The log has the batch of a transaction that has ended, and of a producer that is gone.
+    // The log has a batch of a transaction that has ended, and one of an unknown producer.
     for (producer_id, producer_epoch) in [next, (producer.0 + 500, 3)] {
         let base_sequence = 0;
         let stamp =
@@ -162,7 +163,7 @@ fn a_hanging_transaction_is_aborted_within_minutes() {
     assert_eq!(stable(&mut world), (7, vec!["0 0".into(), "behind".into()]));
 }
 
-/// Puts a batch into the partition behind the back of its leader.
+/// Appends a batch directly to the log, bypassing the partition's leader.
 fn append(world: &mut World, batch: Bytes) {
     let number = world.node.image.topic("t").unwrap().partition(0).unwrap();
     let base_offset = world.node.log.partition(number).unwrap().log_end;

@@ -25,7 +25,7 @@ struct Member {
     epoch: i32,
 }
 
-/// First and last offset, deliveries.
+/// First offset, last offset and delivery count.
 type Got = (i64, i64, i16);
 
 fn set(world: &mut World, name: &str, value: &str) -> ErrorCode {
@@ -44,7 +44,7 @@ fn set(world: &mut World, name: &str, value: &str) -> ErrorCode {
     world.ask(1, request).responses[0].error_code
 }
 
-/// A topic with records, and a group that begins with the first.
+/// Creates a topic with records, and a group that starts at the earliest offset.
 fn world(batches: &[&[&str]]) -> (World, TopicId) {
     let mut world = World::new();
     let topic = world.create_topic("t", 1, &[]);
@@ -93,7 +93,7 @@ impl Member {
         }
     }
 
-    /// What it gets, after it has said something of what it had.
+    /// Sends acknowledgements with a fetch, and returns the acquired records.
     fn fetch(&mut self, world: &mut World, said: &[(i64, i64, i8)]) -> Vec<Got> {
         let request = self.request(said);
         world.send(self.conn, 2, &request);
@@ -170,7 +170,7 @@ fn members_share_a_partition_and_what_they_accept_survives() {
     assert_eq!(bob.fetch(&mut world, &[(1, 1, ACCEPT)]), []);
     assert_eq!(described(&mut world), (2, 1));
 
-    // Nobody knows of Ann any more: the rest is for others.
+    // Ann's session has been lost, so her remaining records go to other members.
     let mut world = world.restarted();
     assert_eq!(heartbeat(&mut world, "ann", 2).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(ann.acknowledge(&mut world, &[(2, 2, ACCEPT)]), ErrorCode::SHARE_SESSION_NOT_FOUND);

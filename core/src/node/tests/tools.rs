@@ -72,7 +72,7 @@ fn records_are_deleted_unless_a_topic_is_only_compacted() {
     }
 }
 
-/// Alters a default of all gateways, and says how that went.
+/// Alters a cluster-wide default, and returns the error code and message.
 fn alter(world: &mut World, name: &str, value: Option<&str>) -> (ErrorCode, Option<String>) {
     let config = IncrementalAlterableConfig {
         name: name.into(),

@@ -16,7 +16,7 @@ fn world() -> World {
     world
 }
 
-/// A producer sends one record in a transaction.
+/// Sends one record in a transaction.
 fn send(
     world: &mut World,
     (producer_id, epoch, sequence): (i64, i16, i32),
@@ -46,7 +46,7 @@ fn markers(producer_id: i64, producer_epoch: i16, how: bool, epoch: i32) -> Writ
     WriteTxnMarkersRequest { markers: vec![marker] }
 }
 
-/// Its coordinator ends the transaction.
+/// Ends a transaction as its coordinator would.
 fn end(world: &mut World, producer_id: i64, producer_epoch: i16, how: bool) -> ErrorCode {
     let response = world.ask(1, markers(producer_id, producer_epoch, how, 0));
     response.markers[0].topics[0].partitions[0].error_code
@@ -56,7 +56,8 @@ fn committed(from: i64) -> FetchRequest {
     FetchRequest { isolation_level: 1, ..fetch_request("t", from) }
 }
 
-/// What a consumer of committed records makes of an answer (`CompletedFetch` of the Java client).
+/// Returns the values that a `read_committed` consumer takes from a response (`CompletedFetch` in
+/// the Java client).
 fn consumed(data: &PartitionData) -> Vec<String> {
     let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
     let (mut aborting, mut seen) = (BTreeSet::new(), Vec::new());
@@ -104,7 +105,7 @@ fn committed_records_are_read_when_their_transaction_has_ended_and_aborted_ones_
     assert_eq!(send(&mut world, (2, 0, 0), "dropped"), ErrorCode::NONE);
     world.produce("t", batch(&["between"]));
     assert_eq!(read(&mut world, 0), (1, strings(&["before"])));
-    // Whoever does not ask for committed records gets everything, and learns how far others read.
+    // A `read_uncommitted` consumer gets everything, along with the last stable offset.
     let all = world.fetch("t", 0);
     assert_eq!(values(&all), ["before", "kept", "dropped", "between"]);
     assert_eq!((all.last_stable_offset, all.high_watermark), (1, 4));
@@ -114,7 +115,7 @@ fn committed_records_are_read_when_their_transaction_has_ended_and_aborted_ones_
     assert_eq!(end(&mut world, 2, 0, ABORT), ErrorCode::NONE);
     let after = (6, strings(&["before", "kept", "between"]));
     assert_eq!(read(&mut world, 0), after);
-    // The same producer goes on, also from the middle of what was aborted.
+    // The same producer continues. A read may also start inside an aborted transaction.
     assert_eq!(send(&mut world, (2, 0, 1), "again"), ErrorCode::NONE);
     assert_eq!(end(&mut world, 2, 0, COMMIT), ErrorCode::NONE);
     assert_eq!(read(&mut world, 2), (8, strings(&["between", "again"])));
@@ -198,7 +199,7 @@ fn tools_see_a_hanging_transaction_and_can_end_it() {
     assert_eq!(response.markers[0].topics[0].partitions[0].error_code, ErrorCode::NONE);
     let producer = described(&mut world);
     assert_eq!((producer.current_txn_start_offset, producer.coordinator_epoch), (-1, 5));
-    // A coordinator that another one has replaced.
+    // A coordinator that has been replaced.
     send(&mut world, (7, 1, 1), "more");
     let fenced = ErrorCode::TRANSACTION_COORDINATOR_FENCED;
     assert_eq!(end(&mut world, 7, 1, COMMIT), fenced);
