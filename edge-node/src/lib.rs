@@ -3,7 +3,7 @@
 //! Why a library: Cargo starts compiling a library as soon as its dependencies are type-checked,
 //! but a binary only when they are finished. That keeps a second core busy in a release build.
 
-// They panic when the output cannot be written: `cli::output` prints.
+// These macros panic when the output cannot be written. Use `cli::output` instead.
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod admin;

@@ -2,8 +2,8 @@
 
 use std::env::{var, var_os};
 
-/// Seeds of runs with 1,000 damaged packets each. `SIM_FROM` and `SIM_RUNS` choose others; a long
-/// run of the tests has 10^8 packets.
+/// Returns the seeds of runs with 1,000 damaged packets each. `SIM_FROM` and `SIM_RUNS` select
+/// others. A long test run has 10^8 packets.
 #[allow(clippy::print_stdout)]
 pub fn seeds() -> impl Iterator<Item = u64> {
     let number = |name| var(name).ok().and_then(|text| text.parse().ok());

@@ -34,16 +34,15 @@ use weir_core::log::{ScrubPlan, Upkeep};
 use weir_core::node::{Release, Settings};
 use weir_core::types::{Nanos, NodeId};
 
-/// Replies that are still to be written when the node has stopped get this long.
+/// The time allowed for writing pending responses after the node has stopped.
 const LAST_WORDS: Duration = Duration::from_secs(1);
-/// Bytes of memory for what was written last, from which consumers at the end of the log are
-/// served.
+/// The cache of the most recent writes, which serves consumers at the end of the log.
 const TAIL_CACHE_BYTES: u64 = 4 << 20;
 const FOOTER_CACHE_BYTES: u64 = 8 << 20;
-/// Runs of the index: 16 MiB, and half as much again that may be reserved.
+/// The limit on index runs: 16 MiB, and up to half as much again in spare capacity.
 const INDEX_RUNS_MAX: u64 = 1 << 20;
 
-/// Runs a gateway until it is told to stop. An error is a sentence for the operator.
+/// Runs a gateway until it receives a stop signal. The error is a message for the operator.
 pub fn serve(config: &Config, again: reload::Read) -> Result<(), String> {
     raise_file_limit();
     outlive_file_size_limit().map_err(|error| format!("cannot handle signals: {error}"))?;
@@ -130,7 +129,7 @@ async fn run(
     }
     let stop = stop(signals.clone(), handle.clone(), parts, fleet, accepting);
     let stop = executor.spawn(async move {
-        // The signal that ended the start is the one to stop by.
+        // A signal that interrupted startup also triggers the shutdown.
         if told || signals.recv().await.is_ok() {
             stop.await;
         }
@@ -172,7 +171,7 @@ fn limits(config: &Config, store: &Store) -> Limits {
     }
 }
 
-/// Waits until clients may be served; says whether the start has come to that.
+/// Waits until clients may be served. Returns false if the driver ends before that.
 async fn started(
     store: &mut Store,
     handle: &Handle,
@@ -181,14 +180,14 @@ async fn started(
     let mut kept = false;
     loop {
         let next = smol::future::or(async { progress.recv().await.ok() }, async {
-            // Whoever waits for the disk, and not for the site, is as slow as it is.
+            // Only a wait for the site extends systemd's timeout. A wait for the disk does not.
             match kept {
                 true => match site::wait(handle).await {},
                 false => std::future::pending().await,
             }
         });
         let Some(progress) = next.await else { return Ok(false) };
-        // A log that peers have heard of must be found again under its name, whenever that is.
+        // Peers are about to learn of this log, so it must survive a restart under its final name.
         if !std::mem::replace(&mut kept, true) {
             store.started()?;
         }
@@ -200,12 +199,12 @@ async fn started(
     }
 }
 
-/// The life of the medium is remembered so often, and after so many bytes programmed: a cut forgets
-/// less than that.
+/// The wear counters are saved at this interval, and after this many programmed bytes. That bounds
+/// what a power cut loses.
 const KEEP_EVERY: Duration = Duration::from_secs(3_600);
 const KEEP_BYTES: u64 = 1 << 30;
 
-/// Remembers the life of the medium; never ends.
+/// Saves the wear counters periodically. Never returns.
 async fn keep_life(store: &mut Store, handle: &Handle) -> End {
     let mut kept = (Instant::now(), store.past.life.programmed_bytes);
     loop {
@@ -283,8 +282,8 @@ fn upkeep(config: &Config, store: &Store) -> Upkeep {
     Upkeep { card: config.flash.card, life: store.past.life, scrub }
 }
 
-/// Connections and MQTT sessions are file descriptors; the usual soft limit of 1,024 is less than
-/// ours.
+/// Raises the limit on open files. The usual soft limit of 1,024 is below the gateway's connection
+/// limits.
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current < limit.maximum {
@@ -295,7 +294,7 @@ pub(crate) fn raise_file_limit() {
     }
 }
 
-/// Ends listeners, then the bridge, then the node: each may need the one after it.
+/// Stops the listeners, then the bridge, then the node, since each may need the next.
 async fn stop(
     signals: Receiver<()>,
     handle: Handle,
@@ -316,7 +315,7 @@ async fn stop(
     std::process::exit(1);
 }
 
-/// Tells systemd that this thread, which owns the node, still turns.
+/// Notifies systemd's watchdog that this thread, which owns the node, is still running.
 async fn watchdog() {
     let Some(period) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {

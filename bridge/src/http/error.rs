@@ -11,7 +11,7 @@ use crate::tls::client::advice;
 /// A request that got no usable response.
 ///
 /// The message names neither the server nor a setting. The caller adds both, because only it knows
-/// which option or configuration key the user has to change.
+/// which option or configuration key the user must change.
 #[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,

@@ -11,7 +11,7 @@ use crate::runtime::{self, tcp::Dialer};
 /// An idle connection is not reused after this time, because a NAT may have dropped it silently.
 const IDLE_MAX: Duration = Duration::from_secs(50);
 
-/// How long a response body may pause once the status is known.
+/// The time allowed for the response body once the status is known.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client for a series of requests whose status matters more than the response body.

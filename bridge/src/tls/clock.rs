@@ -4,7 +4,7 @@
 //! 1970, so certificates appear not to be valid yet. Such a certificate is checked again at the
 //! time of the last write to the log or the build time of the program, whichever is later.
 //!
-//! Those dates can be wrong too, so they never expire a certificate that is valid by a plausible
+//! These dates can be wrong too, so they never expire a certificate that is valid by a plausible
 //! clock.
 
 use rustls::CertificateError::{NotValidYet, NotValidYetContext};

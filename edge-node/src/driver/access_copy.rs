@@ -13,13 +13,13 @@ use std::time::Duration;
 use weir_bridge::auth::Authority;
 use weir_core::node::{AccessCopy, Node};
 
-/// The pause after a write, per byte written: a script that adds thousands of ACLs costs the flash
-/// 100 KB a second at most.
+/// The pause after a write, per byte written. A script that adds thousands of ACLs thus writes at
+/// most 100 KB a second to the flash.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 
 pub struct AccessFile {
     path: PathBuf,
-    /// The copy that this run wrote last. Held while the file is written.
+    /// The copy that this process last wrote. Locked while the file is written.
     written: Mutex<Option<AccessCopy>>,
 }
 

@@ -8,10 +8,10 @@
 //! A frame that is larger than the budget needs that turn in any case, so it waits for it early
 //! instead of filling the budget with its first half.
 //!
-//! Waiting connections are served in order of arrival, so that busy producers cannot keep the
-//! budget to themselves. A connection keeps its place until its frame is complete, however many
-//! reads that takes. A small request does not wait at all if it is its connection's only one.
-//! Heartbeats therefore get through while the flash is slow, at a cost of 1 KiB per connection.
+//! Waiting connections are served in order of arrival, so that busy producers cannot monopolize the
+//! budget. A connection keeps its position until its frame is complete, however many reads that
+//! takes. A small request does not wait at all if it is its connection's only one. Heartbeats
+//! therefore get through while the flash is slow, at a cost of 1 KiB per connection.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use weir_core::types::ConnId;
 
 const SMALL_FRAME_BYTES_MAX: usize = 1 << 10;
 
-/// What a connection wants to read next.
+/// A connection's request to read.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     pub conn: ConnId,
@@ -29,7 +29,7 @@ pub struct Demand {
     pub has_requests_in_flight: bool,
 }
 
-/// How much a connection may read.
+/// The amount that a connection may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allowance {
     Nothing,
@@ -53,7 +53,7 @@ pub struct Budget {
     overdraft: Cell<Option<ConnId>>,
     /// Keyed by ticket, which is the order of arrival.
     waiting: RefCell<BTreeMap<u64, Waiter>>,
-    /// The connections whose current frame has had to wait, even if they are not waiting now.
+    /// The tickets of connections whose current frame has waited, even if they are not waiting now.
     tickets: RefCell<BTreeMap<ConnId, u64>>,
     next_ticket: Cell<u64>,
 }
@@ -89,8 +89,9 @@ impl Budget {
         (self.is_full() || !self.waiting.borrow().is_empty()) && !self.is_backlogged()
     }
 
-    /// A connection that may read nothing joins the queue. Whenever its task is woken, it must
-    /// either ask again or call [`Budget::stop_waiting`], as others may be waiting behind it.
+    /// Decides how much a connection may read, and queues it if that is nothing. Whenever its task
+    /// is woken, it must call this again or call [`Budget::stop_waiting`], as others may be queued
+    /// behind it.
     pub fn allow(&self, demand: Demand, cx: &Context<'_>) -> Allowance {
         let Demand { conn, frame_bytes, has_requests_in_flight } = demand;
         let is_next = self.next_waiter().is_none_or(|next| self.ticket(conn) <= next);
@@ -111,7 +112,7 @@ impl Budget {
         allowance
     }
 
-    /// Removes `conn` from the queue, if it is there. It can return to the same place.
+    /// Removes `conn` from the queue. It keeps its ticket, so it can return to the same position.
     pub fn stop_waiting(&self, conn: ConnId) {
         if self.waiting.borrow_mut().remove(&self.ticket(conn)).is_some() {
             self.wake_next();
@@ -167,7 +168,7 @@ impl Budget {
         self.used.set(self.used.get() + bytes);
     }
 
-    /// Gives bytes back: their request is answered, or their connection is gone.
+    /// Releases the bytes of requests that have completed, or whose connection has closed.
     pub fn release(&self, bytes: usize) {
         let (used, was_full, was_backlogged) =
             (self.used.get(), self.is_full(), self.is_backlogged());
@@ -178,7 +179,7 @@ impl Budget {
         }
     }
 
-    /// `conn` has completed or abandoned its frame, so it gives up its place and its overdraft.
+    /// Releases the ticket and the overdraft of `conn`, which has completed or abandoned its frame.
     pub fn end_frame(&self, conn: ConnId) {
         self.stop_waiting(conn);
         self.tickets.borrow_mut().remove(&conn);
@@ -194,7 +195,7 @@ impl Budget {
         }
     }
 
-    /// Wakes even those that cannot read yet, which then note that they have not stalled.
+    /// Also wakes the waiters that cannot read yet, so that they record that they have not stalled.
     fn wake_all(&self) {
         for waiter in self.waiting.borrow().values() {
             waiter.waker.wake_by_ref();
@@ -301,7 +302,7 @@ mod tests {
         assert_eq!(ask(&budget, 1, 50), Frame);
     }
 
-    /// Connections run in random order, and one that is refused sleeps until it is woken.
+    /// Connections run in random order, and one that may not read sleeps until it is woken.
     #[test]
     fn every_frame_is_read_in_the_end_and_memory_stays_bounded() {
         for seed in 0..200 {

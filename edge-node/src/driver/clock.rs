@@ -23,27 +23,27 @@ impl Clock {
         Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// The moment at which [`Clock::now`] will be `time`.
+    /// Returns the instant at which [`Clock::now`] will be `time`.
     pub fn instant(&self, time: Time) -> Instant {
         self.start + Duration::from_nanos(time.0)
     }
 }
 
-/// How long the node goes by what it was told last, and what the wall clock may be away from that
-/// before it is told at once: it was set.
+/// The node gets the wall clock at this interval, and immediately after a step of `STEP_MS` or
+/// more.
 const TELL_EVERY_MS: u64 = 1_000;
 const STEP_MS: u64 = 100;
 
-/// How long it is remembered whether the clock is trusted: a battery clock is read over a slow bus.
+/// The time for which the trust check is cached, because a battery clock is read over a slow bus.
 const TRUST_KEPT: Duration = Duration::from_secs(10);
 
-/// What the node is told of the wall clock.
+/// Reports the wall clock to the node.
 #[derive(Debug)]
 pub struct WallClock {
-    /// When the log was written last.
+    /// The time of the last write to the log.
     floor_ms: Option<i64>,
     told: Cell<Option<(Time, WallTime)>>,
-    /// When it was last checked, what the clock showed then, and whether it was trusted.
+    /// The last trust check: its instant, the wall time then, and the result.
     trust: Cell<Option<(Instant, WallTime, bool)>>,
 }
 
@@ -52,7 +52,7 @@ impl WallClock {
         WallClock { floor_ms, told: Cell::new(None), trust: Cell::new(None) }
     }
 
-    /// What the wall clock shows and whether it is trusted, if the node has to hear of it.
+    /// Returns the wall time and whether it is trusted, if the node is due an update.
     pub fn news(&self, now: Time) -> Option<(WallTime, bool)> {
         let wall = wall_time();
         if !self.is_news(now, wall) {
@@ -69,7 +69,7 @@ impl WallClock {
         elapsed_ms >= TELL_EVERY_MS || wall.0.abs_diff(due) >= STEP_MS
     }
 
-    /// What it shows, if it is trusted.
+    /// Returns the wall time, if it is trusted.
     pub fn trusted_ms(&self) -> Option<i64> {
         let now = wall_time();
         self.is_trusted(now).then_some(now.0)
@@ -93,17 +93,17 @@ fn wall_time() -> WallTime {
     WallTime(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// systemd-timesyncd makes this file when it has set the clock since the boot.
+/// systemd-timesyncd creates this file once it has set the clock after a boot.
 const SYNCHRONIZED: &str = "/run/systemd/timesync/synchronized";
 
-/// What the battery clock shows, in seconds since 1970.
+/// The time of the battery clock, in seconds since 1970.
 const BATTERY_CLOCK: &str = "/sys/class/rtc/rtc0/since_epoch";
 
-/// How far the wall clock may be from a clock that vouches for it, in seconds.
+/// The largest difference between the wall clock and a clock that confirms it.
 const DIFFERS_SECONDS_MAX: u64 = 600;
 
-/// Everything that can vouch for the wall clock. A plausible date cannot: a board without a battery
-/// continues from where it was switched off, and is behind by the time it had no power.
+/// The sources that can confirm the wall clock. A plausible date is not enough: a board without a
+/// battery resumes at the time of its shutdown, and is behind by the length of the outage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Witnesses {
     /// systemd-timesyncd has set the clock since the boot.

@@ -35,16 +35,16 @@ use weir_core::types::OpId;
 
 /// Two readers, so that a read from a slow card does not delay one from the page cache.
 const READERS: usize = 2;
-/// Only what is touched costs memory; deflate builds its tables on the stack.
+/// Only touched pages cost memory, and deflate builds its tables on the stack.
 const STACK_BYTES: usize = 512 << 10;
-/// Zeros that are written by one call.
+/// The most zeros that one system call writes.
 const ZERO_BYTES: usize = 128 << 10;
-/// How often a full disk is checked.
+/// The interval at which a full disk is checked.
 const FULL_RETRY: Duration = Duration::from_secs(1);
-/// Direct I/O wants memory and positions aligned to the device's blocks, at most a page.
+/// Direct I/O requires buffers and offsets aligned to the device's block size, at most a page.
 const ALIGNMENT: usize = 4096;
 
-/// Takes the node's disk operations. Results come back through the inbox.
+/// Performs the node's disk operations. Results return through the inbox.
 #[derive(Debug)]
 pub struct Disk {
     writer: Arc<Jobs>,
@@ -55,7 +55,7 @@ pub struct Disk {
 struct Jobs {
     queue: Mutex<VecDeque<Io>>,
     wake: Condvar,
-    /// The gateway stops: writes fail if there is no room.
+    /// Set during shutdown, when writes to a full disk fail instead of waiting.
     stopping: AtomicBool,
     /// A read was submitted since the last flush.
     has_read: AtomicBool,
@@ -108,7 +108,7 @@ impl Disk {
         }
     }
 
-    /// The gateway stops: writes do not wait for room any more.
+    /// Prepares for shutdown: writes stop waiting for free space.
     pub fn stop(&self) {
         self.writer.stopping.store(true, Ordering::Relaxed);
         self.writer.wake.notify_one();
@@ -120,7 +120,8 @@ impl Jobs {
         self.queue.lock().expect("nobody panics while holding the queue")
     }
 
-    /// Takes all pending jobs; blocks for the first one, or for a moment if the disk is full.
+    /// Removes all pending jobs. Blocks until there is one, or up to [`FULL_RETRY`] if the disk is
+    /// full.
     fn take(&self, full: bool) -> VecDeque<Io> {
         let mut queue = self.lock();
         if full && queue.is_empty() {
@@ -145,7 +146,8 @@ struct Writer {
     dirty: DirtyWrites,
     unread: UnreadWrites,
     reserve: Reserve,
-    /// The last flush failed because the disk was full: another one would, too.
+    /// Whether the last flush failed because the disk was full, in which case another would fail
+    /// too.
     flush_refused: bool,
     inbox: Arc<Inbox>,
 }
@@ -168,7 +170,8 @@ impl Writer {
                         let flushed = self.file.sync_data();
                         self.flush_refused = flushed.as_ref().is_err_and(|e| is_full(e.kind()));
                         done.push(outcome(op, 0, "flush", flushed));
-                        // Acknowledgements wait for it; later jobs belong to another commit.
+                        // Report now: acknowledgements wait for this flush, and later jobs belong
+                        // to another commit.
                         self.inbox.push_all(done.drain(..));
                     }
                     Io::Zero { op, at, len } => {
@@ -210,7 +213,7 @@ impl Writer {
         }
     }
 
-    /// Writes up to `end`, as soon as there is room.
+    /// Performs a write that ends at `end`, waiting for free space if necessary.
     fn write(
         &mut self,
         end: u64,
@@ -228,7 +231,7 @@ impl Writer {
         }
     }
 
-    /// Waits a moment for room on the disk, unless the gateway stops.
+    /// Waits briefly for free space. Returns false without waiting during shutdown.
     fn waits(&mut self) -> bool {
         if self.jobs.stopping.load(Ordering::Relaxed) {
             return false;
@@ -239,7 +242,7 @@ impl Writer {
         true
     }
 
-    /// Tells the node and the operator when the disk has become full, or has room again.
+    /// Notifies the node and logs when the disk has become full, or has free space again.
     fn say(&self, changed: Option<bool>) {
         let Some(full) = changed else { return };
         match full {
@@ -340,8 +343,8 @@ fn pack(batch: &[u8], codec: Codec) -> Option<Vec<u8>> {
     batch::repack(batch, codec, &section)
 }
 
-/// Reads from the medium: cached pages are dropped before. Those of the read are dropped after, as
-/// they are not needed soon.
+/// Reads from the device itself, by dropping the cached pages first. It drops them again
+/// afterwards, as they will not be needed soon.
 fn verify(file: &File, len: u32, at: u64) -> io::Result<Vec<u8>> {
     fadvise(file, at, NonZeroU64::new(u64::from(len)), Advice::DontNeed)?;
     let bytes = read_parts(file, len, at, &[])?;
@@ -349,9 +352,9 @@ fn verify(file: &File, len: u32, at: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads the parts of a range, or all of it if there are none; the rest stays zero, as does what
-/// lies beyond the end of the file. The kernel gets hints for all parts before the first read, so
-/// that the device can read them concurrently.
+/// Reads `parts` of a range, or all of it if `parts` is empty. Other bytes, and any beyond the end
+/// of the file, are zero. The kernel gets hints for all parts before the first read, so that the
+/// device can read them concurrently.
 fn read_parts(file: &File, len: u32, at: u64, parts: &[Range<u32>]) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; len as usize];
     for part in parts {

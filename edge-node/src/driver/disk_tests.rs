@@ -4,7 +4,7 @@ use super::*;
 use bytes::Bytes;
 use futures_lite::future::{block_on, poll_fn};
 
-/// Performs operations on a fresh file and returns what they came to, by operation.
+/// Performs operations on a new file. Returns their results and the file's contents.
 fn perform(name: &str, operations: Vec<Io>) -> (Vec<(OpId, IoResult)>, Vec<u8>) {
     let path = std::env::temp_dir().join(format!("weir-disk-{}-{name}", std::process::id()));
     let results = perform_on(&path, operations);
@@ -13,7 +13,7 @@ fn perform(name: &str, operations: Vec<Io>) -> (Vec<(OpId, IoResult)>, Vec<u8>) 
     (results, content)
 }
 
-/// The same, with a file that stays.
+/// Performs operations on the file at `path`, and does not delete it.
 fn perform_on(path: &Path, operations: Vec<Io>) -> Vec<(OpId, IoResult)> {
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path);
     let inbox = Arc::new(Inbox::default());

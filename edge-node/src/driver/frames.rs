@@ -13,14 +13,14 @@ pub struct FrameReader {
     partial: Vec<u8>,
 }
 
-/// The peer claims a frame that no request can be.
+/// A declared frame size that is negative or above the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadSize {
     pub claimed: [u8; SIZE_BYTES],
 }
 
 impl FrameReader {
-    /// Bytes of the unfinished frame that are held.
+    /// The buffered bytes of the unfinished frame.
     pub fn partial_bytes(&self) -> usize {
         self.partial.len()
     }
@@ -35,8 +35,8 @@ impl FrameReader {
         SIZE_BYTES + self.declared_bytes().unwrap_or(0) - self.partial.len()
     }
 
-    /// Takes the next bytes of the stream; hands each finished frame on, without its size bytes.
-    /// `bytes_max`: the largest one that is taken now.
+    /// Consumes the next bytes of the stream, and calls `frame` with each complete frame, without
+    /// its size prefix. `bytes_max` is the current limit on a frame's size.
     pub fn feed(
         &mut self,
         mut chunk: &[u8],
@@ -56,7 +56,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Adds to the unfinished frame as much as belongs to it, and returns the rest.
+    /// Appends the bytes that belong to the unfinished frame, and returns the rest.
     fn finish<'a>(
         &mut self,
         chunk: &'a [u8],
@@ -80,7 +80,7 @@ impl FrameReader {
     fn append<'a>(&mut self, chunk: &'a [u8], whole: usize) -> &'a [u8] {
         let (mine, rest) = chunk.split_at(chunk.len().min(whole - self.partial.len()));
         if self.partial.capacity() - self.partial.len() < mine.len() {
-            // Doubling by what has arrived, but never beyond what the frame can need.
+            // Double the buffered size, but never exceed the frame's size.
             let wanted = (2 * self.partial.len()).max(self.partial.len() + mine.len()).min(whole);
             self.partial.reserve_exact(wanted - self.partial.len());
         }

@@ -36,7 +36,7 @@ impl Inbox {
         }
     }
 
-    /// Moves everything that waits into `into`, which must be empty; pending while nothing waits.
+    /// Moves all queued inputs into `into`, which must be empty. Pending while the queue is empty.
     pub fn poll_take(&self, cx: &mut Context<'_>, into: &mut Vec<Input>) -> Poll<()> {
         let mut state = self.lock();
         if state.inputs.is_empty() {

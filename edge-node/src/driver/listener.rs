@@ -12,7 +12,7 @@ use weir_bridge::listen::Listener;
 use weir_bridge::tls::Acceptor;
 use weir_core::auth::{Client, Principal};
 
-/// Accepts until dropped. `connections_max` counts clients, not the bridge's connections in memory.
+/// Accepts until dropped. `connections_max` does not count the bridge's in-memory connections.
 pub async fn accept(
     (socket, acceptor): (TcpListener, Option<Arc<Acceptor>>),
     connections_max: usize,

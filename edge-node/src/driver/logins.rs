@@ -10,13 +10,14 @@ use weir_core::node::Input;
 use weir_core::types::ConnId;
 
 impl Driver {
-    /// Tells the node what this gateway's files say of users and rights, from any thread.
+    /// Returns a callback that passes the users and permissions of this gateway's files to the
+    /// node, from any thread.
     pub fn set_local_access(&self) -> impl Fn(Arc<Local>) + Send + use<> {
         let inbox = self.shared.inbox.clone();
         move |local| inbox.push(Input::LocalAccess(local))
     }
 
-    /// Gives the node the last run's copy of the site's users and ACLs, and keeps that up to date.
+    /// Gives the node the stored copy of the site's users and ACLs, and keeps that copy up to date.
     pub fn keep_access_copy(&self, folder: &Path, handle: Handle) -> Rc<AccessFile> {
         let file = Rc::new(AccessFile::new(folder));
         if let Some(copy) = file.read() {
@@ -27,7 +28,7 @@ impl Driver {
         file
     }
 
-    /// Checks a password on a thread beside, as that takes milliseconds.
+    /// Checks a password on a background thread, as that takes milliseconds.
     pub(super) fn check_password(&self, conn: ConnId, user: String, password: Vec<u8>) {
         let (authority, inbox) = (self.authority.clone(), self.shared.inbox.clone());
         let check = async move {

@@ -28,18 +28,18 @@ pub struct Port {
     pub(super) holds: Mailbox,
 }
 
-/// The other side of a new connection.
+/// The server side of a new connection.
 #[derive(Debug)]
 pub struct Opened {
     pub requests: Receiver<Bytes>,
     pub replies: Sender<Frame>,
 }
 
-/// Whom a connection is for.
+/// The destination of a connection.
 #[derive(Debug)]
 pub enum To {
     Node,
-    /// Another gateway, and where its Kafka listener is.
+    /// Another gateway, and the address of its Kafka listener.
     Peer(NodeId, String),
 }
 
@@ -53,8 +53,8 @@ impl Port {
         let (requests, requests_in) = async_channel::bounded(REQUESTS_IN_FLIGHT_MAX);
         // Replies are bounded by the requests in flight.
         let (replies_out, replies) = async_channel::unbounded();
-        // When the node is gone the other ends are dropped here, and the connection is seen as
-        // closed.
+        // If the node has stopped, the other ends are dropped here, and the client sees a closed
+        // connection.
         let opened = Opened { requests: requests_in, replies: replies_out };
         let _ = self.opened.try_send((opened, to));
         MemoryConnection { requests, replies }
@@ -96,7 +96,7 @@ pub struct Memory {
 impl Memory {
     pub fn answered(&self, reply: Option<Frame>) -> usize {
         if let Some(frame) = reply {
-            // The bridge may have hung up; its Closed is on the way then.
+            // The bridge may have closed the connection, in which case `Input::Closed` follows.
             let _ = self.replies.try_send(frame);
         }
         if let Some(waker) = self.waker.take() {
@@ -143,7 +143,7 @@ pub async fn serve(
 ) {
     while let Ok((opened, to)) = opens.recv().await {
         if let To::Peer(node, kafka) = to {
-            // A gateway by itself has no others, and nobody who asks for them.
+            // A standalone gateway has no peers, so no client requests one.
             if let Some(peers) = peers.clone() {
                 executor.spawn(peers.connect(node, kafka, opened)).detach();
             }

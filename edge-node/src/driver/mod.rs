@@ -53,12 +53,13 @@ use weir_core::log::OpenError;
 use weir_core::node::{Input, Node, Output, Settings, Status};
 use weir_core::types::{Nanos, NodeId, Time};
 
-/// How often stuck and idle connections are looked for, in seconds.
+/// The interval between checks for stalled and idle connections.
 const PROGRESS_CHECK_SECONDS: u32 = 5;
-/// Seconds without a byte after which an unfinished frame or an unread reply ends the connection.
+/// Seconds without progress after which a partial frame or an unread response closes the
+/// connection.
 const STALL_SECONDS_MAX: u32 = 60;
-/// The same while others wait for the memory that it holds: several times what a radio link takes
-/// to send a lost packet again.
+/// The same limit while other connections wait for memory. It is several times the retransmission
+/// time of a radio link.
 const STALL_SECONDS_SHORT: u32 = 5;
 
 #[derive(Clone, Debug)]
@@ -66,29 +67,29 @@ pub struct Limits {
     pub connections_max: usize,
     /// Kafka's `connections.max.idle.ms`, in seconds.
     pub idle_seconds_max: u32,
-    /// How much memory there is for the gateway.
+    /// The memory available to the gateway.
     pub memory_bytes: u64,
-    /// When the log was written last: a wall clock before that is not trusted.
+    /// The time of the last write to the log. An earlier wall clock is not trusted.
     pub clock_floor_ms: Option<i64>,
 }
 
-/// How far a start has come.
+/// The stages of startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The log is open, and stays this gateway's: it may show itself to its site.
+    /// The log is open and belongs to this gateway, which may now connect to its peers.
     Open,
     /// Clients may be served.
     Ready,
 }
 
-/// How the driver ended.
+/// The reason why the driver returned.
 #[derive(Debug)]
 pub enum End {
     Stopped,
     Refused(OpenError),
 }
 
-/// Looks at the running node and stops it.
+/// Inspects the running node and stops it.
 #[derive(Clone)]
 pub struct Handle {
     node: Rc<RefCell<Node>>,
@@ -108,13 +109,13 @@ pub struct Driver {
     progress: Sender<Progress>,
     opened: Cell<bool>,
     authority: Arc<Authority>,
-    /// Opens connections to the node, and to others of its site, from any thread.
+    /// Opens connections to this node and to the site's other nodes, from any thread.
     pub port: Port,
 }
 
 impl Driver {
-    /// Makes the node and its threads; nothing happens before [`Driver::run`]. `peers`: of a
-    /// gateway that is one of a site.
+    /// Creates the node and its threads, which are idle until [`Driver::run`]. `peers` is `None`
+    /// for a standalone gateway.
     pub fn new(
         settings: Settings,
         limits: Limits,
@@ -158,7 +159,7 @@ impl Driver {
         Ok((driver, handle, progressed))
     }
 
-    /// Serves Kafka clients on `listener` until dropped; with an acceptor they speak TLS.
+    /// Serves Kafka clients on `listener` until dropped, over TLS if there is an acceptor.
     pub fn listen(
         &self,
         listener: (TcpListener, Option<Arc<Acceptor>>),
@@ -167,7 +168,7 @@ impl Driver {
         listener::accept(listener, max, executor, self.shared.clone())
     }
 
-    /// The node's loop: until it has stopped or refuses the medium.
+    /// Runs the node until it has stopped, or has failed to open the log.
     pub async fn run(self) -> End {
         let mut inputs = Vec::new();
         let mut timer = Timer::never();
@@ -193,7 +194,7 @@ impl Driver {
             if let Some(end) = self.step(self.clock.now(), &mut inputs) {
                 return end;
             }
-            // Whoever is ready now brings its requests into the same commit.
+            // Let ready connections add their requests to the same commit.
             futures_lite::future::yield_now().await;
         }
     }
@@ -206,13 +207,13 @@ impl Driver {
         if let Some(bytes) = self.shared.news_of_room() {
             node.handle(now, Input::ReplyRoom { bytes });
         }
-        // Before what was stamped since the wall clock was set.
+        // The node must learn of a clock step before it handles records stamped after the step.
         if let Some((wall, trusted)) = self.wall_clock.news(now) {
             node.handle(now, Input::WallClock { now: wall, trusted });
         }
         for input in inputs.drain(..) {
             if let (Input::PeerUp { node: peer, .. }, Some(peers)) = (&input, &self.peers) {
-                // What was said to the connection before must not go by this one.
+                // Output for the previous connection must not be sent on this one.
                 end = end.or(self.perform(now, &mut node));
                 peers.open(*peer);
             }
@@ -284,7 +285,7 @@ impl Driver {
         end
     }
 
-    /// The node knows itself, or the site, better than before.
+    /// Applies the node's new view of itself and the site.
     fn set_site(&self, site: peer::Site) {
         if let Some(peers) = &self.peers {
             peers.set_site(site);
@@ -315,7 +316,7 @@ impl Driver {
     }
 }
 
-/// The addresses that say where to connect.
+/// Formats the addresses that have both a host and a port.
 fn dialable(addresses: BTreeMap<NodeId, (String, u16)>) -> BTreeMap<NodeId, String> {
     let dialable = addresses.into_iter().filter(|(_, (host, port))| !host.is_empty() && *port > 0);
     dialable.map(|(node, (host, port))| (node, Address { host, port }.to_string())).collect()
@@ -326,7 +327,7 @@ impl Handle {
         self.node.borrow().status()
     }
 
-    /// Looks at what the status does not show.
+    /// Gives read access to the node, for details that the status lacks.
     pub fn look<T>(&self, look: impl FnOnce(&Node) -> T) -> T {
         look(&self.node.borrow())
     }
@@ -340,7 +341,7 @@ impl Handle {
         self.shared.sockets.get()
     }
 
-    /// Whether clients are accepted: between the end of the start and the begin of the stop.
+    /// Whether clients are accepted, which is from the end of startup to the start of shutdown.
     pub fn is_serving(&self) -> bool {
         self.shared.serving.get()
     }
@@ -349,7 +350,7 @@ impl Handle {
         self.shared.serving.set(serving);
     }
 
-    /// Asks for a clean stop: [`Driver::run`] returns when everything is on flash.
+    /// Requests a clean shutdown. [`Driver::run`] returns once everything is on flash.
     pub fn stop(&self) {
         self.shared.inbox.push(Input::Stop);
     }
@@ -359,7 +360,7 @@ impl Handle {
         self.peers.as_ref()
     }
 
-    /// Waits until what was replied is written, at most as long as `limit`.
+    /// Waits until all pending responses and peer messages are written, or `limit` has passed.
     pub async fn written(&self, limit: Duration) {
         let end = Instant::now() + limit;
         let unsent = || {

@@ -7,7 +7,7 @@
 //! while consumers read behind the tail cache, nor are the small groups of sensors' rates.
 //!
 //! Why not direct I/O: it made produce a sixth slower on a new log and a quarter on one in use, and
-//! a consumer that is a moment behind would read from the card.
+//! a consumer that lags slightly would read from the card.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -38,7 +38,7 @@ pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
     if code != 0 && error.raw_os_error() == Some(libc::EIO) { Err(error) } else { Ok(()) }
 }
 
-/// Joins the pieces of a group, so that the device still gets about one write per MiB.
+/// Merges the writes of a group, so that the device still gets about one write per MiB.
 #[derive(Debug, Default)]
 pub struct DirtyWrites {
     range: Range<u64>,
@@ -72,7 +72,7 @@ impl UnreadWrites {
         }
     }
 
-    /// The next range that is to leave the page cache.
+    /// Removes the next range to evict from the page cache.
     pub fn pop_old(&mut self) -> Option<Range<u64>> {
         if self.bytes <= CACHED_BYTES_MAX {
             return None;
@@ -85,7 +85,7 @@ impl UnreadWrites {
 mod tests {
     use super::*;
 
-    /// What leaves the cache of 66 MiB in writes of that size.
+    /// Returns the ranges evicted after writing 66 MiB in writes of this size.
     fn dropped(bytes: u64) -> Vec<Range<u64>> {
         let mut writes = UnreadWrites::default();
         (0..66 << 20).step_by(bytes as usize).for_each(|at| writes.push(at..at + bytes));

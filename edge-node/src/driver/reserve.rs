@@ -1,11 +1,11 @@
 //! Reserves disk space for the log where other programs write to the same disk.
 //!
-//! The log's file grows until every slot was written once. Blocks for the next slots are reserved
-//! ahead of the writes (fallocate(2)). So if other files fill the disk, there is room left for
+//! The log's file grows until every slot has been written once. Blocks for the next slots are
+//! reserved ahead of the writes (fallocate(2)). So if other files fill the disk, space remains for
 //! offsets, metadata and the next restart, while publishes and produced records are rejected. If
 //! the file system cannot reserve, its free space decides.
 //!
-//! Why not the whole log at once: a user who only tries weir would lose 8 GiB of disk.
+//! Why not reserve the entire log up front: a user who only tries weir would lose 8 GiB of disk.
 
 use crate::storage::Extent;
 use crate::storage::free_bytes;
@@ -25,7 +25,7 @@ const SLOTS_KEPT: u64 = 8;
 pub struct Reserve {
     file: Arc<File>,
     extent: Extent,
-    /// The end of the furthest write, and up to where room is reserved.
+    /// The end of the furthest write, and the end of the reserved space.
     written: u64,
     reserved: u64,
     full: bool,
@@ -44,8 +44,8 @@ impl Reserve {
         self.full
     }
 
-    /// Reserves slots beyond a write that ends there. Returns whether the disk has become full, or
-    /// has room again, if that changed.
+    /// Reserves slots beyond a write that ends at `end`. Returns whether the disk is full, if that
+    /// has changed.
     pub fn advance(&mut self, end: u64) -> Option<bool> {
         let Extent { slot_bytes, bytes } = self.extent;
         if slot_bytes == 0 {
@@ -57,17 +57,17 @@ impl Reserve {
             self.reserved += slot_bytes;
         }
         let missing = wanted.saturating_sub(self.reserved) / slot_bytes;
-        // Full until all slots are reserved: a log near the limit would report each write
-        // otherwise.
+        // Stay full until all slots are reserved. Otherwise a log near the limit would report each
+        // write.
         self.note(missing > if self.full { 0 } else { SLOTS_AHEAD - SLOTS_KEPT })
     }
 
-    /// A write failed because the disk is full.
+    /// Records that a write failed because the disk is full.
     pub fn refused(&mut self) -> Option<bool> {
         self.note(true)
     }
 
-    /// Whether other processes could write to the disk, too.
+    /// Whether the disk has a slot's worth of space that other processes could use, too.
     pub fn disk_has_space(&self) -> bool {
         fstatvfs(&self.file).map_or(true, |stat| free_bytes(&stat) >= self.extent.slot_bytes)
     }
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(reserve.advance(end), None);
             let metadata = file.metadata().unwrap();
             assert_eq!((metadata.len(), reserve.reserved), (0, slots * slot_bytes));
-            // Not every file system of a developer can reserve; ext4 may count a block of its own.
+            // Some file systems cannot reserve, and ext4 may count a block of its own.
             let (reserved, wanted) = (metadata.blocks() * 512, slots * slot_bytes);
             assert!([0, wanted, wanted + 4096].contains(&reserved), "{reserved} bytes");
         };

@@ -16,47 +16,47 @@ use weir_core::node::Input;
 use weir_core::types::ConnId;
 use weir_core::wire::Frame;
 
-/// Bytes of replies that clients have not read, all connections together: three full answers to
-/// fetches. At most a 32nd of the memory.
+/// The limit on unread responses across all connections: three full fetch responses, and at most a
+/// 32nd of the memory.
 const REPLY_BYTES_MAX: usize = 24 << 20;
 const REPLY_BYTES_MIN: usize = 8 << 20;
-/// Memory is given back when requests and replies hold so much less than they did.
+/// Memory is returned to the system once requests and responses are this far below their peak.
 const GIVE_BACK_BYTES: usize = 4 << 20;
-/// The room for replies is told to the node in such steps.
+/// The granularity with which the free capacity for responses is reported to the node.
 const ROOM_STEP: usize = 1 << 20;
-/// What all connections read into. Larger reads save little more.
+/// The size of the read buffer that all connections share. Larger reads save little more.
 const SCRATCH_BYTES: usize = 64 << 10;
 
-/// What connections and the node's loop share; all on one thread.
+/// State that the connections and the node's loop share, all on one thread.
 pub struct Shared {
     pub(super) inbox: Arc<Inbox>,
     pub(super) budget: Rc<Budget>,
     pub(super) authority: Arc<Authority>,
     pub(super) routes: RefCell<HashMap<ConnId, Route>>,
     pub(super) scratch: RefCell<Box<[u8]>>,
-    /// Open sockets of clients.
+    /// The number of open client sockets.
     pub(super) sockets: Cell<usize>,
     pub(super) unsent_bytes: Cell<usize>,
     unsent_bytes_max: usize,
-    /// What the node was told last of the room for replies, and bytes of replies since.
+    /// The response capacity last reported to the node, and the response bytes queued since.
     room_told: Cell<usize>,
     replied_bytes: Cell<usize>,
-    /// The most that requests and replies held since memory was given back.
+    /// The peak size of requests and responses since memory was last returned to the system.
     held_bytes_most: Cell<usize>,
-    /// Whole seconds since the start: a clock for what needs no better one.
+    /// Seconds since startup, as a coarse clock.
     pub(super) seconds: Cell<u32>,
     conn_last: Cell<u64>,
     pub(super) serving: Cell<bool>,
 }
 
-/// Where a connection's replies go.
+/// The destination of a connection's responses.
 pub(super) enum Route {
     Socket(Rc<Socket>),
     Memory(Rc<Memory>),
 }
 
 impl Shared {
-    /// `memory`: bytes that there are for the gateway.
+    /// `memory` is the number of bytes available to the gateway.
     pub(super) fn new(
         inbox: Arc<Inbox>,
         budget: Rc<Budget>,
@@ -81,14 +81,14 @@ impl Shared {
         }
     }
 
-    /// How many bytes replies may take more, in whole steps.
+    /// Returns the free capacity for responses, rounded down to [`ROOM_STEP`].
     pub(super) fn room(&self) -> usize {
         self.unsent_bytes_max.saturating_sub(self.unsent_bytes.get()) / ROOM_STEP * ROOM_STEP
     }
 
-    /// Whether clients wait because others hold the memory for requests or replies.
+    /// Whether clients wait because others hold the memory for requests or responses.
     pub(super) fn is_short(&self) -> bool {
-        // The node answers only while the largest batch has room.
+        // The node responds only while there is capacity for the largest batch.
         let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + ROOM_STEP);
         if self.room() < least {
             weir_core::limit_reached!(
@@ -100,7 +100,8 @@ impl Shared {
         self.room() < least || self.budget.is_contended()
     }
 
-    /// The room, if the node may know it wrongly: it takes what it has replied for unread.
+    /// Returns the free capacity if the node's estimate may be stale. The node assumes that every
+    /// response since the last report is still unread.
     pub(super) fn news_of_room(&self) -> Option<usize> {
         let room = self.room();
         if room == self.room_told.get() && self.replied_bytes.get() < ROOM_STEP {
@@ -116,7 +117,8 @@ impl Shared {
         self.replied_bytes.set(self.replied_bytes.get() + bytes);
     }
 
-    /// A client has read, or is gone: fetches may wait for the room that this makes.
+    /// Releases bytes that were sent, or whose client has disconnected. Fetches may be waiting for
+    /// them.
     pub(super) fn sent(&self, bytes: usize) {
         self.unsent_bytes.set(self.unsent_bytes.get() - bytes);
         if self.room() > self.room_told.get() || self.replied_bytes.get() >= ROOM_STEP {
@@ -124,8 +126,8 @@ impl Shared {
         }
     }
 
-    /// Gives memory back after requests or replies have held much of it, and what else was freed
-    /// every 20 s: a start needs a lot.
+    /// Returns freed memory to the system after a peak of requests or responses. It also does so
+    /// every 20 s, because startup frees a lot.
     pub(super) fn give_memory_back(&self) {
         let held = self.unsent_bytes.get() + self.budget.used();
         let most = self.held_bytes_most.get().max(held);
@@ -141,19 +143,19 @@ impl Shared {
         ConnId(self.conn_last.get())
     }
 
-    /// Says whether the client had to log in when it asked.
+    /// Completes a connection's oldest request. Returns whether the client still needed to log in.
     pub(super) fn answered(&self, conn: ConnId, reply: Option<Frame>) -> bool {
         let (bytes, awaits_login) = match self.routes.borrow().get(&conn) {
             Some(Route::Socket(socket)) => (socket.answered(reply, self), socket.awaits_login()),
             Some(Route::Memory(memory)) => (memory.answered(reply), false),
-            // It has gone, and its bytes were given back with it.
+            // The connection has closed, which released its bytes.
             None => return false,
         };
         self.budget.release(bytes);
         awaits_login
     }
 
-    /// Only clients' sockets have quotas.
+    /// Pauses or resumes reading for a quota. In-memory connections have no quotas.
     pub(super) fn mute(&self, conn: ConnId, muted: bool) {
         if let Some(Route::Socket(socket)) = self.routes.borrow().get(&conn) {
             socket.mute(muted, self.seconds.get());

@@ -31,33 +31,33 @@ use weir_core::node::Input;
 use weir_core::types::ConnId;
 use weir_core::wire::Frame;
 
-/// Replies that wait for a slow reader before its requests are no longer read, in bytes: a little
-/// more than one full fetch of a usual client.
+/// The unsent response bytes at which a slow reader's requests are no longer read. It is slightly
+/// more than one full fetch of a typical client.
 const UNSENT_BYTES_MAX: usize = 2 << 20;
-/// Pieces for one vectored write; Linux takes at most 1,024.
+/// The most slices in one vectored write. Linux accepts up to 1,024.
 const PIECES_MAX: usize = 64;
 
 pub struct Socket {
     pub id: ConnId,
     pub peer: SocketAddr,
     stream: Stream,
-    /// Since when it is one, in the driver's coarse seconds: it has not logged in, and has to, or
-    /// its TLS handshake is not over.
+    /// The time of connection in the driver's coarse seconds, until the TLS handshake and any
+    /// required login are complete.
     awaits_login_since: Cell<Option<u32>>,
-    /// Its place among the connections of its address that have not logged in.
+    /// The permit that the connection holds until it has logged in.
     place: Cell<Option<Permit>>,
-    /// Whether the node knows of it.
+    /// Whether the node has been notified of the connection.
     is_open: Cell<bool>,
     outgoing: RefCell<VecDeque<Bytes>>,
     unsent_bytes: Cell<usize>,
-    /// What each unanswered request holds of the budget, oldest first.
+    /// The budget bytes that each in-flight request holds, oldest first.
     in_flight: RefCell<VecDeque<u32>>,
     closing: Cell<bool>,
-    /// Nothing is read, for a quota.
+    /// Whether a quota has paused reading.
     muted: Cell<bool>,
     stalled: Cell<bool>,
     has_partial_frame: Cell<bool>,
-    /// When bytes last moved, in the driver's coarse seconds.
+    /// The time of the last read or write, in the driver's coarse seconds.
     moved_at: Cell<u32>,
     waker: RefCell<Option<Waker>>,
 }
@@ -72,7 +72,7 @@ enum End {
 }
 
 impl Socket {
-    /// `place`: of a client that has to log in.
+    /// Creates a connection. It has a permit if the client must log in.
     pub fn new(
         id: ConnId,
         peer: SocketAddr,
@@ -99,7 +99,7 @@ impl Socket {
         })
     }
 
-    /// The oldest unanswered request has its answer; returns what it held of the budget.
+    /// Completes the oldest in-flight request, and returns the budget bytes that it held.
     pub fn answered(&self, reply: Option<Frame>, shared: &Shared) -> usize {
         if let Some(frame) = reply {
             self.unsent_bytes.set(self.unsent_bytes.get() + frame.len());
@@ -115,7 +115,7 @@ impl Socket {
         self.awaits_login_since.get().is_some()
     }
 
-    /// The client has said who it is.
+    /// Marks the client as authenticated.
     pub fn logged_in(&self) {
         self.awaits_login_since.set(None);
         self.place.take();
@@ -127,17 +127,18 @@ impl Socket {
         self.wake();
     }
 
-    /// Reads nothing more, or reads on.
+    /// Pauses or resumes reading.
     pub fn mute(&self, muted: bool, now: u32) {
         self.muted.set(muted);
         self.moved_at.set(now);
         self.wake();
     }
 
-    /// Ends the connection if it is stuck or idle for longer than that, in seconds.
+    /// Closes the connection if it has been stalled or idle for longer than these limits, in
+    /// seconds.
     pub fn check_progress(&self, now: u32, stall_max: u32, idle_max: u32) {
         let still = now.saturating_sub(self.moved_at.get());
-        // A client whose requests are not read does not stall.
+        // A muted client cannot finish its frame, so that is not a stall.
         let is_read = !self.muted.get();
         let mid_way = is_read && self.has_partial_frame.get() || self.unsent_bytes.get() > 0;
         let idle = !mid_way && self.in_flight.borrow().is_empty();
@@ -160,7 +161,7 @@ impl Socket {
         }
     }
 
-    /// Reads and writes until the connection is over, and cleans up after it.
+    /// Reads and writes until the connection ends, and then releases its resources.
     pub async fn run(self: Rc<Self>, shared: Rc<Shared>) {
         let mut reader = FrameReader::default();
         let end = std::future::poll_fn(|cx| self.poll(cx, &shared, &mut reader)).await;
@@ -205,7 +206,7 @@ impl Socket {
         self.poll_read(cx, shared, reader)
     }
 
-    /// Tells the node of the client as soon as it is known who it is by its certificate.
+    /// Notifies the node of the connection, once any TLS handshake has identified the client.
     fn open(&self, shared: &Shared) {
         if self.is_open.get() || self.stream.is_handshaking() {
             return;
@@ -223,7 +224,7 @@ impl Socket {
         shared.inbox.push(Input::Opened { conn: self.id, host, encrypted, principal, dialed_host });
     }
 
-    /// Writes until everything is out or the socket takes no more.
+    /// Writes until the queue is empty or the socket would block.
     fn poll_write(&self, cx: &mut Context<'_>, shared: &Shared) -> Poll<io::Result<()>> {
         let mut outgoing = self.outgoing.borrow_mut();
         while !outgoing.is_empty() {
@@ -246,7 +247,7 @@ impl Socket {
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        // A queue that has been long once keeps no memory for that.
+        // Release the capacity of a queue that was long.
         if outgoing.capacity() > PIECES_MAX {
             outgoing.shrink_to_fit();
         }
@@ -272,7 +273,8 @@ impl Socket {
                     if let Err(bad) = self.take(&scratch[..read], shared, reader) {
                         return Poll::Ready(End::BadSize(bad));
                     }
-                    // The socket is most likely empty now: wait instead of asking it in vain.
+                    // The socket is probably drained, so wait instead of making a read that would
+                    // block.
                     if read < room
                         && let Err(error) = ready!(self.stream.poll_readable(cx))
                     {

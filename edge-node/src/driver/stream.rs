@@ -24,12 +24,12 @@ impl Stream {
         self.tls.borrow().is_encrypted()
     }
 
-    /// Until this is over nobody knows who the client is.
+    /// Whether the handshake is incomplete, in which case the client's identity is not yet known.
     pub fn is_handshaking(&self) -> bool {
         self.tls.borrow().is_handshaking()
     }
 
-    /// Who the client is by its certificate.
+    /// Returns the principal that the client's certificate names.
     pub fn principal(&self) -> Principal {
         self.tls.borrow().principal()
     }
@@ -39,7 +39,7 @@ impl Stream {
         self.tls.borrow().dialed_host(self.socket.get_ref())
     }
 
-    /// Reads what is there. Fewer bytes than there is room for: there were no more.
+    /// Reads the available bytes. A short read means that the socket is drained.
     pub fn read(&self, bytes: &mut [u8]) -> io::Result<usize> {
         self.tls.borrow_mut().read(self.socket.get_ref(), bytes)
     }
@@ -48,7 +48,7 @@ impl Stream {
         self.tls.borrow_mut().write(self.socket.get_ref(), pieces)
     }
 
-    /// Waits until there may be something to read. Meanwhile what TLS itself has to say goes out.
+    /// Waits until the socket may be readable. Meanwhile sends any pending TLS messages.
     pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(Err(error)) = self.poll_sent(cx) {
             return Poll::Ready(Err(error));
@@ -60,7 +60,7 @@ impl Stream {
         self.socket.poll_writable(cx)
     }
 
-    /// Waits until everything that was written is with the kernel.
+    /// Waits until all written data has been passed to the kernel.
     pub fn poll_sent(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match self.tls.borrow_mut().flush(self.socket.get_ref()) {
@@ -71,7 +71,7 @@ impl Stream {
         }
     }
 
-    /// Says that nothing more comes, as far as the socket takes it.
+    /// Sends TLS's `close_notify`, if the socket accepts it.
     pub fn end(&self) {
         self.tls.borrow_mut().close(self.socket.get_ref());
     }

@@ -20,7 +20,7 @@ use weir_bridge::sink::{self, SinkStatus, Sinks};
 use weir_bridge::tls::Acceptor;
 use weir_core::limits::Memory;
 
-/// The parts beside the node, which end before it. Each has a thread of its own.
+/// The components that run beside the node, each on its own thread. They stop before the node does.
 pub struct Bridge {
     mqtt: Mutex<Option<Mqtt>>,
     mirrors: Mutex<Mirrors>,
@@ -33,11 +33,11 @@ pub struct Bridge {
     flash_bytes: u64,
     /// Whether devices may connect.
     serves: AtomicBool,
-    /// Held while the MQTT side ends, for good or to begin with other settings.
+    /// Held while the MQTT broker stops, or restarts with new settings.
     turn: Mutex<()>,
 }
 
-/// The mirrors that run. Dropping `stop` ends them.
+/// The running mirrors. Dropping `stop` ends them.
 struct Mirrors {
     handle: mirror::Handle,
     stop: Sender<()>,
@@ -45,7 +45,7 @@ struct Mirrors {
 }
 
 impl Bridge {
-    /// `guard` looks at pages that ask for a WebSocket.
+    /// Starts all components. `guard` checks the origin of WebSocket requests.
     pub fn start(
         config: &Config,
         store: &Store,
@@ -76,7 +76,7 @@ impl Bridge {
             serves: AtomicBool::new(false),
             turn: Mutex::default(),
         };
-        // A witness serves nobody but its site.
+        // A witness serves no clients.
         if config.node.roles.broker {
             *lock(&bridge.mqtt) = Some(bridge.start_mqtt(&config.mqtt, guard)?);
         }
@@ -117,8 +117,8 @@ impl Bridge {
         self.with_mqtt(Mqtt::serve).unwrap_or(Ok(())).map_err(|error| error.0)
     }
 
-    /// Ends the MQTT side, and starts again with other settings; with those before if that fails.
-    /// Devices are disconnected, and come back to their sessions.
+    /// Restarts the MQTT broker with new settings, or with the previous ones if that fails. Devices
+    /// are disconnected, and resume their sessions.
     pub fn set_mqtt(
         &self,
         before: &settings::Mqtt,
@@ -151,7 +151,7 @@ impl Bridge {
         self.with_mqtt(Mqtt::status)
     }
 
-    /// Has the MQTT side count what it does not count all the time.
+    /// Makes the MQTT broker refresh the statistics that it computes only on demand.
     pub async fn look(&self) {
         let look = self.with_mqtt(Mqtt::look);
         if let Some(look) = look {
@@ -175,22 +175,23 @@ impl Bridge {
         lock(&self.mirrors).handle.meter(name)
     }
 
-    /// Pauses or resumes a mirror; false when there is none of that name.
+    /// Pauses or resumes a mirror. Returns false if no mirror has that name.
     pub fn pause_mirror(&self, name: &str, pause: bool) -> bool {
         let mirrors = lock(&self.mirrors);
         let done = if pause { mirrors.handle.pause(name) } else { mirrors.handle.resume(name) };
         done.is_ok()
     }
 
-    /// Ends the mirrors and starts these. Each goes on where it was, as after a restart. Waits for
-    /// transactions that are under way.
+    /// Replaces the mirrors. Each resumes at its position, as after a restart. Waits for open
+    /// transactions.
     pub fn set_mirrors(&self, routes: Vec<Route>) -> Result<(), String> {
         self.stop_mirrors();
         *lock(&self.mirrors) = Mirrors::start(routes, self.port.clone())?;
         Ok(())
     }
 
-    /// Whoever asks for their status does not wait for it.
+    /// Stops the mirrors. The lock is released before the join, so that status requests do not
+    /// wait.
     fn stop_mirrors(&self) {
         let thread = {
             let mut mirrors = lock(&self.mirrors);
@@ -202,7 +203,8 @@ impl Bridge {
         }
     }
 
-    /// Lets the bridge finish what it has taken. It needs the node for that, so it waits elsewhere.
+    /// Lets the bridge finish the work that it has accepted. That needs the node, so another thread
+    /// waits for it.
     pub async fn stop(self: &Arc<Self>) {
         let bridge = self.clone();
         let stop = move || {
@@ -242,7 +244,7 @@ impl Mirrors {
     }
 }
 
-/// Nothing is half changed when a holder of these locks panics.
+/// A panic cannot leave the values behind these locks inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -73,7 +73,7 @@ impl Guard {
 
     /// Applies `http.host_names`, which can be reloaded.
     pub fn set_host_names(&self, names: &[String]) {
-        // `file://` has no host, and goes by its scheme.
+        // `file://` has no host, so its scheme serves as the name.
         let name = |name: &String| host_of(name.strip_suffix("://").unwrap_or(name));
         *lock(&self.proxies) = names.iter().map(name).collect();
     }
@@ -121,7 +121,8 @@ impl Guard {
         if scheme.is_empty() {
             return None;
         }
-        // A local file has no host. Its origin, `null` or `file://`, goes by its first word.
+        // A local file has no host, so the first word of its origin, `null` or `file://`, serves as
+        // the name.
         let page = host_of(if page.is_empty() { scheme } else { page });
         let without_ports = Sender {
             host: host_of(&sender.host),
@@ -175,7 +176,7 @@ fn host_of(text: &str) -> String {
     let text = text.split_once("://").map_or(&*text, |(_, rest)| rest);
     let host = match text.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or(""),
-        // An IPv6 address alone has no port.
+        // A bare IPv6 address has no port.
         None if text.matches(':').count() > 1 => text,
         None => text.split(':').next().unwrap_or(""),
     };
@@ -210,7 +211,7 @@ mod tests {
             ("pump-07.site.example:8080", "http://pump-07.site.example:8080", ""),
             ("weir:8080", "", ""),
             ("console.example", "https://console.example", ""),
-            // A proxy that passes its own name on, in one header or the other, or not at all.
+            // A proxy that passes its own name in either header, or not at all.
             ("127.0.0.1:8080", "https://gw.example", "gw.example"),
             ("127.0.0.1:8080", "https://console.example", ""),
         ] {

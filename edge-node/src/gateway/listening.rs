@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use weir_bridge::mqtt::Mqtt;
 use weir_core::log::Start;
 
-/// The addresses that were really bound.
+/// The addresses that were actually bound.
 #[derive(Default)]
 pub struct Listening {
     pub kafka: Option<SocketAddr>,
@@ -90,12 +90,13 @@ impl Listening {
             let is_closed = config.auth.anonymous == Some(false);
             text += &self.examples(&config.mqtt.default_topic, is_closed);
         }
-        // A closed standard output is no reason to end.
+        // A closed standard output is no reason to exit.
         let _ = io::stdout().write_all(text.as_bytes());
         self.warn(config);
     }
 
-    /// An upgrade closes nothing, so it says what is open: once, where somebody else may come by.
+    /// Warns about listeners that the network can reach without authentication. They stay open,
+    /// because an upgrade must not lock out clients.
     fn warn(&self, config: &Config) {
         let all = [
             ("Kafka", &[self.kafka, self.kafka_tls][..]),
@@ -116,7 +117,7 @@ impl Listening {
         }
     }
 
-    /// What somebody who sees a gateway for the first time may try.
+    /// Returns example commands for a first-time user.
     fn examples(&self, topic: &str, is_closed: bool) -> String {
         let kafka = self.kafka.map(|mut kafka| {
             if kafka.ip().is_unspecified() {
@@ -146,7 +147,7 @@ impl Listening {
                 &format!("  mosquitto_pub{host}{port}{login} -t plant/line1/temp -m 21.5 -q 1\n");
         }
         if let Some(kafka) = kafka {
-            // A new group begins at the end of the log unless it is told to: nothing would come.
+            // By default a new group starts at the end of the log, so it would receive nothing.
             let from = "-X auto.offset.reset=earliest";
             text += &format!("  kcat -b {kafka}{kafka_login} {from} -G dashboards {topic}\n");
         }

@@ -8,7 +8,7 @@ use weir_bridge::auth::Authority;
 use weir_bridge::auth::files::{Files, Settings};
 use weir_core::auth::{Permission, Rights};
 
-/// An error is a sentence for the operator.
+/// Loads the password and ACL files. The error is a message for the operator.
 pub fn open(config: &Config) -> Result<Arc<Files>, String> {
     let auth = &config.auth;
     Files::open(Settings {
@@ -22,7 +22,7 @@ pub fn open(config: &Config) -> Result<Arc<Files>, String> {
 }
 
 /// Creates the authority of all listeners. It lacks the site's users until the node has read them:
-/// Kafka and MQTT accept no client before that, and HTTP goes by `Node::access_state`.
+/// Kafka and MQTT accept no client before that, and HTTP checks `Node::access_state`.
 pub fn authority(files: &Arc<Files>) -> Result<Arc<Authority>, String> {
     let key = storage::random().map_err(|error| format!("cannot read random numbers: {error}"))?;
     let authority = Authority::new(&key);
@@ -31,7 +31,7 @@ pub fn authority(files: &Arc<Files>) -> Result<Arc<Authority>, String> {
     Ok(authority)
 }
 
-/// Tells the node when the files change.
+/// Notifies the node when the files change.
 pub fn watch(files: &Arc<Files>, driver: &Driver) -> Result<(), String> {
     let watching = files.watch(driver.set_local_access());
     watching.map_err(|error| format!("cannot start a thread: {error}"))

@@ -44,7 +44,7 @@ impl Observer {
         Status { process: Process::current(status.uptime_seconds), ..status }
     }
 
-    /// Also leaves out the process, whose open files take long to count on a busy gateway.
+    /// Also omits the process statistics, because counting open files is slow on a busy gateway.
     pub async fn status_without_process(&self, config: &Config) -> Status {
         let (node, serving, kafka_connections, request_bytes) = self
             .node

@@ -12,7 +12,7 @@ use log::{error, info, warn};
 use smol::io::AsyncReadExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Reads the configuration as the start has read it.
+/// Reads the configuration from the same sources as at startup.
 pub type Read = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
 
 /// The configuration that is in use.
@@ -22,7 +22,7 @@ pub struct Running {
     bridge: Arc<Bridge>,
     fleet: Arc<Fleet>,
     guard: Arc<Guard>,
-    /// Held while it is read again.
+    /// Held during a reload.
     turn: Mutex<()>,
 }
 
@@ -42,7 +42,8 @@ impl Running {
         lock(&self.config).clone()
     }
 
-    /// Says what has changed, or what is wrong. Waits for mirrors that end.
+    /// Reloads the configuration, and returns a message about the changes or the error. Waits for
+    /// replaced mirrors to stop.
     pub async fn read_again(self: &Arc<Self>) -> Result<String, String> {
         let running = self.clone();
         let said = smol::unblock(move || {
@@ -74,7 +75,7 @@ impl Running {
             self.bridge.set_sinks(&wanted.sinks)?;
             config.sinks.clone_from(&wanted.sinks);
         }
-        // Without a certificate since the start there is nothing to speak TLS with.
+        // TLS cannot be enabled unless a certificate was loaded at startup.
         let has_certificate = used.speaks_tls() || !wanted.speaks_tls();
         let mut failed = None;
         if differ(&used.mqtt, &wanted.mqtt) && has_certificate {
@@ -106,7 +107,7 @@ pub async fn watch(running: Arc<Running>) {
     };
     let mut byte = [0];
     while let Ok(1) = signals.read(&mut byte).await {
-        // The log has it.
+        // The result has been logged.
         let _ = running.read_again().await;
     }
 }

@@ -8,17 +8,17 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A write beyond the limit of file sizes shall fail like any other, not kill the process.
+/// Makes a write beyond the file size limit fail with an error instead of killing the process.
 pub fn outlive_file_size_limit() -> io::Result<()> {
     let seen = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, seen).map(drop)
 }
 
-/// Whether nobody waits for a signal, so that it ends the process as if it had no handler: a
-/// command that reads a terminal between two requests, say.
+/// Set while no task waits for signals, so that they terminate the process as if it had no handler.
+/// That is the case while a command reads the terminal between two requests, for example.
 static UNHEARD: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
-/// While it lives, signals are messages.
+/// Signals are delivered as messages until this is dropped.
 struct Hearing(Arc<AtomicBool>);
 
 impl Drop for Hearing {
@@ -27,11 +27,10 @@ impl Drop for Hearing {
     }
 }
 
-/// One message for each signal. The returned future must be run for them to come; once it is
-/// dropped, signals end the process.
+/// Returns a channel with one message per stop signal, and a future that must run to deliver them.
+/// Once the future is dropped, signals terminate the process.
 ///
-/// SIGHUP says that the terminal is gone. Where there is none, it asks for the configuration to be
-/// read again: [`hangups`].
+/// With a terminal, SIGHUP is a stop signal. Without one, it requests a reload: see [`hangups`].
 pub fn stop_signals() -> io::Result<(Receiver<()>, impl Future<Output = ()>)> {
     let (read, write) = UnixStream::pair()?;
     if !io::stdin().is_terminal() {
@@ -61,7 +60,7 @@ pub fn stop_signals() -> io::Result<(Receiver<()>, impl Future<Output = ()>)> {
     Ok((receiver, forward))
 }
 
-/// A byte for each SIGHUP that does not mean the end of a terminal.
+/// Returns a stream with one byte per SIGHUP, unless the process has a terminal.
 pub fn hangups() -> io::Result<Async<UnixStream>> {
     let (read, write) = UnixStream::pair()?;
     if !io::stdin().is_terminal() {

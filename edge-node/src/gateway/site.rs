@@ -18,14 +18,16 @@ use std::time::Duration;
 use weir_core::peer::handshake::SECRET_BYTES_MIN;
 use weir_core::types::NodeId;
 
-/// More is no secret but some other file.
+/// A larger file is probably not the secret.
 const SECRET_BYTES_MAX: usize = 4096;
-/// How often it is said whom a start waits for.
+/// The interval at which startup logs which peers it is waiting for.
 const SAY_EVERY: Duration = Duration::from_secs(10);
-/// How long systemd is asked to wait on, each time: some times as long.
+/// The extension of systemd's start timeout that each of those messages requests. It spans several
+/// intervals.
 const WAIT_ON: Duration = Duration::from_secs(60);
 
-/// The peers' part of a gateway with a secret; an error is a sentence.
+/// Returns the peer settings, or `None` without a cluster secret. The error is a message for the
+/// operator.
 pub fn peers(config: &Config) -> Result<Option<Settings>, String> {
     let cluster = &config.cluster;
     let Some(path) = &cluster.secret_file else { return Ok(None) };
@@ -42,7 +44,7 @@ pub fn peers(config: &Config) -> Result<Option<Settings>, String> {
     }))
 }
 
-/// Where other gateways are told to connect.
+/// Returns the address that is advertised to other gateways.
 pub fn peer_address(config: &Config, listener: Option<&TcpListener>) -> Address {
     let peer = &config.cluster.peer;
     let configured = peer.advertise.as_ref().or(config.cluster.voters.get(&config.node.id));
@@ -53,7 +55,7 @@ pub fn peer_address(config: &Config, listener: Option<&TcpListener>) -> Address 
     }
 }
 
-/// What this gateway is for its site, as in `voters 1, 2, 3`.
+/// Describes the site's voters and this gateway's role, as in `voters 1, 2, 3`.
 pub fn described(config: &Config) -> String {
     let voters: Vec<NodeId> = config.cluster.voters.keys().map(|id| NodeId(*id)).collect();
     let role = match config.node.roles {
@@ -104,8 +106,8 @@ fn secret(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Says whom the start waits for, again and again, and asks systemd to wait on: a gateway that
-/// comes back before its peers is in order. Never ends.
+/// Periodically logs what startup is waiting for, and extends systemd's timeout, since it is normal
+/// for a gateway to boot before its peers. Never returns.
 pub async fn wait(handle: &Handle) -> Infallible {
     loop {
         Timer::after(SAY_EVERY).await;
@@ -118,7 +120,7 @@ pub async fn wait(handle: &Handle) -> Infallible {
     }
 }
 
-/// Whom a start waits for; `None` for a gateway by itself.
+/// Describes what startup is waiting for. Returns `None` for a standalone gateway.
 fn awaited(handle: &Handle) -> Option<String> {
     let peers = handle.peers()?;
     let (met, missing) = peers.voters();
@@ -158,7 +160,7 @@ fn listed(nodes: &[NodeId]) -> String {
 mod tests {
     use super::*;
 
-    /// What a file of these bytes is read as.
+    /// Reads a secret file with these contents.
     fn check(name: &str, content: &[u8]) -> Result<Vec<u8>, String> {
         let path = std::env::temp_dir().join(format!("weir-secret-{}-{name}", std::process::id()));
         std::fs::write(&path, content).unwrap();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use weir_bridge::tls::Acceptor;
 use weir_core::node::TlsAddress;
 
-/// What is listened to, before anybody is answered.
+/// The listeners, which are bound before any client is served.
 pub struct Sockets {
     pub acceptor: Option<Arc<Acceptor>>,
     pub kafka: TcpListener,
@@ -23,8 +23,8 @@ pub struct Sockets {
     pub peers: Option<peer::Settings>,
 }
 
-/// Where others find us if nobody has said: the address that we listen on, or this machine's name
-/// if that is every address.
+/// Returns the default advertised address: the listener's, with this machine's name in place of a
+/// wildcard.
 pub fn advertise(who: &str, section: &str, listen: &Address, listener: &TcpListener) -> Address {
     let port = listener.local_addr().map_or(listen.port, |address| address.port());
     let host = if listen.is_wildcard() {
@@ -37,8 +37,8 @@ pub fn advertise(who: &str, section: &str, listen: &Address, listener: &TcpListe
     Address { host, port }
 }
 
-/// The address that clients of the Kafka TLS listener are told. `plain` and `peer` are the
-/// addresses that other Kafka clients and other gateways are told.
+/// Returns the advertised address of the Kafka TLS listener. `plain` and `peer` are the addresses
+/// advertised to other Kafka clients and to other gateways.
 pub fn advertise_tls(
     config: &Config,
     listener: &TcpListener,
@@ -59,7 +59,7 @@ pub fn advertise_tls(
     } else if !kafka.listen.is_loopback() {
         Some(&plain.host)
     } else if config.cluster.secret_file.is_some() {
-        // All gateways must give the same answer, and this host is known to be reachable.
+        // All gateways must advertise the same address, and this host is known to be reachable.
         let host = &peer.host;
         info!("TLS clients are told to connect to {host}:{port}; see kafka.advertise_tls");
         Some(host)

@@ -31,7 +31,7 @@ fn group_limit(root: &Path, own: &str) -> u64 {
         let group = root.join(path);
         let groups = group.ancestors().take_while(|group| group.starts_with(root));
         let files = groups.flat_map(|group| files.iter().map(|file| group.join(file)));
-        // "max" is no number, and no limit.
+        // "max" does not parse, and means no limit.
         let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
         limits.min().unwrap_or(u64::MAX)
     };
@@ -41,9 +41,10 @@ fn group_limit(root: &Path, own: &str) -> u64 {
 
 /// Sets up glibc's allocator; call it before the second thread starts.
 ///
-/// All threads share one heap: in an arena for each, the others cannot use what is free, and
-/// malloc_trim(3) leaves its top. The buffers of a few commits stay there until [`give_back`]:
-/// getting their pages anew for each commit took a quarter of a fast producer's CPU.
+/// All threads share one heap: with an arena per thread, free memory is unavailable to the others,
+/// and malloc_trim(3) does not trim its top. The buffers of a few commits stay in the heap until
+/// [`give_back`], because faulting their pages in for each commit took a quarter of a fast
+/// producer's CPU.
 ///
 /// A gateway with less than 256 MiB cannot afford that. The largest requests do not fit into the
 /// gaps that those buffers leave, so it would need memory for both. It maps each large buffer
@@ -57,15 +58,15 @@ pub fn set_up_heap() {
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
-        // With 32 bits it may refuse so much; then both thresholds stay dynamic.
+        // A 32-bit system may reject this threshold, in which case both stay dynamic.
         if libc::mallopt(libc::M_MMAP_THRESHOLD, map_from) == 1 {
             libc::mallopt(libc::M_TRIM_THRESHOLD, trim_from);
         }
     }
 }
 
-/// Gives free memory back to the system. glibc keeps what was freed between blocks that are in use,
-/// so a gateway would stay as large as it has ever been.
+/// Returns free memory to the system. glibc keeps freed memory between blocks that are in use, so a
+/// gateway would otherwise stay at its peak size.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code)]
 pub fn give_back() {
@@ -73,7 +74,7 @@ pub fn give_back() {
     unsafe { libc::malloc_trim(0) };
 }
 
-/// musl gives back by itself.
+/// musl returns free memory by itself.
 #[cfg(not(target_env = "gnu"))]
 pub fn give_back() {}
 

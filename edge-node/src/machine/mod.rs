@@ -6,17 +6,17 @@ pub mod memory;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The name that this machine has.
+/// Returns the host name.
 pub fn name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// All names that it has for itself.
+/// Returns all of this machine's names.
 pub fn names() -> Vec<String> {
     names_of(&name(), &read("/etc/hosts"), &read("/etc/resolv.conf"))
 }
 
-/// All addresses that others may reach it at.
+/// Returns all addresses at which this machine may be reached.
 pub fn addresses() -> Vec<IpAddr> {
     addresses_of(&read("/proc/net/fib_trie"), &read("/proc/net/if_inet6"))
 }
@@ -25,8 +25,8 @@ fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The names that this machine has for itself: its host name, those of /etc/hosts on lines that
-/// name it or a loopback address, and its host name in the domains that it searches.
+/// Returns the host name, the names on lines of /etc/hosts that have it or a loopback address, and
+/// the host name in each search domain.
 pub fn names_of(node: &str, hosts: &str, resolv: &str) -> Vec<String> {
     let mut names = vec![node.to_string()];
     for line in hosts.lines() {
@@ -47,8 +47,9 @@ pub fn names_of(node: &str, hosts: &str, resolv: &str) -> Vec<String> {
     names
 }
 
-/// Its addresses, out of the kernel's two tables: there is no call for that but an unsafe one. Of
-/// IPv6 those that are for a day only (`IFA_F_TEMPORARY`) are left out: it connects from them.
+/// Parses the addresses from the kernel's two tables, since the system call for that would need
+/// `unsafe`. Temporary IPv6 addresses (`IFA_F_TEMPORARY`) are omitted: they last a day and serve
+/// outgoing connections.
 fn addresses_of(fib_trie: &str, if_inet6: &str) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = Vec::new();
     let mut last = None;

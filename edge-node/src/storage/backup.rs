@@ -31,22 +31,22 @@ const VERSION_WITHOUT_VARIANTS: u32 = 1;
 const MANIFEST: &str = "backup.json";
 const SLOTS: &str = "slots";
 
-/// What a gateway says of the log that is copied, and what is kept of that.
+/// The description of a log that a gateway sends for a backup, and that the backup stores.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Manifest {
-    /// Of this format.
+    /// The version of the backup format.
     pub version: u32,
-    /// The release that the gateway had.
+    /// The gateway's release.
     pub weir: String,
     pub made_ms: i64,
     pub node: i32,
-    /// How many gateways its site had.
+    /// The number of gateways in its site.
     pub gateways: usize,
-    /// The store's UUID as a number in base 16.
+    /// The store's UUID in hexadecimal.
     pub store: String,
     pub slot_bytes: u32,
     pub slots: u32,
-    /// How long the log was: what it says of itself may name slots that have become free since.
+    /// The length of the log. Its contents may refer to slots that have since been freed.
     pub medium_bytes: u64,
     pub uses: Vec<Use>,
 }
@@ -57,7 +57,7 @@ pub struct Use {
     pub slot: u32,
     pub seg_seq: u64,
     pub bytes: u32,
-    /// Tells apart the files of uses that have the same number and size.
+    /// Distinguishes the files of uses that have the same number and size.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub variant: u32,
 }
@@ -103,12 +103,12 @@ impl Manifest {
         self.uses.iter().map(|one| u64::from(one.bytes)).sum()
     }
 
-    /// Where a slot stands in the log.
+    /// Returns the byte position of a slot in the log.
     pub fn place(&self, slot: u32) -> u64 {
         bytes_of(self.slot_bytes, slot)
     }
 
-    /// `None`: nothing that a gateway has written.
+    /// Returns the log's geometry, or `None` if the manifest is inconsistent.
     pub fn superblock(&self) -> Option<Geometry> {
         let store = u128::from_str_radix(&self.store, 16).ok()?.to_be_bytes();
         let Manifest { node, slot_bytes, slots, .. } = *self;
@@ -120,7 +120,7 @@ impl Manifest {
     }
 }
 
-/// A backup on a disk, whole or not yet.
+/// A backup on disk, which may be incomplete.
 #[derive(Debug)]
 pub struct Backup {
     pub folder: PathBuf,
@@ -132,7 +132,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// What a folder is going to hold.
+    /// Describes the backup that will be written to a directory.
     pub fn new(folder: &Path, mut manifest: Manifest) -> Result<Backup, String> {
         if manifest.uses.iter().any(|one| one.variant > 0) {
             manifest.version = VERSION;
@@ -144,7 +144,7 @@ impl Backup {
         Ok(Backup { folder, manifest, superblock, by_slot, open })
     }
 
-    /// The manifest that a folder has, if it has one.
+    /// Reads a directory's manifest, if it has one.
     pub fn manifest(folder: &Path) -> Result<Option<Manifest>, String> {
         let path = folder.join(MANIFEST);
         let Ok(text) = fs::read_to_string(&path) else { return Ok(None) };
@@ -158,7 +158,7 @@ impl Backup {
         manifest.map(Some).map_err(|error| format!("{} is damaged: {error}", path.display()))
     }
 
-    /// Opens a whole backup.
+    /// Opens a complete backup.
     pub fn open(folder: &Path) -> Result<Backup, String> {
         let named = folder.display();
         let manifest =
@@ -190,7 +190,7 @@ impl Backup {
         of.path(&self.folder)
     }
 
-    /// What is not there in whole.
+    /// Returns the uses whose file is missing or has the wrong size.
     pub fn missing(&self) -> impl Iterator<Item = &Use> {
         let is_there = |one: &Use| {
             fs::metadata(self.path(one)).is_ok_and(|file| file.len() == u64::from(one.bytes))
@@ -198,7 +198,8 @@ impl Backup {
         self.manifest.uses.iter().filter(move |one| !is_there(one))
     }
 
-    /// Everything is there: says so, and deletes what only the backup before had.
+    /// Completes the backup: writes the manifest, and deletes files that only the previous backup
+    /// used.
     pub fn finish(&self) -> Result<(), String> {
         let text = serde_json::to_string(&self.manifest).map_err(|error| error.to_string())?;
         storage::sync_folder_of(&self.slots_folder().join("0"))
@@ -207,13 +208,13 @@ impl Backup {
         let files = fs::read_dir(self.slots_folder()).into_iter().flatten().flatten();
         let known: Vec<PathBuf> = self.manifest.uses.iter().map(|one| self.path(one)).collect();
         for old in files.map(|file| file.path()).filter(|path| !known.contains(path)) {
-            // What is left costs room, and the next backup tries again.
+            // A leftover file only wastes space, and the next backup tries again.
             let _ = fs::remove_file(old);
         }
         Ok(())
     }
 
-    /// Reads what would stand there in the log: within one slot, as a log reads.
+    /// Reads the bytes that the log had at `at`. As in the log, a read must stay within one slot.
     pub fn read(&self, at: u64, len: u32) -> Option<Bytes> {
         let mut bytes = vec![0; len as usize];
         let slot_bytes = u64::from(self.manifest.slot_bytes);

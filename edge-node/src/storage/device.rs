@@ -44,24 +44,24 @@ const SIGNATURES: [(&str, u64, &[u8]); 28] = [
     ("a partition table or boot sector", 510, &[0x55, 0xaa]),
 ];
 
-/// A RAID superblock of version 0.90 stands in the last whole 64 KiB but one.
+/// A RAID superblock of version 0.90 is in the second-to-last complete 64 KiB.
 const RAID_TAIL: (&str, &[u8]) = ("a member of a RAID array", &[0xfc, 0x4e, 0x2b, 0xa9]);
-/// The copy of a GPT table stands in the last sector.
+/// The backup of a GPT table is in the last sector.
 const GPT_TAIL: (&str, &[u8]) = ("a backup GPT partition table", b"EFI PART");
-/// How much is searched for other contents.
+/// The bytes at the start that are checked for unrecognized contents.
 const HEAD_BYTES: usize = 1 << 20;
 
-/// The contents of a medium.
+/// The contents of a file or device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     Nothing,
     /// A known format.
     Known(&'static str),
-    /// Other bytes than zeros.
+    /// Non-zero bytes in no known format.
     Unknown,
 }
 
-/// Looks for signatures on a medium of that length.
+/// Searches a file or device of length `bytes` for signatures.
 pub fn content(file: &File, bytes: u64) -> io::Result<Content> {
     for (name, at, magic) in SIGNATURES {
         if holds(file, at, magic)? {
@@ -92,7 +92,7 @@ fn holds(file: &File, at: u64, magic: &[u8]) -> io::Result<bool> {
     Ok(read_up_to(file, found, at)? == magic.len() && found == magic)
 }
 
-/// Fills `bytes` as far as the medium goes.
+/// Fills `bytes` up to the end of the file, and returns the number of bytes read.
 pub fn read_up_to(file: &File, bytes: &mut [u8], at: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < bytes.len() {
@@ -115,13 +115,14 @@ pub fn length(mut file: &File) -> io::Result<u64> {
     file.seek(SeekFrom::End(0))
 }
 
-/// Opens a block device so that nobody mounts it meanwhile. `ResourceBusy`: somebody has.
+/// Opens a block device exclusively, so that it cannot be mounted. Fails with `ResourceBusy` if it
+/// is in use.
 pub fn open_device(path: &Path) -> io::Result<File> {
     let flags = rustix::fs::OFlags::EXCL.bits() as i32;
     File::options().read(true).write(true).custom_flags(flags).open(path)
 }
 
-/// Who uses a block device, in words; `None` when nobody does.
+/// Describes how a block device is in use, or returns `None` if it is unused.
 pub fn user(path: &Path) -> Option<String> {
     let device = stat(path).ok()?.st_rdev;
     let number = format!("{}:{}", major(device), minor(device));

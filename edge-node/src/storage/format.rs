@@ -11,16 +11,16 @@ use std::path::Path;
 use weir_core::log::inspect::{self, bytes_of};
 use weir_core::log::{Io, Start};
 
-/// How much is wiped at both ends of a device, so that old signatures are gone.
+/// The bytes zeroed at each end of a device to remove old signatures.
 const WIPED_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Formatting {
-    /// Bytes of the log; the whole device without it.
+    /// The size of the log. Defaults to the entire device.
     pub bytes: Option<u64>,
     pub slot_bytes: Option<u32>,
     pub node: i32,
-    /// How many times `--yes` was given.
+    /// The number of times that `--yes` was given.
     pub yes: u8,
 }
 
@@ -32,7 +32,8 @@ pub struct Formatted {
     pub slots: u32,
 }
 
-/// Formats the medium at `path`. An error is a sentence; nothing was changed then.
+/// Formats the file or device at `path`. The error is a message for the operator, and mentions it
+/// if the contents were changed.
 pub fn format(path: &Path, formatting: &Formatting) -> Result<Formatted, String> {
     let is_device = device::is_block_device(path);
     if !is_device && path.starts_with("/dev") {
@@ -101,7 +102,7 @@ fn make(
     Ok(Formatted { store, slot_bytes, slots })
 }
 
-/// Whether the contents may be overwritten, by how many times `--yes` was given.
+/// Checks that `--yes` was given often enough to overwrite the contents.
 fn may_go(path: &Path, content: Content, yes: u8) -> Result<(), String> {
     let path = path.display();
     match content {
@@ -117,8 +118,8 @@ fn may_go(path: &Path, content: Content, yes: u8) -> Result<(), String> {
     }
 }
 
-/// Wipes old signatures at both ends, and the begin of every slot, so that recovery does not search
-/// slots that only seem used. A file is truncated.
+/// Wipes old signatures at both ends, and the start of every slot, so that recovery does not search
+/// slots that only seem used. A file is truncated instead.
 fn wipe(file: &File, device_bytes: u64, slot_bytes: u32, slots: u32) -> io::Result<()> {
     if device_bytes == 0 {
         return file.set_len(0);

@@ -43,7 +43,8 @@ pub fn grow(
     Ok(())
 }
 
-/// Whether the medium can hold a log of that size. If not, the log keeps its size, and serves.
+/// Whether the disk can hold a log of this size. If not, the gateway starts with the log's current
+/// size.
 fn has_room(path: &Path, file: &File, bytes: u64) -> bool {
     let there = match device::is_block_device(path) {
         true => device::length(file).unwrap_or(0),

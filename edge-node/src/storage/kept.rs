@@ -26,7 +26,7 @@ pub fn store_name(store: &[u8; 16]) -> String {
     store.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The store that the data folder belongs to, if that is known.
+/// Returns the id of the store that the data directory belongs to, if it is recorded.
 pub fn identity(folder: &Path) -> Result<Option<String>, String> {
     let path = folder.join(IDENTITY);
     let bytes = match fs::read(&path) {
@@ -55,7 +55,7 @@ pub fn write_identity(folder: &Path, node: i32, store: &[u8; 16]) -> Result<(), 
     replace(&path, &text, 0o644).map_err(|error| advice(&error, "write", &path))
 }
 
-/// Marks the log of this folder as older than what its clients have seen.
+/// Marks the directory's log as older than the data that its clients have seen.
 pub fn mark_restored(folder: &Path) -> Result<(), String> {
     let text =
         "This log was put back from a backup. Weir deletes this file when it serves again.\n";
@@ -88,7 +88,8 @@ pub struct Past {
 }
 
 impl Past {
-    /// Reads the counters of this store; those of the card are kept for any store.
+    /// Reads the counters of this store. The card's wear counters are kept even if the store
+    /// differs.
     pub fn read(folder: &Path, store: &str) -> Past {
         let text = fs::read_to_string(folder.join(LIFE)).unwrap_or_default();
         let table: toml::Table = text.parse().unwrap_or_default();
@@ -112,7 +113,7 @@ impl Past {
         }
     }
 
-    /// Takes the counters of a running log.
+    /// Copies the counters from a running log.
     pub fn take(&mut self, log: &Stats) {
         self.life = log.life;
         self.scrub_slot = log.scrub.slot;
@@ -146,7 +147,7 @@ pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<
     sync_folder_of(path)
 }
 
-/// Makes the names in a file's folder durable.
+/// Makes the entries of a file's directory durable.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()

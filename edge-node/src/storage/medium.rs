@@ -19,14 +19,14 @@ pub enum Medium {
 }
 
 impl Medium {
-    /// The medium of a file or folder, or of a block device.
+    /// Detects the type of a block device, or of the device that holds a file or directory.
     pub fn of(path: &Path) -> Medium {
         let Ok(stat) = stat(path) else { return Medium::Unknown };
         let device = if is_block_device(path) { stat.st_rdev } else { stat.st_dev };
         let device = format!("{}:{}", major(device), minor(device));
         match fs::canonicalize(Path::new("/sys/dev/block").join(device)) {
             Ok(path) => Medium::of_device(path),
-            // No block device of its own: tmpfs, overlay, a network.
+            // No block device, as with tmpfs, overlayfs or a network file system.
             Err(_) => Medium::Unknown,
         }
     }
@@ -52,12 +52,12 @@ impl Medium {
                 _ => Medium::Unknown,
             };
         }
-        // The kernel takes a SCSI disk that does not state its rotation rate for one that turns,
-        // and USB sticks do not (drivers/scsi/sd.c). They are removable, as USB hard disks are not.
+        // The kernel reports a SCSI disk as rotational unless it states its rotation rate, which
+        // USB sticks do not (drivers/scsi/sd.c). Unlike USB hard disks, they are removable.
         let is_usb =
             device.components().any(|part| part.as_os_str().as_bytes().starts_with(b"usb"));
         let is_removable = read("removable").as_deref() == Some("1");
-        // Virtual disks do not tell the disk below them.
+        // Virtual disks do not reveal the underlying disk.
         let is_real = name.starts_with("nvme") || name.starts_with("sd");
         match read("queue/rotational").as_deref() {
             Some(_) if is_real && is_usb && is_removable => Medium::UsbStick,
@@ -78,7 +78,7 @@ impl Medium {
         }
     }
 
-    /// The default flush cap of media that wear; bursts are five times that.
+    /// The default flush cap of devices that wear out. Bursts are five times that.
     pub fn flushes_per_second(self) -> Option<u32> {
         match self {
             Medium::SdCard | Medium::UsbStick => Some(20),

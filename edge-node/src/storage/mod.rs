@@ -42,24 +42,25 @@ use weir_core::node::History;
 /// The mode of files that hold records or credentials.
 pub const PRIVATE_FILE: u32 = 0o600;
 
-/// The size of a log when every slot was written. Zeros: a block device, which has its room.
+/// The size of a log once every slot has been written. Both fields are zero for a block device,
+/// which needs no reserved space.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extent {
     pub slot_bytes: u64,
     pub bytes: u64,
 }
 
-/// An open data folder. It and its log are locked as long as this lives.
+/// An open data directory. It and its log stay locked until this is dropped.
 #[derive(Debug)]
 pub struct Store {
     folder: PathBuf,
     /// The path of the log once it is formatted.
     path: PathBuf,
-    /// A handle of its own on the log, which also holds its lock.
+    /// A separate handle on the log, which also holds its lock.
     log: File,
     _lock: File,
     node: i32,
-    /// The store's UUID, as people read it.
+    /// The store's UUID in text form.
     store: String,
     identified: bool,
     capacity: u64,
@@ -75,8 +76,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Locks the folder, creates it if need be, and checks its files. Errors are sentences for the
-    /// operator.
+    /// Creates the directory if necessary, locks it and checks its files. Errors are messages for
+    /// the operator.
     pub fn open(folder: &Path, node: i32, flash: &config::Flash) -> Result<(Store, File), String> {
         create_folder(folder).map_err(|error| advice(&error, "make", folder))?;
         let lock = lock(folder)?;
@@ -128,7 +129,7 @@ impl Store {
         Ok((store, file))
     }
 
-    /// Another handle on the log, to read from.
+    /// Returns another handle on the log, for reading.
     pub fn reader(&self) -> Result<File, String> {
         self.log.try_clone().map_err(|error| advice(&error, "open", &self.path))
     }
@@ -138,12 +139,12 @@ impl Store {
         self.capacity
     }
 
-    /// The present path of the log.
+    /// The current path of the log, which is temporary until a new log is formatted.
     pub fn log_path(&self) -> PathBuf {
         if self.bytes > 0 { self.path.clone() } else { new_name(&self.path) }
     }
 
-    /// Recovery is over: gives a new log its name, and writes its identity, durably.
+    /// Called after recovery. Durably renames a new log to its final name, and writes its identity.
     pub fn started(&mut self) -> Result<(), String> {
         if self.bytes == 0 {
             let from = self.log_path();
@@ -156,19 +157,19 @@ impl Store {
         {
             kept::write_identity(&self.folder, self.node, &known.store)?;
         }
-        // Recovery has made durable what was there.
+        // Recovery has made the existing contents durable.
         self.past.medium_bytes = self.bytes;
         self.keep();
         Ok(())
     }
 
-    /// What the data folder knows about the log's past.
+    /// Returns the data directory's record of the log's history.
     pub fn history(&self) -> History {
         let restored = kept::is_restored(&self.folder);
         History { restored, durable_group: self.past.durable_group }
     }
 
-    /// The gateway has joined its site, so any rollback has been handled.
+    /// Called once the gateway has joined its site, when any rollback has been handled.
     pub fn serving(&mut self, log: &Stats) -> Result<(), String> {
         if log.durable_group < self.past.durable_group {
             self.past.durable_group = log.durable_group;
@@ -184,7 +185,8 @@ impl Store {
         }
     }
 
-    /// The log is closed: records its length, so that the next restart notices a truncated file.
+    /// Called after the log is closed. Records its length, so that the next start detects a
+    /// truncated file.
     pub fn stopped(&mut self) {
         if self.log.sync_all().is_ok()
             && let Ok(bytes) = device::length(&self.log)
@@ -206,7 +208,8 @@ fn new_name(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Opens the log, or the file that becomes one; its length, 0 for a new one.
+/// Opens the log, or the file that will become one. Also returns its length, which is 0 for a new
+/// log.
 fn open_log(path: &Path, identity: Option<&str>) -> Result<(File, u64), String> {
     if device::is_block_device(path) {
         let file = device::open_device(path).map_err(|error| match device::user(path) {
@@ -242,7 +245,7 @@ fn open_log(path: &Path, identity: Option<&str>) -> Result<(File, u64), String> 
     opened.map(|file| (file, length))
 }
 
-/// The geometry in the superblock; of a new log, the one that it will get.
+/// Returns the geometry in the superblock, or the planned geometry of a new log.
 fn known(file: &File, bytes: u64, start: Start) -> Option<Geometry> {
     match start {
         Start::Format { store, slot_bytes, slots } if bytes == 0 => {
@@ -252,15 +255,15 @@ fn known(file: &File, bytes: u64, start: Start) -> Option<Geometry> {
     }
 }
 
-/// Reads a block; beyond the end there are zeros.
+/// Reads a block. Bytes beyond the end of the file are zero.
 fn read(file: &File, at: u64, len: u32) -> Option<bytes::Bytes> {
     let mut block = vec![0; len as usize];
     device::read_up_to(file, &mut block, at).ok()?;
     Some(block.into())
 }
 
-/// Whether this is the log of the folder and the configuration, and not truncated. Recovery checks
-/// the rest.
+/// Checks that the log matches the directory and the configuration, and is not truncated. Recovery
+/// checks the rest.
 fn check(
     path: &Path,
     (known, bytes): (&Geometry, u64),
@@ -288,7 +291,7 @@ fn check(
     }
 }
 
-/// Locks the log while the file is open, also against gateways with another folder.
+/// Locks the log while the file is open, also against gateways with another data directory.
 pub fn claim(file: &File, path: &Path) -> Result<(), String> {
     flock(file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
         format!(
@@ -298,8 +301,9 @@ pub fn claim(file: &File, path: &Path) -> Result<(), String> {
     })
 }
 
-/// Takes all permissions of other users from a log file, which earlier releases left to the umask.
-/// Those of its group stay, as an operator may rely on them; udev sets those of a device.
+/// Removes other users' permissions from a log file, which earlier releases left to the umask.
+/// Group permissions stay, as an operator may rely on them. A device's permissions are left to
+/// udev.
 fn make_private(file: &File, path: &Path) {
     let Some(metadata) = file.metadata().ok().filter(fs::Metadata::is_file) else { return };
     let mode = metadata.permissions().mode();
@@ -314,7 +318,7 @@ fn make_private(file: &File, path: &Path) {
     }
 }
 
-/// Creates the folder durably.
+/// Creates the directory durably.
 fn create_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
@@ -326,7 +330,7 @@ fn create_folder(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Locks a data folder.
+/// Locks a data directory.
 fn lock(folder: &Path) -> Result<File, String> {
     let path = folder.join("lock");
     let mut file = File::options()
@@ -361,7 +365,7 @@ fn random_uuid() -> io::Result<[u8; 16]> {
     Ok(bytes)
 }
 
-/// Random bytes of the kernel.
+/// Reads random bytes from the kernel.
 pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;

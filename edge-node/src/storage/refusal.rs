@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use weir_core::log::OpenError;
 
-/// Why the log is refused, and what to do.
+/// Explains why the log was rejected, and what to do.
 pub fn refusal(error: &OpenError, path: &Path) -> String {
     let device = super::device::is_block_device(path);
     let path = path.display();
@@ -62,7 +62,7 @@ pub fn refusal(error: &OpenError, path: &Path) -> String {
     }
 }
 
-/// What failed, and what to do about it.
+/// Describes a failed file operation, and what to do about it.
 pub fn advice(error: &io::Error, what: &str, path: &Path) -> String {
     let hint = match error.kind() {
         ErrorKind::PermissionDenied => {
@@ -78,7 +78,7 @@ pub fn advice(error: &io::Error, what: &str, path: &Path) -> String {
     format!("cannot {what} {}: {error}{hint}", path.display())
 }
 
-/// The log of the folder is missing.
+/// The message for a data directory whose log is missing.
 pub fn missing(path: &Path, store: &str) -> String {
     format!(
         "{} is missing, but {IDENTITY} in the data directory expects log {store} there: is its \
@@ -87,7 +87,7 @@ pub fn missing(path: &Path, store: &str) -> String {
     )
 }
 
-/// The log is not the one of the folder.
+/// The message for a log that belongs to another data directory.
 pub fn other_store(path: &Path, expected: &str, found: &str) -> String {
     format!(
         "{} is log {found}, but {IDENTITY} in the data directory expects log {expected}; it was \
@@ -96,7 +96,7 @@ pub fn other_store(path: &Path, expected: &str, found: &str) -> String {
     )
 }
 
-/// The log is larger than the configured budget.
+/// The message for a log that is larger than `flash.bytes`.
 pub fn too_large(path: &Path, bytes: u64, wanted: u64) -> String {
     format!(
         "{} was formatted for {}, but flash.bytes is {}: a log cannot shrink. Set flash.bytes to \

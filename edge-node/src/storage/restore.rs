@@ -12,17 +12,17 @@ use weir_core::log::inspect::{Geometry, superblocks};
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A restored data folder, before its log is renamed.
+/// A restored data directory, before its log is renamed.
 pub struct Restored {
     folder: PathBuf,
-    /// Where the log is.
+    /// The temporary path of the log.
     pub path: PathBuf,
     file: File,
     known: Geometry,
     _lock: File,
 }
 
-/// Copies a backup into a new or empty folder. `tell` reports progress in bytes.
+/// Copies a backup into a new or empty directory. The callback reports progress in bytes.
 pub fn restore(
     backup: &Backup,
     folder: &Path,
@@ -53,7 +53,7 @@ fn copy(
 ) -> io::Result<()> {
     let manifest = &backup.manifest;
     log.set_len(manifest.medium_bytes)?;
-    // The gateway expects that the room of its log is reserved. Not every file system can do that.
+    // The gateway expects its log's space to be allocated. Not every file system supports that.
     let _ = fallocate(log, FallocateFlags::empty(), 0, manifest.medium_bytes);
     let mut piece = vec![0; PIECE_BYTES];
     for one in &manifest.uses {
@@ -81,7 +81,7 @@ impl Restored {
         self.file.try_clone().map_err(|error| advice(&error, "open", &self.path))
     }
 
-    /// Writes the identity, and gives the log its name.
+    /// Writes the identity, and gives the log its final name.
     pub fn finish(self, node: i32) -> Result<(), String> {
         let to = self.folder.join("flash.log");
         if node != self.known.node {

@@ -8,13 +8,13 @@ use rustix::fs::{StatVfs, statvfs};
 use std::path::Path;
 use weir_core::log::{FlushCap, Start, YEAR_SECONDS};
 
-/// The smallest log: in each busy lane an open slot and one to move on to, the reserve, and some
-/// room.
+/// The slots of the smallest log: an open slot and its successor for each busy lane, the reserve,
+/// and some spare slots.
 const SLOTS_MIN: u64 = 14;
 /// The superblock and its copy take a slot each.
 const SUPERBLOCK_SLOTS: u64 = 2;
 const SLOT_BYTES_SMALL: u64 = 4 << 20;
-/// The slots of the smallest log, which has 16 MiB.
+/// The slot size of the smallest log, which has 16 MiB.
 const SLOT_BYTES_TINY: u64 = 1 << 20;
 /// The disk budget when nothing is configured.
 const BYTES_DEFAULT: u64 = 8 << 30;
@@ -45,7 +45,7 @@ pub fn free_bytes(stat: &StatVfs) -> u64 {
     if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) }
 }
 
-/// Fails if a folder lacks room for this many bytes. Unknown free space is taken for enough.
+/// Fails if a directory has less than `bytes` of free space. Unknown free space counts as enough.
 pub fn has_room(folder: &Path, bytes: u64) -> Result<(), String> {
     let free = statvfs(folder).map_or(u64::MAX, |stat| free_bytes(&stat));
     if free >= bytes {
@@ -116,8 +116,8 @@ fn slot_bytes(bytes: u64) -> u64 {
     }
 }
 
-/// The flush cap at startup, and a sentence about it for the log. The wear governor adjusts the cap
-/// of a card later.
+/// Returns the flush cap at startup, and its description for the startup message. The wear governor
+/// adjusts the cap of a card later.
 pub fn flush_cap(
     flash: &config::Flash,
     past: &super::Past,

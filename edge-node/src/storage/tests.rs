@@ -39,7 +39,7 @@ fn started(folder: &Path, flash: &Flash) -> Result<Store, String> {
     Ok(store)
 }
 
-/// A folder with a log that was stopped, and that log.
+/// Returns a directory with a cleanly stopped log, and the path of that log.
 fn with_log(name: &str) -> (PathBuf, PathBuf) {
     let folder = folder(name);
     started(&folder, &flash(64 << 20)).unwrap().stopped();
@@ -47,7 +47,7 @@ fn with_log(name: &str) -> (PathBuf, PathBuf) {
     (folder, log)
 }
 
-/// Opening the folder fails with these words, and leaves the log as it is.
+/// Checks that opening the directory fails with these words, and leaves the log unchanged.
 fn refused(folder: &Path, log: &Path, words: &[&str]) {
     let before = fs::read(log).unwrap_or_default();
     let said = Store::open(folder, 1, &flash(64 << 20)).unwrap_err();

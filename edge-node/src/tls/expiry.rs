@@ -1,8 +1,8 @@
 //! Finds out when the configured certificates expire.
 //!
-//! A certificate file ends with its first certificate to expire, since the whole chain must be
-//! valid. A CA file ends with its last, since it holds the old and the new CA during a changeover.
-//! Generated certificates and the system's CAs are left out.
+//! A certificate file expires with its earliest certificate, since the entire chain must be valid.
+//! A CA file expires with its latest, since it holds the old and the new CA during a changeover.
+//! Generated certificates and the system's CAs are ignored.
 
 use super::{Stamp, stamp};
 use crate::config::Config;

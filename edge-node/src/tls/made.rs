@@ -28,10 +28,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use weir_bridge::tls::{Certificate, common_name, files};
 
-/// Valid since ever, for clients that do not know the year either. Apple's limit of 825 days is for
-/// certificates that begin after July 2019.
+/// Certificates are valid from 1970, for clients that have no clock either. Apple's limit of 825
+/// days applies only to certificates that start after July 2019.
 const FIRST_YEAR: i32 = 1970;
-/// The last year that every client can read: later ones are written in another way.
+/// The last year that every client can parse. Later years use a different encoding.
 const LAST_YEAR: i32 = 2049;
 /// More names than a gateway has.
 const NAMES_MAX: usize = 100;
@@ -39,7 +39,7 @@ const NAMES_MAX: usize = 100;
 const ECDSA_FILE: &str = "server.pem";
 const RSA_FILE: &str = "server-rsa.pem";
 
-/// Where the CA's certificate is, in the data folder.
+/// Returns the path of the CA certificate in the data directory.
 pub fn ca(data: &Path) -> PathBuf {
     folder(data).join("ca.pem")
 }
@@ -48,7 +48,7 @@ fn folder(data: &Path) -> PathBuf {
     data.join("tls")
 }
 
-/// The certificate that is good for all these names, made now if there is none.
+/// Returns a certificate that covers all of `names`, and issues one if necessary.
 pub fn identity(data: &Path, names: &[String]) -> Result<CertifiedKey, String> {
     let path = folder(data).join(ECDSA_FILE);
     match files::identity(&path, None) {
@@ -96,19 +96,19 @@ pub fn add_rsa(data: &Path, names: &[String], key: &str) -> Result<(), String> {
     write(data, &folder(data).join(RSA_FILE), names, Some(key))
 }
 
-/// Whether a certificate is good for all names.
+/// Whether a certificate is valid for all of `names`.
 pub fn is_for(identity: &CertifiedKey, names: &[String]) -> bool {
     let Some(certificate) = identity.cert.first() else { return false };
     let Ok(certificate) = ParsedCertificate::try_from(certificate) else { return false };
     server_names(names).iter().all(|name| verify_server_name(&certificate, name).is_ok())
 }
 
-/// Those that can stand in a certificate, each once.
+/// Returns the names that a certificate can contain, without duplicates.
 fn server_names(names: &[String]) -> Vec<ServerName<'static>> {
     let mut found = Vec::new();
     for name in names {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        // What stands for every address is none.
+        // Skip wildcard addresses.
         if name.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
             continue;
         }
@@ -138,7 +138,7 @@ fn issuer(identity: &CertifiedKey) -> Option<&[u8]> {
     Some(Certificate::read(identity.cert.first()?)?.issuer)
 }
 
-/// Whether the CA that issued a certificate is here, with its key.
+/// Whether the CA that issued a certificate is available, with its key.
 fn can_reissue(data: &Path, identity: &CertifiedKey) -> bool {
     let Ok(ca) = files::identity(&ca(data), Some(&folder(data).join("ca.key"))) else {
         return false;
@@ -157,7 +157,8 @@ fn ensure_ca(data: &Path) -> Result<(), String> {
     fs::create_dir_all(folder(data)).map_err(fail)?;
     if !ca(data).exists() {
         let (certificate, key) = new_ca()?;
-        // The certificate comes last: without it a cut in between starts over.
+        // Write the certificate last, so that the next start begins again after a power cut in
+        // between.
         replace(&folder(data).join("ca.key"), &key, 0o600).map_err(fail)?;
         replace(&ca(data), &certificate, 0o644).map_err(fail)?;
     }
@@ -183,10 +184,10 @@ fn cannot_write(data: &Path, error: &std::io::Error) -> String {
     format!("cannot write the gateway's certificate to {}: {error}", folder(data).display())
 }
 
-/// Certificate and key of a new CA.
+/// Generates a CA, and returns its certificate and key.
 fn new_ca() -> Result<(String, String), String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot_make)?;
-    // The name tells one card's CA from another's in a client's list.
+    // The number distinguishes the CAs of different cards in a client's trust store.
     let public = key.public_key_raw();
     let number: String = public.iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
     let name = format!("Weir CA {number} of {}", crate::machine::name());
@@ -210,7 +211,7 @@ fn params(name: &str) -> CertificateParams {
     params
 }
 
-/// A certificate of this CA, and its key.
+/// Issues a certificate from this CA, and returns it with its key in PEM format.
 fn issue(ca_pem: &Path, ca_key: &str, names: &[String], key: &KeyPair) -> Result<String, String> {
     let ca = files::certificates(ca_pem)?.remove(0);
     let name = common_name(&ca).unwrap_or_default();
@@ -226,7 +227,7 @@ fn issue(ca_pem: &Path, ca_key: &str, names: &[String], key: &KeyPair) -> Result
     params.serial_number = Some(serial.to_vec().into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    // Python since 3.13 wants it.
+    // Python requires it since 3.13.
     params.use_authority_key_identifier_extension = true;
     for name in server_names(names) {
         params.subject_alt_names.push(match name {

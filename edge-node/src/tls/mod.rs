@@ -31,19 +31,19 @@ use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weir_bridge::tls::{Acceptor, ClientVerifier, Clock, files, provider};
 
-/// How often the files are looked at, and, less often, the machine's addresses.
+/// The interval at which the files are polled. The machine's addresses are polled less often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS_A_NAME: u32 = 10;
-/// The RSA key is generated this long after the start, so that it does not slow the start down,
-/// or as soon as a client needs it.
+/// The delay before the RSA key is generated, so that it does not slow down startup. A client that
+/// needs the key ends the delay.
 const RSA_DELAY: Duration = Duration::from_secs(10);
 
-/// Where certificates come from.
+/// The source of the certificates.
 #[derive(Debug)]
 struct Source {
     settings: crate::config::Tls,
     data: PathBuf,
-    /// Names by which clients know the gateway, beside those of the machine.
+    /// Configured names of the gateway, in addition to the machine's own.
     names: Vec<String>,
     /// Held while certificates are issued and loaded, which two threads do.
     turn: Mutex<()>,
@@ -56,21 +56,21 @@ struct Identities {
     rsa: Option<Arc<CertifiedKey>>,
 }
 
-/// What a file was like when it was read: device, number, size, and time of its last change,
-/// which includes `chmod` and `chown`.
+/// A file's device, inode, size and ctime when it was read. `chmod` and `chown` change the ctime,
+/// too.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
-/// Supplies the dates that certificates are checked against when the clock is behind.
-/// `written_ms`: when the log was written last.
+/// Supplies the dates that certificates are checked against when the clock is behind. `written_ms`
+/// is the time of the last write to the log.
 pub fn set_clock(written_ms: Option<i64>) {
     Clock::is_at_least(program_seconds());
     Clock::is_at_least(written_ms.map_or(0, |ms| u64::try_from(ms / 1000).unwrap_or(0)));
 }
 
-/// Makes ready what listeners with TLS answer with, and follows its files on a thread beside.
+/// Loads the TLS configuration of the listeners, and watches its files on a background thread.
 pub fn start(config: &Config) -> Result<Arc<Acceptor>, String> {
     let source = Arc::new(Source::of(config));
-    // Before they are read: what changes meanwhile is read again.
+    // Taken before the files are read, so that a change in between causes a reload.
     let (stamps, names) = (source.stamps(), source.names());
     let acceptor = Acceptor::new(source.load()?);
     if source.settings.certificate.is_none() && made::lacks_rsa(&source.data) {
@@ -92,7 +92,7 @@ pub fn covers(config: &Config, host: &str) -> bool {
     identity.is_ok_and(|identity| made::is_for(&identity, &[host.into()]))
 }
 
-/// The file that clients have to trust, if the CA was made here.
+/// Returns the CA file that clients must trust, if the gateway generated it.
 pub fn made_ca(config: &Config) -> Option<PathBuf> {
     config.tls.certificate.is_none().then(|| made::ca(&config.node.data))
 }
@@ -103,7 +103,7 @@ fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> Result<Thread, String> {
     Ok(spawned.map_err(fail)?.thread().clone())
 }
 
-/// When this program was built, as its file says; packages keep that.
+/// Returns the build time: the modification time of the executable, which packages preserve.
 fn program_seconds() -> u64 {
     let built = fs::metadata("/proc/self/exe").and_then(|file| file.modified());
     let built = built.ok().and_then(|time: SystemTime| time.duration_since(UNIX_EPOCH).ok());
@@ -129,7 +129,7 @@ impl Source {
         Source { settings, data, names, turn: Mutex::default() }
     }
 
-    /// All names and addresses that a certificate made here is good for.
+    /// Returns all names and addresses that a generated certificate must cover.
     fn names(&self) -> Vec<String> {
         let name = machine::name();
         let mut names =
@@ -186,7 +186,7 @@ impl Source {
         files.into_iter().flatten().map(|path| stamp(path)).collect()
     }
 
-    /// Gives the acceptor what has changed. Never ends.
+    /// Reloads the acceptor whenever the files or names change. Never returns.
     fn follow(&self, (mut stamps, mut names): (Vec<Stamp>, Vec<String>), acceptor: &Acceptor) {
         // The error of the last attempt, and whether it has been logged.
         let (mut looks, mut failed) = (0_u32, None::<(String, bool)>);
@@ -197,7 +197,7 @@ impl Source {
             let mut is_due = now != stamps || matches!(failed, Some((_, false)));
             stamps = now;
             if looks.is_multiple_of(LOOKS_A_NAME) {
-                // Not every remedy changes the files: a full disk may have been cleared.
+                // Retry even if no file has changed: space may have been freed on a full disk.
                 is_due |= failed.is_some();
                 if self.settings.certificate.is_none() {
                     let now = self.names();
@@ -259,8 +259,8 @@ fn server_config(
         .map_err(|error| error.to_string())?
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(identities));
-    // Devices that all come back after a power cut resume with a ticket, and cost no signature.
-    // Nothing is kept for them here.
+    // Devices that all reconnect after a power cut resume with a ticket, which needs no signature
+    // and no state on the server.
     config.ticketer = ring::Ticketer::new().map_err(|error| error.to_string())?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 1;

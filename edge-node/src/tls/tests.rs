@@ -50,7 +50,7 @@ fn a_certificate_is_made_once_and_again_for_a_new_name() {
     assert!(!made::is_for(&moved, &names(&["10.0.0.7"])));
     assert_eq!(fs::read(made::ca(&folder.0)).unwrap(), ca, "clients trust it already");
 
-    // A site has one CA if somebody copies it.
+    // Copying the CA gives a site a single CA.
     fs::create_dir_all(other.0.join("tls")).unwrap();
     for file in ["tls/ca.pem", "tls/ca.key"] {
         fs::copy(folder.0.join(file), other.0.join(file)).unwrap();
@@ -65,7 +65,7 @@ fn a_certificate_is_made_once_and_again_for_a_new_name() {
     assert!(error.contains("ca.key"), "{error}");
 }
 
-/// A CA, one below it, and a server's certificate of that; each with its key.
+/// Returns a root CA, an intermediate CA and a server certificate, and the server's key.
 fn chain() -> (Vec<String>, KeyPair) {
     let (root_key, middle_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let key = KeyPair::generate().unwrap();

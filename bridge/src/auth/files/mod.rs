@@ -297,8 +297,8 @@ impl Authority {
 }
 
 impl State {
-    /// Adds the users of the ACL file to those that it has named before: removing a site user's
-    /// lines must not give that user `auth.default`. Returns a remark if some are forgotten.
+    /// Merges the ACL file's current users with its former ones: removing a site user's lines must
+    /// not give that user `auth.default`. Returns a warning if some are forgotten.
     fn remember_acl_users(&mut self, mut users: BTreeSet<String>) -> Option<String> {
         let former: Vec<&String> = self.kept.acl_users.difference(&users).collect();
         let forgotten = former.len().saturating_sub(FORMER_USERS_MAX);

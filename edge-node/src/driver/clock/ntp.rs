@@ -1,7 +1,7 @@
 //! Asks the kernel whether an NTP daemon (chrony, ntpd, systemd-timesyncd) keeps the clock
 //! synchronized. rustix does not wrap adjtimex(2).
 
-/// The kernel's error bound stays at 16 s unless a daemon lowers it. `timedatectl` goes by the same
+/// The kernel's error bound stays at 16 s unless a daemon lowers it. `timedatectl` uses the same
 /// test, because chrony clears `STA_UNSYNC` only with `rtcsync`.
 const UNSYNCHRONIZED_ERROR_US: libc::c_long = 16_000_000;
 

@@ -18,11 +18,11 @@ use weir_bridge::tls::{MaybeTls, Session};
 use weir_core::peer::HANDSHAKE_BYTES_MAX;
 use weir_core::wire::Frame;
 
-/// Encrypted bytes that may wait for the socket: what it usually takes at once.
+/// The most encrypted bytes to buffer: about as much as the socket accepts in one write.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
-/// Bytes of memory that a claimed size is worth before the bytes themselves come.
+/// The most memory that is allocated for a declared size before the bytes arrive.
 const CLAIM_BYTES_MAX: usize = 64 << 10;
-/// Pieces for one vectored write; Linux takes at most 1,024.
+/// The most slices in one vectored write. Linux accepts up to 1,024.
 const PIECES_MAX: usize = 64;
 
 pub struct Channel {
@@ -31,12 +31,12 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Not encrypted.
+    /// Creates an unencrypted channel.
     pub fn plain(stream: async_net::TcpStream) -> Channel {
         Channel { socket: stream.into(), tls: RefCell::default() }
     }
 
-    /// Encrypted, as the one who has connected; also says the value that is the connection's own.
+    /// Performs the client's TLS handshake. Returns the channel and its channel binding.
     pub async fn dial(
         stream: async_net::TcpStream,
         keys: &Keys,
@@ -44,7 +44,7 @@ impl Channel {
         Channel::encrypted(stream, keys.dial()).await
     }
 
-    /// The same for a connection that was accepted.
+    /// Like [`Channel::dial`], for an accepted connection.
     pub async fn listen(
         stream: async_net::TcpStream,
         keys: &Keys,
@@ -70,7 +70,7 @@ impl Channel {
             }
             let processed = connection.process_new_packets();
             if processed.is_err() || read > HANDSHAKE_BYTES_MAX {
-                // The peer is told why, if it listens.
+                // Try to send the alert that explains the failure.
                 let _ = connection.write_tls(&mut socket.get_ref());
             }
             processed.map_err(invalid)?;
@@ -91,7 +91,7 @@ impl Channel {
         let _ = self.socket().shutdown(Shutdown::Both);
     }
 
-    /// Reads what there is, and waits when there is nothing; 0 is the end.
+    /// Reads the available bytes, waiting if there are none. Returns 0 at the end of the stream.
     pub async fn read(&self, bytes: &mut [u8]) -> io::Result<usize> {
         self.socket.read_with(|socket| self.tls.borrow_mut().read(socket, bytes)).await
     }
@@ -108,8 +108,8 @@ impl Channel {
         Ok(())
     }
 
-    /// `head`, and behind it so many bytes as the peer claims to send: memory grows with what
-    /// arrives. `count` hears of all bytes as they do.
+    /// Returns `head` followed by the next `len` bytes. The peer declared `len`, so the buffer
+    /// grows only as bytes arrive. `count` is called with the size of each read.
     pub async fn read_behind(
         &self,
         head: &[u8],
@@ -133,7 +133,7 @@ impl Channel {
         Ok(bytes.into())
     }
 
-    /// Writes all of a frame, and waits until the socket has taken it.
+    /// Writes a complete frame, and waits until the socket has accepted it.
     pub async fn write(&self, frame: Frame) -> io::Result<()> {
         let mut pieces: VecDeque<Bytes> = frame.0.into();
         while !pieces.is_empty() {

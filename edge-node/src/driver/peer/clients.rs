@@ -27,18 +27,18 @@ use weir_core::peer::handshake::Purpose;
 use weir_core::types::NodeId;
 use weir_core::wire::Frame;
 
-/// Our clients leave a connection that was silent for less.
+/// The idle timeout. Weir's own clients abandon an idle connection sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
-/// Bytes that leave together.
+/// The size up to which queued frames are combined into one write.
 const BATCH_BYTES: usize = 256 << 10;
 
 impl Peers {
-    /// Connects a client inside of this gateway with another gateway, whose Kafka listener is at
-    /// `kafka`. A connection that does not come about is seen as closed.
+    /// Connects an internal client to another gateway, whose Kafka listener is at `kafka`. If that
+    /// fails, the client sees a closed connection.
     pub async fn connect(self: Rc<Self>, to: NodeId, kafka: String, client: Opened) {
         let Some(channel) = self.open_kafka(to, &kafka).await else { return };
-        // However this process ends, what was not sent is dropped: else the kernel would go on
-        // trying for minutes, and what arrives late is taken for new.
+        // Discard unsent data however this process ends. Otherwise the kernel would keep
+        // retransmitting for minutes, and a late request would be mistaken for a new one.
         let _ = set_socket_linger(channel.socket(), Some(Duration::ZERO));
         let write = write(&channel, &client.requests, |request| {
             vec![Bytes::copy_from_slice(&(request.len() as u32).to_be_bytes()), request]
@@ -72,7 +72,7 @@ impl Peers {
         None
     }
 
-    /// Serves another gateway as a Kafka client until it hangs up.
+    /// Serves another gateway as a Kafka client until it disconnects.
     pub(super) async fn serve(&self, channel: Channel, from: NodeId) {
         let client = self.port.connect();
         let write = write(&channel, &client.replies, |reply| reply.0);
@@ -91,7 +91,7 @@ fn ended(node: NodeId, end: io::Result<Infallible>) {
     debug!("peer: a Kafka connection with gateway {} has ended: {error}", node.0);
 }
 
-/// Writes what comes, and what has gathered at once.
+/// Writes frames from `source`, combining any that are already queued.
 async fn write<T>(
     channel: &Channel,
     source: &Receiver<T>,
@@ -109,7 +109,7 @@ async fn write<T>(
     Err(io::Error::other("it is no longer needed"))
 }
 
-/// The next frame, with its size in front.
+/// Reads the next frame, including its size prefix.
 async fn read_frame(channel: &Channel) -> io::Result<Bytes> {
     let mut size = [0; 4];
     channel.read_exact(&mut size).await?;

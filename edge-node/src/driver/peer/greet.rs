@@ -23,19 +23,19 @@ use weir_core::wire::Frame;
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Somebody who has proved itself.
+/// A connection to an authenticated peer.
 pub struct Greeted {
     pub channel: Channel,
     pub peer: Hello,
     pub purpose: Purpose,
 }
 
-/// Why a gateway that was dialed is not connected.
+/// The reason why dialing a gateway failed.
 #[derive(Debug)]
 pub enum Failed {
-    /// It hangs up on TLS, as older releases do.
+    /// The peer closed the connection at the start of TLS, as older releases do.
     NoTls,
-    /// A sentence.
+    /// An error message.
     Other(String),
 }
 
@@ -78,7 +78,7 @@ pub async fn dial(
     greet(channel, handshake, Some(first), step_max).await.map_err(Failed::Other)
 }
 
-/// Hears somebody out who has connected. `handshake`: with TLS or without. An error is a sentence.
+/// Authenticates an incoming connection. `handshake` is told whether the connection uses TLS.
 pub async fn listen(
     stream: TcpStream,
     handshake: impl FnOnce(bool) -> Result<Handshake, String>,
@@ -122,7 +122,7 @@ async fn greet(
             }
             Step::Refused { send, why } => {
                 if let Some(frame) = send {
-                    // Whether the peer hears it is its own affair.
+                    // The rejection is sent on a best-effort basis.
                     let _ = within(step_max, channel.write(frame)).await;
                 }
                 return Err(why);

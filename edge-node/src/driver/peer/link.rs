@@ -26,11 +26,12 @@ use weir_core::peer::handshake::Hello;
 use weir_core::peer::{self, BadFrame, Kind, Message, PEER_FRAME_BYTES_MAX};
 use weir_core::wire::Frame;
 
-/// Bytes that wait for a peer above which what may get lost is not queued.
+/// The queue size above which messages that may be lost are dropped.
 const QUEUE_LOSABLE_BYTES_MAX: usize = 1 << 20;
-/// And above which the peer is taken for dead: a frame of the largest size, and half as much.
+/// The queue size above which the peer is considered dead: 1.5 times the largest frame.
 pub const QUEUE_BYTES_MAX: usize = 24 << 20;
-/// Bytes that leave together; a message that overtakes waits for no more than these.
+/// The size up to which frames are combined into one write. A quorum message waits for at most one
+/// such write.
 const BATCH_BYTES: usize = 256 << 10;
 
 pub struct Link {
@@ -40,15 +41,15 @@ pub struct Link {
     heard_at: Cell<Instant>,
 }
 
-/// What waits for a peer.
+/// The messages waiting to be sent to a peer.
 #[derive(Default)]
 pub struct Queue {
     state: Cell<State>,
     losable: RefCell<VecDeque<Frame>>,
     others: RefCell<VecDeque<Frame>>,
-    /// Waiting, or being written.
+    /// The bytes that are queued or being written.
     bytes: Cell<usize>,
-    /// Of the task that runs the link.
+    /// Wakes the task that runs the link.
     waker: RefCell<Option<Waker>>,
 }
 
@@ -57,12 +58,12 @@ enum State {
     #[default]
     New,
     Open,
-    /// And why.
+    /// Closed, with the reason.
     Closed(&'static str),
 }
 
 impl Queue {
-    /// The node knows of this connection: what it says from now on is for it.
+    /// Marks the connection as known to the node, so that the node's output is sent on it.
     pub fn open(&self) {
         if self.state.get() == State::New {
             self.state.set(State::Open);
@@ -88,7 +89,8 @@ impl Queue {
         self.bytes.get()
     }
 
-    /// A queue that is too long ends the connection: a peer that takes nothing is dead.
+    /// Queues a message. Closes the connection if the queue is full, since the peer has stopped
+    /// reading.
     pub fn push(&self, message: Message) {
         let losable = message.may_get_lost();
         let frame = message.encode();
@@ -111,7 +113,7 @@ impl Queue {
         }
     }
 
-    /// Ready with the reason when the link is closed. The task is woken then, and when there is
+    /// Resolves with the reason when the link is closed. The task is also woken when there is
     /// something to write.
     fn poll_closed(&self, cx: &Context<'_>) -> Poll<io::Result<Infallible>> {
         if let State::Closed(why) = self.state.get() {
@@ -121,7 +123,7 @@ impl Queue {
         Poll::Pending
     }
 
-    /// What leaves next: frames, as one, and its bytes.
+    /// Combines the next frames into one, and returns it with its size.
     fn poll_next(&self) -> Poll<(Frame, usize)> {
         let (mut next, mut bytes) = (Frame(Vec::new()), 0);
         let (mut losable, mut others) = (self.losable.borrow_mut(), self.others.borrow_mut());
@@ -140,8 +142,8 @@ impl Link {
         Link { hello, queue: Queue::default(), times, heard_at: Cell::new(Instant::now()) }
     }
 
-    /// Reads and writes until the link is over; says why. `receive` takes each message and how many
-    /// bytes of the budget it holds.
+    /// Reads and writes until the link ends, and returns the reason. `receive` gets each message
+    /// and the budget bytes that it holds.
     pub async fn run(
         &self,
         channel: Channel,
@@ -195,7 +197,7 @@ impl Link {
         }
     }
 
-    /// Ends when the peer has said nothing for too long.
+    /// Fails once the peer has been silent for too long.
     async fn silence(&self) -> io::Result<Infallible> {
         let silence_max = self.times.silence_max;
         loop {
@@ -209,7 +211,7 @@ impl Link {
     }
 }
 
-/// Bytes of the budget that a frame holds; given back unless they are taken over.
+/// The budget bytes that a frame holds. They are released on drop, unless they were handed over.
 struct Held<'a> {
     budget: &'a Budget,
     bytes: Cell<usize>,
@@ -228,7 +230,7 @@ impl Drop for Held<'_> {
     }
 }
 
-/// The next frame; `count` hears of all bytes as they arrive.
+/// Reads the next frame. `count` is called with the size of each read.
 pub async fn read_frame(
     channel: &Channel,
     max: usize,

@@ -50,22 +50,21 @@ use weir_core::peer::handshake::{Handshake, Hello, Purpose};
 use weir_core::peer::{Message, TLS_VERSION};
 use weir_core::types::NodeId;
 
-/// Connections that may be in their handshake at the same time: nobody can take more memory
-/// than that.
+/// The most concurrent handshakes, which bounds the memory that unauthenticated peers can use.
 const GREETING_MAX: usize = 16;
-/// Bytes that came from peers and wait for the node, above which no more are read.
+/// Reading from peers pauses while this many of their bytes wait for the node.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// Sentences that are remembered, so that what does not change is said once. Others come from
-/// ever new addresses.
+/// The most warnings that are remembered in order to log each only once. A limit is needed, because
+/// strangers can connect from any number of addresses.
 const SAID_MAX: usize = 64;
 
-/// What makes a gateway one of its site.
+/// A gateway's identity and credentials within its site.
 pub struct Settings {
     pub node: NodeId,
-    /// `cluster.secret_file`'s.
+    /// The contents of `cluster.secret_file`.
     pub secret: Vec<u8>,
     pub keys: Keys,
-    /// `cluster.voters`: who, and where as `host:port`.
+    /// The `host:port` of each node in `cluster.voters`.
     pub voters: BTreeMap<NodeId, String>,
     pub listener: TcpListener,
     pub times: Times,
@@ -73,9 +72,9 @@ pub struct Settings {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// The first wait and the longest between two attempts to reach a peer.
+    /// The first and the longest delay between attempts to reach a peer.
     pub dial_again: [Duration; 2],
-    /// How long a peer may take to accept a connection, and for each step of the handshake.
+    /// The timeout for connecting to a peer, and for each step of the handshake.
     pub step_max: Duration,
     pub ping_every: Duration,
     pub silence_max: Duration,
@@ -92,46 +91,46 @@ impl Default for Times {
     }
 }
 
-/// What the node says of the site and of itself.
+/// The node's view of the site and of itself.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub addresses: BTreeMap<NodeId, String>,
     pub cluster: Option<[u8; 16]>,
     pub directory: [u8; 16],
     pub incarnation: [u8; 16],
-    /// The oldest version of the protocol that a peer may speak at best.
+    /// The cluster's feature level, which is the lowest protocol version that a peer may use.
     pub level: u16,
 }
 
 pub struct Peers {
     settings: Settings,
-    /// Into the node, for gateways that are its Kafka clients.
+    /// Connects other gateways to the node as Kafka clients.
     port: Port,
     inbox: Arc<Inbox>,
     budget: Rc<Budget>,
     executor: Rc<LocalExecutor<'static>>,
-    /// What this gateway says of itself, but for the nonce; `None` before the node has said it.
+    /// This gateway's hello, without the nonce. `None` until [`Peers::set_site`] is called.
     hello: RefCell<Option<Hello>>,
-    /// Where gateways listen, as the node has said last.
+    /// The gateways' peer addresses, as last reported by the node.
     addresses: RefCell<BTreeMap<NodeId, String>>,
     joined: Cell<bool>,
     links: RefCell<BTreeMap<NodeId, Rc<Link>>>,
     known: RefCell<BTreeMap<NodeId, Known>>,
     greeting: Cell<usize>,
-    /// How many of them did not become peers.
+    /// The number of incoming handshakes that have failed.
     turned_away: Cell<usize>,
-    /// Bytes of the budget that messages hold which wait for the node.
+    /// The budget bytes held by messages that wait for the node.
     waiting_bytes: Cell<usize>,
-    /// What was said of peers since they were connected last, and of others.
+    /// The warnings already logged. A peer's entries are removed when it connects.
     said: RefCell<BTreeSet<String>>,
 }
 
-/// A gateway that this one has to be connected with.
+/// A gateway with which this one must stay connected.
 struct Known {
-    /// Where it may listen: what the site says, then what the configuration says, which may be
+    /// Candidate addresses: the one in the site's metadata, then the configured one, which may be
     /// newer.
     addresses: Vec<String>,
-    /// Wakes its task, which ends when this is gone.
+    /// Wakes the dialing task, which ends when this is dropped.
     nudge: Sender<()>,
 }
 
@@ -161,7 +160,7 @@ impl Peers {
         })
     }
 
-    /// Begins to listen and to dial, once the node has spoken by [`Peers::set_site`].
+    /// Starts listening and dialing. Call it after [`Peers::set_site`].
     pub fn join(self: &Rc<Self>) {
         if !self.joined.replace(true) {
             self.executor.spawn(self.clone().listen()).detach();
@@ -169,7 +168,7 @@ impl Peers {
         }
     }
 
-    /// Who has to be connected from now on, and what new connections are told.
+    /// Updates the set of peers, and the hello that new connections get.
     pub fn set_site(self: &Rc<Self>, site: Site) {
         let voters = &self.settings.voters;
         let mut hello = Hello::new(self.settings.node, site.directory, site.incarnation, [0; 32]);
@@ -189,14 +188,14 @@ impl Peers {
         }
     }
 
-    /// What the wall clock says, if it is trusted.
+    /// Sets the wall time for the hello, or `None` if the clock is not trusted.
     pub fn set_clock(&self, clock_ms: Option<i64>) {
         if let Some(hello) = self.hello.borrow_mut().as_mut() {
             hello.clock_ms = clock_ms;
         }
     }
 
-    /// Sends to a peer; nothing happens when it is not connected.
+    /// Sends a message to a peer, or drops it if the peer is not connected.
     pub fn send(&self, to: NodeId, message: Message) {
         let links = self.links.borrow();
         if let Some(link) = links.get(&to).filter(|link| link.queue.is_open()) {
@@ -204,36 +203,37 @@ impl Peers {
         }
     }
 
-    /// The node is about to hear of this peer's connection: what it says from now on is for that.
+    /// Routes the node's output to this peer's new connection. Called just before the node is
+    /// notified of it.
     pub fn open(&self, node: NodeId) {
         if let Some(link) = self.links.borrow().get(&node) {
             link.queue.open();
         }
     }
 
-    /// The node has taken everything that came.
+    /// Releases the budget of received messages, once the node has handled them all.
     pub fn taken(&self) {
         self.budget.release(self.waiting_bytes.take());
     }
 
-    /// Bytes that wait for peers to take them.
+    /// The bytes queued for all peers.
     pub fn queued_bytes(&self) -> usize {
         self.links.borrow().values().map(|link| link.queue.bytes()).sum()
     }
 
-    /// The voters of the configuration: this gateway and who is connected, and who is not.
+    /// Splits the configured voters into connected ones, including this gateway, and the others.
     pub fn voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let links = self.links.borrow();
         let met = |node: &NodeId| *node == self.settings.node || links.contains_key(node);
         self.settings.voters.keys().partition(|node| met(node))
     }
 
-    /// Whether there is a cluster yet, as far as this gateway knows.
+    /// Whether the cluster has been formed, as far as this gateway knows.
     pub fn is_formed(&self) -> bool {
         self.hello.borrow().as_ref().is_some_and(|hello| hello.cluster.is_some())
     }
 
-    /// Dials whom this gateway has to be connected with, and lets go of others that it had to.
+    /// Starts dialing new peers, and disconnects gateways that have left the site.
     fn learn(self: &Rc<Self>) {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         for (node, address) in self.addresses.borrow().iter().chain(&self.settings.voters) {
@@ -262,7 +262,7 @@ impl Peers {
         }
     }
 
-    /// Accepts peers for ever.
+    /// Accepts peers forever.
     async fn listen(self: Rc<Self>) {
         let listener = Listener::new("peer", None);
         let socket: Arc<Async<std::net::TcpListener>> = self.settings.listener.clone().into();
@@ -305,16 +305,17 @@ impl Peers {
         }
     }
 
-    /// The secret for this attempt. A file that was saved on Windows ends with a carriage return.
-    /// It belongs to the secret on gateways of the first releases, and others may have the file
-    /// without it: both are tried with those. With TLS it never belongs to it.
+    /// Returns the secret for this attempt. A file saved on Windows ends with a carriage return,
+    /// which the first releases treat as part of the secret, while other gateways may have the file
+    /// without it. So attempts without TLS alternate between both forms. With TLS it is always
+    /// stripped.
     fn secret(&self, attempt: usize) -> &[u8] {
         let secret = &self.settings.secret;
         let plain = secret.strip_suffix(b"\r").filter(|_| attempt % 2 == 1);
         plain.unwrap_or(secret)
     }
 
-    /// Dials a peer as often as it takes, until it is not one any more.
+    /// Dials a peer whenever it is disconnected, until it leaves the site.
     async fn dial(self: Rc<Self>, node: NodeId, nudged: Receiver<()>) {
         let times = self.settings.times;
         let (mut pause, mut attempt) = (times.dial_again[0], 0);
@@ -332,8 +333,8 @@ impl Peers {
                 false => self.greet(node, &address, attempt, Some(Purpose::Peers)).await,
             };
             if matches!(greeted, Err(Failed::NoTls)) && self.may_be_older() {
-                // Each failure changes the secret that an older release tries: with one more each
-                // second time, it comes to try both.
+                // An older release switches its secret after each failed connection. Skipping the
+                // TLS attempt every second time makes it try both.
                 hangs_up = !hangs_up;
                 greeted = self.greet(node, &address, attempt, None).await;
             }
@@ -352,7 +353,8 @@ impl Peers {
         }
     }
 
-    /// Connects to a gateway, for this purpose by TLS, or as older releases do.
+    /// Connects to a gateway over TLS for `purpose`, or without TLS, as older releases do, if that
+    /// is `None`.
     async fn greet(
         &self,
         node: NodeId,
@@ -361,7 +363,8 @@ impl Peers {
         purpose: Option<Purpose>,
     ) -> Result<Greeted, Failed> {
         let hello = self.fresh_hello().map_err(Failed::Other)?;
-        // An older listener changes with each attempt, so this side has to be slower.
+        // An older listener switches its secret on each attempt, so this side must switch half as
+        // often.
         let secret = self.secret(if purpose.is_some() { 1 } else { (attempt - 1) / 2 });
         let mut dialed = Handshake::dial(secret, hello, purpose.unwrap_or_default(), Some(node));
         dialed.0.set_alternative(tidied_secret(&self.settings.secret));
@@ -369,19 +372,19 @@ impl Peers {
         greet::dial(address, dialed, keys, self.settings.times.step_max).await
     }
 
-    /// Whether there may be gateways of releases that know no TLS.
+    /// Whether the site may contain releases without TLS support.
     fn may_be_older(&self) -> bool {
         self.hello.borrow().as_ref().is_some_and(|hello| hello.version_min < TLS_VERSION)
     }
 
-    /// Where to dial a peer: one address after the other.
+    /// Returns the address for this attempt, cycling through the peer's addresses.
     fn address(&self, node: NodeId, attempt: usize) -> Option<String> {
         let known = self.known.borrow();
         let addresses = &known.get(&node)?.addresses;
         addresses.get(attempt % addresses.len().max(1)).cloned()
     }
 
-    /// Whether it is for this gateway to dial that one.
+    /// Whether this gateway is responsible for dialing `node`.
     fn dials(&self, node: NodeId) -> bool {
         let me = self.settings.node;
         me < node || !self.settings.voters.contains_key(&me)
@@ -399,7 +402,7 @@ impl Peers {
         links.iter().map(|(node, link)| (*node, link.hello.directory)).collect()
     }
 
-    /// Runs a connection to its end, unless there is one that stays.
+    /// Runs a connection until it ends, unless an existing one takes precedence.
     async fn run(&self, channel: Channel, hello: Hello, dialed: bool) {
         let node = hello.node;
         let by_lower = dialed == (self.settings.node < node);
@@ -433,7 +436,7 @@ impl Peers {
         self.end(&link);
     }
 
-    /// Takes a link out of use, if it is; its peer is down then.
+    /// Closes a link. If it is the peer's current one, reports the peer as down.
     fn end(&self, link: &Rc<Link>) {
         link.queue.close("a new connection has replaced it");
         let node = link.hello.node;
@@ -442,13 +445,13 @@ impl Peers {
             links.remove(&node);
             self.inbox.push(Input::PeerDown { node });
             if let Some(known) = self.known.borrow().get(&node) {
-                // A nudge that waits already is enough.
+                // One pending wake-up is enough.
                 let _ = known.nudge.try_send(());
             }
         }
     }
 
-    /// Says why a connection did not come about, once.
+    /// Logs why a connection failed. Repetitions are logged only at debug level.
     fn say(&self, about: String, why: String) {
         let sentence = format!("{about}: {why}");
         let mut said = self.said.borrow_mut();

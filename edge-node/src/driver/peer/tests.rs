@@ -17,7 +17,7 @@ const CLUSTER: [u8; 16] = [9; 16];
 /// Longer than anything here may take.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// Short waits, and a silence that no test comes near to by chance.
+/// Short delays, and a silence limit that no test reaches by accident.
 const TIMES: Times = Times {
     dial_again: [Duration::from_millis(5), Duration::from_millis(20)],
     step_max: Duration::from_secs(3),
@@ -25,7 +25,7 @@ const TIMES: Times = Times {
     silence_max: Duration::from_secs(10),
 };
 
-/// A gateway whose node is this test.
+/// A gateway for which the test acts as the node.
 struct Gateway {
     node: NodeId,
     address: String,
@@ -33,15 +33,15 @@ struct Gateway {
     inbox: Arc<Inbox>,
     budget: Rc<Budget>,
     unread: RefCell<Vec<Input>>,
-    /// What the node was told of connections, in order: true is up.
+    /// The connection events that the node has received, in order. True means up.
     heard: RefCell<Vec<(i32, bool)>>,
     messages: RefCell<Vec<Message>>,
     level: Cell<u16>,
-    /// Connections to its node, and from there to others.
+    /// Connections to its node, and from its node to others.
     opens: Receiver<(Opened, To)>,
 }
 
-/// One that is not joined yet.
+/// The settings of a gateway that has not joined yet.
 struct Plan {
     node: i32,
     secret: &'static [u8],
@@ -61,7 +61,7 @@ impl Plan {
             node: NodeId(self.node),
             secret: self.secret.into(),
             keys: Keys::new().unwrap(),
-            // Where they are, the site says.
+            // The real addresses come from the site.
             voters: self.voters.iter().map(|id| (NodeId(*id), "127.0.0.1:1".into())).collect(),
             listener,
             times: self.times,
@@ -84,7 +84,7 @@ impl Plan {
 }
 
 impl Gateway {
-    /// Shows itself to these, with an incarnation of this number.
+    /// Joins a site with `others`, using this incarnation.
     fn join(&self, others: &[&Gateway], incarnation: u8) {
         let others = others.iter().map(|other| (other.node.0, other.address.clone()));
         self.join_at(&others.collect::<Vec<_>>(), incarnation);
@@ -101,7 +101,8 @@ impl Gateway {
         self.peers.join();
     }
 
-    /// What the driver does: takes all inputs, and opens a connection before the node hears of it.
+    /// Acts as the driver: handles all inputs, and opens a connection before the node is notified
+    /// of it.
     fn take(&self, inputs: &mut Vec<Input>) {
         for input in inputs.drain(..) {
             match input {
@@ -117,7 +118,7 @@ impl Gateway {
         self.peers.taken();
     }
 
-    /// Runs the gateway until this holds.
+    /// Runs the gateway until the condition holds.
     async fn until(&self, holds: impl Fn(&Gateway) -> bool) {
         let work = async {
             while !holds(self) {
@@ -151,7 +152,7 @@ fn run(test: impl AsyncFn(&Rc<LocalExecutor<'static>>)) {
     smol::block_on(executor.run(test(&executor)));
 }
 
-/// Waits for what no input tells.
+/// Polls a condition that no input signals.
 async fn until(holds: impl Fn() -> bool) {
     let end = Instant::now() + LIMIT;
     while !holds() {
@@ -164,7 +165,7 @@ fn quorum(text: &'static str) -> Message {
     Message::Quorum(Bytes::from_static(text.as_bytes()))
 }
 
-/// A peer of node 2 that this test speaks for.
+/// Connects to `gateway` as node 2, under the test's control.
 async fn unknown_peer(gateway: &Gateway, incarnation: u8) -> Channel {
     of_version(gateway, incarnation, VERSION).await.unwrap()
 }
@@ -247,7 +248,7 @@ fn one_connection_stays_when_both_have_dialed() {
             one.until(|it| it.is_up(2)).await;
             two.until(|it| it.is_up(1)).await;
             let before = (one.heard(), two.heard());
-            // The connection that goes may take messages with it: those that come later arrive.
+            // The connection that is replaced may lose messages, but later ones arrive.
             one.peers.send(NodeId(2), quorum("there"));
             two.peers.send(NodeId(1), quorum("and back"));
             Timer::after(10 * TIMES.dial_again[1]).await;
@@ -259,7 +260,7 @@ fn one_connection_stays_when_both_have_dialed() {
     });
 }
 
-/// What waits in the inbox, without waiting for it.
+/// Drains the inbox without waiting.
 fn take_all(gateway: &Gateway) -> Vec<Input> {
     let mut inputs = Vec::new();
     let _ = gateway.inbox.poll_take(&mut noop(), &mut inputs);
@@ -282,7 +283,7 @@ fn a_peer_that_has_started_anew_takes_its_old_connections_place() {
         let new = unknown_peer(&one, 2).await;
         one.until(|it| it.heard().len() == 3).await;
         assert_eq!(one.heard(), [(2, true), (2, false), (2, true)]);
-        // All that it still had to say were pings.
+        // The old connection carried only pings after that.
         let rest = loop {
             match read_frame(&old, 1 << 10, |_| ()).await {
                 Ok((Kind::Ping, _)) => {}
@@ -307,7 +308,7 @@ fn a_peer_that_says_nothing_is_down_and_one_that_is_slow_is_not() {
         one.join(&[], 1);
         let peer = unknown_peer(&one, 1).await;
         one.until(|it| it.is_up(2)).await;
-        // Bytes of one frame, each a sign of life.
+        // Each byte of a frame counts as a sign of life.
         let frame = Message::Quorum(Bytes::from_static(&[1; 20])).encode();
         for byte in frame.0.iter().flatten() {
             peer.write(Frame(vec![Bytes::copy_from_slice(&[*byte])])).await.unwrap();
@@ -359,7 +360,7 @@ fn a_gateway_that_is_not_one_of_the_site_any_more_is_let_go() {
         two.join(&[&one], 1);
         one.until(|it| it.is_up(2)).await;
         one.join(&[], 1);
-        // It may come again by itself, as gateways do that are new.
+        // It may reconnect by itself, as new gateways do.
         one.until(|it| it.heard().contains(&(2, false))).await;
         assert!(one.peers.known.borrow().is_empty());
     });

@@ -22,7 +22,7 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// What both sides call the value that is one connection's own (RFC 9266).
+/// The exporter label of the channel binding (RFC 9266).
 const EXPORTER: &[u8] = b"EXPORTER-Channel-Binding";
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// An error is a sentence.
+    /// Generates the keys. The error is a message for the operator.
     pub fn new() -> Result<Keys, String> {
         Keys::prefer(has_aes()).map_err(|error| format!("cannot generate a TLS key: {error}"))
     }
@@ -63,7 +63,7 @@ impl Keys {
     }
 
     pub fn dial(&self) -> Result<Connection, Error> {
-        // No name is asked for, nor checked, but there has to be one.
+        // rustls requires a name, although it is neither sent nor checked.
         let name = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
         Ok(ClientConnection::new(self.dialer.clone(), name)?.into())
     }
@@ -73,7 +73,7 @@ impl Keys {
     }
 }
 
-/// The value that is this connection's own.
+/// Returns the channel binding, a value that is unique to this connection.
 pub fn binding(connection: &Connection) -> Result<[u8; 32], Error> {
     connection.export_keying_material([0; 32], EXPORTER, None)
 }
@@ -87,7 +87,7 @@ fn has_aes() -> bool {
     return false;
 }
 
-/// Takes any certificate whose key its owner has.
+/// Accepts any certificate, provided that the server has its private key.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

@@ -30,11 +30,11 @@ use weir_bridge::mirror::{Route, State};
 /// should report may be dead. An election is much shorter.
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 
-/// How long the first report waits for the backlog and the sensors, and how often it checks.
+/// The longest wait of the first report for the backlog and the sensors, and its polling interval.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
 const SETTLE_STEP: Duration = Duration::from_millis(200);
 
-/// How long a request to the site may delay a report.
+/// The longest time that a request to the site may delay a report.
 const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A witness that has not fetched for this long is down.
@@ -175,7 +175,7 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
             }
             status.log_full_in_seconds = growth.full_in_seconds(&status.node.log);
             if !status.serving {
-                // The gateway is stopping, which the last report says in its own way.
+                // The gateway is stopping, which the final report announces separately.
                 Timer::after(SETTLE_STEP).await;
                 continue;
             }
@@ -213,9 +213,9 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
 struct Site {
     client: Client,
     is_standalone: bool,
-    /// How many gateways are up, and how many there are.
+    /// The number of gateways that are up, and their total.
     gateways: (u32, u32),
-    /// Since when this gateway has been the one to report.
+    /// The time at which this gateway became the reporter.
     responsible_since: Option<Instant>,
     isolated_since: Option<Instant>,
 }

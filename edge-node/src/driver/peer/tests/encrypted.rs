@@ -7,17 +7,17 @@ use weir_core::wire::Frame;
 
 const TLS: u8 = 0x16;
 
-/// Somebody between two gateways.
+/// A proxy that eavesdrops between two gateways.
 #[derive(Default)]
 struct Middle {
-    /// What both have said.
+    /// The bytes that both sides have sent.
     heard: RefCell<Vec<u8>>,
-    /// Hangs up when TLS begins.
+    /// Whether it closes connections that start with TLS.
     refuses_tls: bool,
 }
 
 impl Middle {
-    /// Where it listens for those who want to reach `to`.
+    /// Starts forwarding to `to`, and returns the address to connect to.
     async fn listen(self: &Rc<Middle>, to: &str, on: &Rc<LocalExecutor<'static>>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -67,7 +67,7 @@ fn nobody_between_two_gateways_can_read_what_they_say() {
         two.until(|it| it.messages.borrow().len() == 1).await;
         let heard = middle.heard.borrow();
         assert_eq!(heard[0], TLS);
-        // Nor who they are.
+        // The gateways' identities are hidden, too.
         for words in [b"the pressure".as_slice(), b"127.0.0.1:1", &CLUSTER] {
             assert!(!heard.windows(words.len()).any(|heard| heard == words), "{words:?}");
         }
@@ -84,14 +84,14 @@ fn who_keeps_two_gateways_from_tls_keeps_them_apart() {
         two.join_at(&[], 1);
         until(|| one.said("both support TLS") && two.said("both support TLS")).await;
         assert_eq!((one.heard(), two.heard()), (vec![], vec![]));
-        // Once the site is at that level, it is not even tried.
+        // Once the site is at that feature level, a plain connection is not even tried.
         one.level.set(TLS_VERSION);
         one.join_at(&[(2, middle.listen(&two.address, executor).await)], 1);
         until(|| one.said("at the start of the TLS handshake")).await;
     });
 }
 
-/// Gateway 2 of an older release, which takes TLS for a frame that is too large.
+/// Acts as gateway 2 of an older release, which reads a ClientHello as an oversized frame.
 async fn older(executor: &Rc<LocalExecutor<'static>>, secret: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -130,7 +130,7 @@ fn an_older_release_is_dialed_without_tls_whatever_its_secret_ends_with() {
     });
 }
 
-/// A client inside of a gateway, connected with gateway 2.
+/// Connects an internal client of a gateway to gateway 2.
 fn client(of: &Gateway, kafka: &str) -> MemoryConnection {
     let client = of.peers.port.connect_to(NodeId(2), kafka.into());
     let (opened, to) = of.opens.try_recv().unwrap();
