@@ -122,7 +122,7 @@ pub(super) async fn apply(
     Ok(client.retry(Broker::Controller, attempt).await?)
 }
 
-/// Returns every config of a resource, including those that have their default value.
+/// Returns every config of a resource, including defaults.
 pub async fn describe(client: &Client, resource: Resource<'_>) -> Result<Vec<Setting>> {
     let (resource_type, resource_name) = resource.id();
     let action = format!("describing the configs of {}", resource.label());

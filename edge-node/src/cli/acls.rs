@@ -28,7 +28,7 @@ pub fn acls(name: &str, principal: Option<&str>, target: &HttpTarget) -> Outcome
     print(&format!("\n{}", plain_lines(&commands.collect::<String>())))
 }
 
-/// What an administrator of the cluster runs.
+/// Returns the command with which a cluster administrator grants a permission.
 pub fn command(right: &Right, principal: &str, broker: &str) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let operations: String =

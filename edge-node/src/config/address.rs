@@ -11,27 +11,27 @@ pub struct Address {
     pub port: u16,
 }
 
-/// What an address is for.
+/// The syntax that an address may have.
 #[derive(Clone, Copy, Debug)]
 pub struct Style {
-    /// Schemes that may stand in front and say nothing new, in lower case.
+    /// The accepted schemes, in lower case. They are ignored.
     pub schemes: &'static [&'static str],
-    /// What holds when no port is given.
+    /// The default port.
     pub port: Option<u16>,
-    /// Whether it may stand for every address of this machine.
+    /// Whether a wildcard host is allowed.
     pub every: bool,
 }
 
-/// Where Kafka's protocol is spoken.
+/// The address of a Kafka broker.
 pub const KAFKA: Style =
     Style { schemes: &["plaintext", "sasl_plaintext", "tcp"], port: Some(9092), every: false };
 
-/// Where a gateway listens. An empty host is every address, as in ":9092".
+/// The address of a listener. An empty host is a wildcard, as in ":9092".
 pub const LISTEN: Style =
     Style { schemes: &["plaintext", "tcp", "mqtt", "ws", "http"], port: None, every: true };
 
-/// Where it listens for TLS. Kafka's `SASL_SSL` says no more than `SSL`: who logs in how is decided
-/// by the client.
+/// The address of a TLS listener. Kafka's `SASL_SSL` means the same as `SSL`, because the client
+/// chooses how to log in.
 pub const LISTEN_TLS: Style = Style {
     schemes: &["ssl", "sasl_ssl", "tls", "mqtts", "wss", "https"],
     port: None,
@@ -72,7 +72,7 @@ impl Address {
         Ok(Address { host: host.into(), port })
     }
 
-    /// Whether it stands for every address of this machine.
+    /// Whether the host is a wildcard address.
     pub fn is_wildcard(&self) -> bool {
         self.host.parse().is_ok_and(|address: IpAddr| address.is_unspecified())
     }
@@ -84,7 +84,7 @@ impl Address {
     }
 }
 
-/// Host and port, if there is one. The host is without brackets.
+/// Splits off the port, if there is one, and removes the brackets from the host.
 fn split(text: &str) -> Result<(&str, Option<&str>), String> {
     if let Some((host, rest)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         if !host.contains(':') {
@@ -104,7 +104,7 @@ fn split(text: &str) -> Result<(&str, Option<&str>), String> {
 }
 
 fn check_host(host: &str, every: bool) -> Result<(), String> {
-    // A zone, as in fe80::1%eth0, is this machine's own name for a network.
+    // A zone, as in fe80::1%eth0, names a local network interface.
     let address = host.split_once('%').map_or(host, |(address, _)| address);
     if host.contains(':') && address.parse::<Ipv6Addr>().is_err() {
         return Err(format!("{host:?} is not a valid IPv6 address"));

@@ -5,7 +5,7 @@ use super::section::Section;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What a gateway does for its site.
+/// A gateway's roles in its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Roles {
     /// Holds partitions. A voter that does not is a witness.
@@ -16,10 +16,10 @@ pub struct Roles {
 
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// Who votes, by id, and where each listens for its peers. A gateway by itself names only
-    /// itself, or nobody.
+    /// The peer address of each voter, by id. A standalone gateway lists only itself, or no voters.
     pub voters: BTreeMap<i32, Address>,
-    /// What all gateways of a cluster know. Without it no peer is listened to or dialed.
+    /// The secret that all gateways of a cluster share. Without it, the gateway has no peer
+    /// connections.
     pub secret_file: Option<PathBuf>,
     pub peer: Peer,
 }
@@ -27,12 +27,12 @@ pub struct Cluster {
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub listen: Address,
-    /// Where other gateways are told to connect; `None` is what `cluster.voters` says of this one,
-    /// or where we listen.
+    /// The address advertised to other gateways. Defaults to this gateway's entry in
+    /// `cluster.voters`, or else the listener's address.
     pub advertise: Option<Address>,
 }
 
-/// How many voters a cluster may have. Two are no better than one: either one's death stops both.
+/// The valid numbers of voters. Two are no better than one, since the failure of either stops both.
 const VOTERS: [usize; 4] = [0, 1, 3, 5];
 
 const VOTER: &str = "\"ID@HOST:PORT\", as in \"1@gw1.local:9093\"";

@@ -27,7 +27,7 @@ const SECTIONS: [&str; 16] = [
     "mirror",
 ];
 
-/// Variables that begin like settings and are none.
+/// Variables that have the prefix of settings but are not settings.
 const OTHERS: [&str; 7] = [
     "WEIR_LOG",
     "WEIR_CONFIG",
@@ -50,7 +50,7 @@ pub fn set_all(
             services.push(name);
             continue;
         }
-        // A file of variables that was saved on Windows leaves a carriage return at each end.
+        // An environment file saved on Windows leaves a carriage return after each value.
         tree::set(values, &key, text.trim(), Source::Environment(name))?;
     }
     if !services.is_empty() {
@@ -59,7 +59,7 @@ pub fn set_all(
     Ok(())
 }
 
-/// `None` for variables that are no settings.
+/// Returns the key that a variable sets, or `None` if it is not a setting.
 fn key(name: &str) -> Option<String> {
     if OTHERS.contains(&name) {
         return None;
@@ -95,7 +95,7 @@ fn sink_key(key: &str) -> Option<String> {
     })
 }
 
-/// Kafka's own name of a topic config that was written without dots.
+/// Returns Kafka's name for a topic config that was written without dots.
 fn topic_config(key: &str) -> String {
     let mut names = configs::DEFINITIONS.iter().map(|definition| definition.name);
     names.find(|name| name.replace(['.', '-'], "_") == key).unwrap_or(key).to_string()
@@ -111,10 +111,10 @@ fn in_list(key: &str) -> String {
     format!("{list}{}.{rest}", parts[at])
 }
 
-/// Kubernetes and Docker's links give each container variables of the services around it. Of one
-/// that is called `weir-kafka` they begin as our settings do: `WEIR_KAFKA_SERVICE_HOST`,
-/// `WEIR_KAFKA_PORT=tcp://...`, `WEIR_KAFKA_PORT_9092_TCP_ADDR` (kubelet's `envvars.FromServices`),
-/// and of a link `WEIR_KAFKA_NAME=/...` and `WEIR_KAFKA_ENV_...`.
+/// Whether Kubernetes or a Docker link set this variable to describe a service. For a service named
+/// `weir-kafka`, such variables look like settings: `WEIR_KAFKA_SERVICE_HOST`,
+/// `WEIR_KAFKA_PORT=tcp://...` and `WEIR_KAFKA_PORT_9092_TCP_ADDR` (kubelet's
+/// `envvars.FromServices`), and for a link `WEIR_KAFKA_NAME=/...` and `WEIR_KAFKA_ENV_...`.
 fn is_of_a_service(name: &str, text: &str) -> bool {
     let of_port = |(_, rest): (&str, &str)| {
         let (port, protocol) = rest.split_once('_').unwrap_or((rest, ""));

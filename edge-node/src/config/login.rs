@@ -1,14 +1,14 @@
 //! Reads how a mirror or a source logs in to its broker: TLS and its files, user and password.
 //!
-//! Files are only named here. They are read when there is a connection to be made, so that a
-//! gateway starts without them, and goes on when somebody exchanges them.
+//! The files are only named here. They are read for each connection, so that a gateway starts
+//! without them, and keeps working when they are replaced.
 
 use super::section::Section;
 use weir_bridge::client::{Aws, ClientAuth, OAuth, Proxy, Sasl, Secret, region_of};
 use weir_bridge::tls::client::ClientTls;
 use weir_core::auth::scram::Mechanism;
 
-/// `ca`, `certificate` and `key`, where `is_on`; without TLS they are an error.
+/// Reads `ca`, `certificate` and `key`. Setting them is an error unless `is_on`.
 pub fn tls_files(section: &mut Section, is_on: bool) -> Option<ClientTls> {
     let tls = ClientTls {
         ca: section.path("ca"),
@@ -24,7 +24,7 @@ pub fn tls_files(section: &mut Section, is_on: bool) -> Option<ClientTls> {
     is_on.then_some(tls)
 }
 
-/// The keys of a user name and of a password file: both, or none.
+/// Reads a user name and a password file, which must be set together.
 pub fn password(
     section: &mut Section,
     [user, file]: [&'static str; 2],
@@ -46,7 +46,7 @@ pub fn password(
 
 const MECHANISMS: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM";
 
-/// How a mirror logs in to its target, which has these brokers.
+/// Reads the SASL settings of a mirror whose target has the brokers `bootstrap`.
 pub fn sasl(section: &mut Section, bootstrap: &[String]) -> Option<Sasl> {
     let name = section.string("sasl").unwrap_or_default().to_ascii_uppercase();
     let password = password(section, ["username", "password_file"]);
@@ -75,7 +75,7 @@ pub fn sasl(section: &mut Section, bootstrap: &[String]) -> Option<Sasl> {
     }
 }
 
-/// Without the client, which has the keys of other logins.
+/// Reads the OAuth keys, except the client id and secret, which use the keys of other logins.
 fn oauth(section: &mut Section) -> Option<OAuth> {
     let url = section.string("oauth_url");
     let scope = section.string("oauth_scope").unwrap_or_default();

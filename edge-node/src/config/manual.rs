@@ -66,7 +66,7 @@ fn keys() -> BTreeSet<String> {
     all.filter(|key| !lists.contains(&key.as_str())).collect()
 }
 
-/// Key and default of each row of a table that begins with a key.
+/// Returns the key and default of each row in the manual's key tables.
 fn rows() -> Vec<(String, String)> {
     let cell = |text: &str| text.trim().to_string();
     let row = |line: &str| {

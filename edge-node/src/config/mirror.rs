@@ -74,7 +74,7 @@ fn route(section: &mut Section, uplink: Uplink) -> Route {
 
 /// Reads the keys that say where a route connects and how it logs in.
 pub fn connection(section: &mut Section, route: &mut Route) {
-    // Managed clusters show their brokers with Kafka's security protocol in front.
+    // Managed clusters list their brokers with Kafka's security protocol as a prefix.
     let mut has_tls = false;
     for text in section.strings("bootstrap").unwrap_or_default().iter().flat_map(|s| s.split(',')) {
         has_tls |= Address::read(text, KAFKA_TLS).is_ok() && text.contains("://");

@@ -75,16 +75,16 @@ pub struct Node {
 #[derive(Clone, Debug)]
 pub struct Kafka {
     pub listen: Address,
-    /// Where clients connect over TLS.
+    /// The address of the TLS listener.
     pub listen_tls: Option<Address>,
-    /// Where clients are told to connect; `None` is where we listen.
+    /// The address advertised to clients. Defaults to the listener's.
     pub advertise: Option<Address>,
-    /// The same for the clients of `listen_tls`.
+    /// The address advertised to the clients of `listen_tls`.
     pub advertise_tls: Option<Address>,
     pub connections_max: usize,
     pub idle_max: Duration,
     pub num_partitions: i32,
-    /// `None`: as many as there are gateways, 3 at most.
+    /// Defaults to the number of gateways, up to 3.
     pub default_replication_factor: Option<i16>,
     pub auto_create_topics: bool,
 }
@@ -94,28 +94,29 @@ pub struct Http {
     /// `None` when it is "off".
     pub listen: Option<Address>,
     pub listen_tls: Option<Address>,
-    /// Names that browsers may use beside those that the gateway knows itself: of a proxy, say.
+    /// Host names that browsers may use in addition to the gateway's own, such as a proxy's.
     pub host_names: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Flash {
-    /// A file or a block device; `None` is `flash.log` in the data folder.
+    /// A file or a block device. Defaults to `flash.log` in the data directory.
     pub path: Option<PathBuf>,
-    /// The whole disk budget; `None` chooses by the free space.
+    /// The total disk budget. The default depends on the free space.
     pub bytes: Option<u64>,
     pub slot_bytes: Option<u32>,
     pub flushes: Flushes,
-    /// How long a commit waits for more records at most, unless the flush cap holds it back longer.
+    /// The longest time that a commit waits for more records, unless the flush cap delays it
+    /// further.
     pub window: Duration,
-    /// How long records that nobody waits for may stay in memory.
+    /// The longest time that records may stay in memory when no client waits for them.
     pub interval: Duration,
-    /// How much is written between checkpoints, which is what a start reads; `None` chooses by the
+    /// The bytes written between checkpoints, which startup must replay. The default depends on the
     /// memory.
     pub checkpoint_bytes: Option<u64>,
     /// The card's stated endurance, and how long it should last.
     pub card: Option<Card>,
-    /// How long the scrub takes to read everything once; `None`: never.
+    /// The duration of one scrub pass over the entire log. `None` disables the scrub.
     pub scrub: Option<Duration>,
 }
 
@@ -225,7 +226,7 @@ const FLUSH_WINDOW_MAX: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The default target lifetime of a card, in years.
 const CARD_YEARS: f64 = 10.0;
-/// A commit programs a flash page of 16 KiB at least; one a second for a year.
+/// The wear of one commit per second for a year. Each programs at least a 16 KiB flash page.
 const TERABYTES_OF_A_YEAR_OF_COMMITS: f64 = 0.52;
 
 /// Also returns the configured roles. The effective roles depend on `[cluster]`.
@@ -301,7 +302,7 @@ fn flash(mut section: Section) -> Flash {
     Flash { path, bytes, slot_bytes, flushes, window, interval, checkpoint_bytes, card, scrub }
 }
 
-/// The card's endurance and wanted life, from which the wear governor sets the flush cap.
+/// Reads the card's endurance and target lifetime, from which the wear governor sets the flush cap.
 fn card(section: &mut Section, flushes: Flushes) -> Option<Card> {
     let tbw = section.float("card_tbw", 0.1..=1e6);
     let years = section.float("card_years", 0.1..=100.0);

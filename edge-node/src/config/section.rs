@@ -15,13 +15,13 @@ use std::time::Duration;
 pub type Errors = Rc<RefCell<Vec<String>>>;
 
 pub struct Section {
-    /// As in `kafka` or `mirror[0]`; empty for the whole.
+    /// The section's name, as in `kafka` or `mirror[0]`. Empty for the root.
     path: String,
-    /// Where the section begins.
+    /// The location of the section's start.
     source: Option<Source>,
     values: Table,
     known: Vec<&'static str>,
-    /// Where each key that has been read was set.
+    /// The source of each key that has been read.
     sources: BTreeMap<&'static str, Source>,
     has_errors: Cell<bool>,
     errors: Errors,
@@ -89,7 +89,7 @@ impl Section {
         self.explained(key, expected, |text| parse(text).ok_or_else(String::new))
     }
 
-    /// The same; an error says why the value is not taken, if that is not plain.
+    /// Like [`Section::parsed`], but a non-empty error is added to the message as the reason.
     fn explained<T>(
         &mut self,
         key: &'static str,
@@ -122,7 +122,7 @@ impl Section {
         })
     }
 
-    /// Where something is listened to; `Some(None)` when it is switched off.
+    /// Reads a listener's address. Returns `Some(None)` if it is switched off.
     pub fn address_or_off(&mut self, key: &'static str, style: Style) -> Option<Option<Address>> {
         let expected = "an address in the form \"host:port\", or \"off\"";
         self.explained(key, expected, |text| match text {
@@ -131,7 +131,7 @@ impl Section {
         })
     }
 
-    /// A value that has its own way of being written; `expected` completes "must be ...".
+    /// Reads a value with a custom syntax. `expected` completes "must be ...".
     pub fn text<T>(
         &mut self,
         key: &'static str,
@@ -152,7 +152,7 @@ impl Section {
         }
     }
 
-    /// A file; empty is none.
+    /// Reads a path. An empty one counts as unset.
     pub fn path(&mut self, key: &'static str) -> Option<PathBuf> {
         self.string(key).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
@@ -215,7 +215,8 @@ impl Section {
         })
     }
 
-    /// A list of strings, or one string alone; flags and environment may separate them by commas.
+    /// Reads a list of strings, or a single string. Flags and variables may separate items with
+    /// commas.
     pub fn strings(&mut self, key: &'static str) -> Option<Vec<String>> {
         let Value { kind, source } = self.take(key)?;
         let items = match kind {
@@ -240,7 +241,7 @@ impl Section {
         Some(strings)
     }
 
-    /// A section inside; empty when it is not there.
+    /// Reads a nested section, which is empty if it is missing.
     pub fn section(&mut self, key: &'static str) -> Section {
         let path = self.path_of(key);
         let value = self.take(key);
@@ -282,8 +283,8 @@ impl Section {
         sections
     }
 
-    /// Takes all keys of a section whose keys are not ours, such as Kafka's topic configs; `check`
-    /// says what is wrong with a key and its value.
+    /// Reads a section with arbitrary keys, such as Kafka's topic configs. `check` validates each
+    /// key and value.
     pub fn into_strings(
         mut self,
         check: impl Fn(&str, &str) -> Result<(), String>,

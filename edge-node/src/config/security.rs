@@ -5,33 +5,33 @@ use super::section::Section;
 use std::path::PathBuf;
 use weir_core::auth::Permission;
 
-/// `[tls]`: what every listener with TLS shows and asks for.
+/// `[tls]`: the certificate of all TLS listeners, and the client certificates that they accept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// Without one, a CA and a certificate are made in the data folder.
+    /// Without one, a CA and a certificate are generated in the data directory.
     pub certificate: Option<PathBuf>,
-    /// `None`: the key stands in the certificate's file.
+    /// The private key, unless it is in the certificate's file.
     pub key: Option<PathBuf>,
-    /// Certificates of the CAs that clients' certificates may come from.
+    /// The CAs that may issue client certificates.
     pub client_ca: Option<PathBuf>,
-    /// What those CAs have revoked.
+    /// The revocation lists of those CAs.
     pub crl: Option<PathBuf>,
     /// Whether the handshake fails for a client without a certificate.
     pub require_certificate: bool,
 }
 
-/// `[auth]`: who may do something on this gateway, beside the users and ACLs of the site.
+/// `[auth]`: this gateway's access settings, in addition to the site's users and ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Auth {
-    /// `None`, as before there were logins: everybody may do everything until there is an
-    /// administrator, and the start warns of it.
+    /// If unset, access is open until an administrator exists, as in releases without logins, and
+    /// startup logs a warning.
     pub anonymous: Option<bool>,
     /// The permission for resources without an ACL. `None` allows, as releases without this key
     /// did.
     pub default: Option<Permission>,
     /// Users as `mosquitto_passwd` writes them.
     pub password_file: Option<PathBuf>,
-    /// MQTT rights as in Mosquitto's `acl_file`.
+    /// MQTT permissions in the format of Mosquitto's `acl_file`.
     pub acl_file: Option<PathBuf>,
 }
 
@@ -67,8 +67,8 @@ pub fn auth(mut section: Section) -> Auth {
     auth
 }
 
-/// A listener that speaks TLS; `None` when it is off, which it is unless somebody says otherwise.
-/// `plain`: the same protocol's listener without TLS, by its key.
+/// Reads the address of a TLS listener, which is off by default. `plain` is the key and address of
+/// the same protocol's listener without TLS.
 pub fn listen_tls(
     section: &mut Section,
     key: &'static str,

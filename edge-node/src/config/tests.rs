@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Reads a file of this text with flags and environment.
+/// Loads a file with this text, together with flags and environment variables.
 fn check(toml: &str, environment: &[(&str, &str)], flags: &[&str]) -> Result<Config, String> {
     let mut values = tree::parse("weir.toml", toml)?;
     let environment = environment.iter().map(|(name, text)| (name.to_string(), text.to_string()));

@@ -17,7 +17,7 @@ pub struct Value {
 
 #[derive(Clone, Debug)]
 pub enum Kind {
-    /// Text of the environment or of a flag: what it means is up to the key.
+    /// The text of a variable or flag. Its type depends on the key.
     Raw(String),
     String(String),
     Integer(i64),
@@ -46,7 +46,7 @@ impl fmt::Display for Source {
 }
 
 impl Kind {
-    /// What it is, for "expected a string, found ...".
+    /// Describes the type, for "expected a string, found ...".
     pub fn name(&self) -> &'static str {
         match self {
             Kind::Raw(_) | Kind::String(_) => "a string",
@@ -84,7 +84,7 @@ impl File<'_> {
 
     fn table(&self, table: DeTable<'_>) -> Table {
         let entry = |(key, value): (toml::Spanned<_>, toml::Spanned<DeValue<'_>>)| {
-            // A section's own line is where its name stands, a value's likewise.
+            // The source of a section or value is the line of its key.
             let source =
                 Source::File { name: self.name.clone(), line: self.line(key.span().start) };
             let kind = self.kind(value.into_inner(), &source);
@@ -100,7 +100,7 @@ impl File<'_> {
             DeValue::Integer(number) => {
                 let digits = number.as_str().replace('_', "");
                 let parsed = i64::from_str_radix(&digits, number.radix());
-                // Beyond 64 bits: no setting takes that, and as text the error shows it.
+                // No setting accepts more than 64 bits. Keep the text for the error message.
                 parsed.map_or_else(|_| Kind::String(digits), Kind::Integer)
             }
             DeValue::Float(number) => number
@@ -127,8 +127,8 @@ impl File<'_> {
     }
 }
 
-/// Puts `text` at a dotted key, as in `kafka.listen`. Numbers choose of a list: `mirror.0.prefix`.
-/// What follows `topic_defaults.` is one key, because Kafka's keys have dots themselves.
+/// Sets a dotted key, such as `kafka.listen`. A number indexes a list, as in `mirror.0.prefix`.
+/// Everything after `topic_defaults.` is one key, because Kafka's keys contain dots.
 pub fn set(table: &mut Table, key: &str, text: &str, source: Source) -> Result<(), String> {
     let (first, rest) = match key.split_once('.') {
         Some((first, rest)) => (first, Some(rest)),

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use weir_bridge::mqtt;
 
-/// Suffixes under which names cannot be registered: RFC 6761, RFC 6762, RFC 8375, and those that
-/// ICANN keeps free for private networks.
+/// Suffixes under which names cannot be registered: RFC 6761, RFC 6762, RFC 8375, and ICANN's
+/// reservations for private networks.
 const PRIVATE: [&str; 9] = [
     "local",
     "localhost",

@@ -39,8 +39,8 @@ use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
 /// The idle timeout while more than half of the registry's connections are taken.
 const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the rest of a rejected request is discarded. Closing a socket with unread input resets
-/// the connection, and the client may then miss the response (RFC 9112, 9.6).
+/// The time for which the rest of a rejected request is discarded. Closing a socket with unread
+/// input resets the connection, and the client may then miss the response (RFC 9112, 9.6).
 const LINGER: Duration = Duration::from_secs(2);
 /// The size of a read before login, which limits how far hyper reads beyond the current request.
 const READ_BYTES_BEFORE_LOGIN: usize = 1 << 10;
@@ -150,7 +150,7 @@ impl Connection {
         self.has_unread_input.set(true);
     }
 
-    /// How long the client may take to send something.
+    /// The time allowed for the client's next bytes.
     pub fn read_timeout(&self) -> Duration {
         if self.permit.borrow().is_some() {
             pending::PATIENCE

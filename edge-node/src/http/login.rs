@@ -24,7 +24,7 @@ use weir_bridge::mqtt::ClientStatus;
 use weir_bridge::query;
 use weir_core::auth::{Client, Operation, Principal, ResourceType, Rights};
 
-/// How long a browser stays logged in.
+/// The lifetime of a browser's session.
 const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The session cookie's name without and with TLS. All ports of a host share their cookies, and a

@@ -134,7 +134,7 @@ impl Service {
         }
     }
 
-    /// How long a client that has logged in may stay silent.
+    /// The idle timeout of a client that has logged in.
     fn idle_timeout(&self) -> Duration {
         match self {
             Service::Console(_) | Service::Fleet(_) => Duration::from_secs(30),

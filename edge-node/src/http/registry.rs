@@ -169,7 +169,7 @@ impl Drop for Reserved<'_> {
 }
 
 impl rest::Rights for Access {
-    /// Permission to write is enough, because a serializer has to look up its schema.
+    /// Permission to write is enough, because a serializer must look up its schema.
     fn may_read(&self, subject: &str) -> bool {
         Access::may_read(self, topic_of(subject)) || self.may_write(subject)
     }

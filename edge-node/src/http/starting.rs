@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 use weir_core::node::AccessState;
 
-/// How long a request waits for users that are being loaded: longer than a usual start takes.
+/// The time that a request waits for users to be loaded. It is longer than a typical startup.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 

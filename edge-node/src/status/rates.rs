@@ -39,7 +39,7 @@ pub struct Rates(HashMap<u64, Window>);
 type Window = [(Instant, u64); 3];
 
 impl Rates {
-    /// Reads the counters of a status, and forgets those that it no longer has.
+    /// Reads the counters of a status, and forgets counters that it no longer has.
     pub fn observe(&mut self, status: &Status, now: Instant) {
         let mut count = |counter: Counter<'_>, value: u64| self.count(counter, value, now);
         count(Counter::Records, status.records_written());

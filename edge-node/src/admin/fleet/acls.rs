@@ -20,7 +20,7 @@ pub struct Grant {
     pub rights: Vec<Right>,
 }
 
-/// What a person or a program does with `weir fleet`.
+/// The role of a person or program that uses `weir fleet`.
 #[derive(Clone, Copy)]
 pub enum Role {
     /// Runs `list`, `show` and `serve`.

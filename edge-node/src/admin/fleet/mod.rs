@@ -81,7 +81,7 @@ impl View {
     }
 
     async fn set_clock(&mut self) -> Result<()> {
-        /// How long to wait for a report if nothing else shows the centre's time.
+        /// The time to wait for a report if nothing else shows the centre's time.
         const REPORT_WAIT: Duration = Duration::from_secs(2);
         let appended_ms = self.reader.appended_ms();
         self.clock = Clock::find(self.reader.client(), appended_ms).await;

@@ -41,7 +41,7 @@ pub struct Filter {
 pub struct Listing<'a> {
     pub ok: bool,
     pub now_ms: i64,
-    /// Whose clock `now_ms` is from: `centre` or `local`.
+    /// The clock that `now_ms` is from: `centre` or `local`.
     pub clock: &'static str,
     pub problems: Vec<String>,
     pub notes: &'a [String],

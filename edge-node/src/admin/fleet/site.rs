@@ -101,7 +101,7 @@ pub struct Site {
     /// When the centre received the report.
     pub reported_ms: Option<i64>,
     pub age_seconds: Option<u64>,
-    /// How far the site's clock is ahead of the centre's.
+    /// The site's clock minus the centre's.
     pub clock_skew_ms: Option<i64>,
     /// The report's estimate, less its age.
     pub loss_in_seconds: Option<u64>,

@@ -28,7 +28,8 @@ const STRAYS_MAX: usize = 100;
 const STRAY_BYTES_MAX: usize = 128;
 /// A signature has 88 characters in base64.
 const HEADER_BYTES_MAX: usize = 128;
-/// How long an undecodable batch counts as a problem. It has no key, so it cannot be deleted.
+/// The time for which an undecodable batch counts as a problem. It has no key, so it cannot be
+/// deleted.
 const UNDECODABLE_MS: u64 = 3_600_000;
 
 #[derive(Default)]
@@ -202,7 +203,7 @@ impl Name {
         }
     }
 
-    /// Verifies the entries, newest first, and drops those that a restart has superseded.
+    /// Verifies the entries, newest first, and drops any that a restart has superseded.
     fn verify(&mut self, site: &str) {
         for at in (0..self.entries.len()).rev() {
             let entry = &self.entries[at];

@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_bridge::client::{Client, ErrorKind};
 
-/// How long a fetch waits for a report.
+/// The time that a fetch waits for a report.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// The centre counts as lost when it has not responded for this long.
 const LOST_AFTER: Duration = Duration::from_secs(20);
-/// How often the topic's partitions and configs are checked.
+/// The interval at which the topic's partitions and configs are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
 /// The monotonic clock drifts, and stops while a machine sleeps.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(600);

@@ -80,7 +80,7 @@ pub struct Progress {
     pub unavailable_partitions: Vec<i32>,
     /// Batches that could not be decompressed or parsed, and were skipped.
     pub unreadable_batches: u64,
-    /// Whether another call would get further at once.
+    /// Whether another call would make progress without waiting.
     pub has_work: bool,
 }
 

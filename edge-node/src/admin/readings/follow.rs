@@ -31,7 +31,7 @@ const FETCH: FetchLimits = FetchLimits {
     partition_max_bytes: 256 << 10,
 };
 
-/// How much of the log has been read.
+/// The progress of reading the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Coverage {
     Complete,
@@ -243,7 +243,8 @@ impl Readings {
         FetchFrom { topic, partition: partition as i32, offset }
     }
 
-    /// Fetches new records once. Returns the partitions that have more, those that got none first.
+    /// Fetches new records once. Returns the partitions that have more, starting with any that got
+    /// none.
     async fn read_new(&mut self, places: &[Place]) -> Result<Vec<Place>> {
         let mut positions = Vec::new();
         for place in places {

@@ -1,9 +1,9 @@
 //! Finds the latest value, the rate and the state of every sensor in the log.
 //!
 //! A sensor is a name in a Kafka topic. [`Readings`] follows new records and reads older ones from
-//! the newest backwards, so current values appear at once and a sensor that fell silent long ago
-//! appears eventually. Nothing is stored: the result depends only on the log and the time, so it is
-//! the same after a restart, on every gateway of a site, and in `weir last`.
+//! the newest backwards, so current values appear immediately and a sensor that fell silent long
+//! ago appears eventually. Nothing is stored: the result depends only on the log and the time, so
+//! it is the same after a restart, on every gateway of a site, and in `weir last`.
 
 mod cadence;
 mod cursor;

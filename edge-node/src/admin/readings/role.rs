@@ -7,7 +7,7 @@
 //! - Tasmota: `tele/DEVICE/LWT` and `INFO1`, `cmnd/...`, and the responses in `stat/...`
 //! - Homie's attributes, which start with `$`, and Sparkplug's births, deaths and commands
 
-/// What Zigbee2MQTT publishes below `BASE/bridge`. A real bridge may have sensors, too.
+/// The topics that Zigbee2MQTT publishes below `BASE/bridge`. A real bridge may have sensors, too.
 const OF_BRIDGE: &str = "state info devices groups definitions extensions converters config \
                          health logging log event request response";
 const LAST_LEVELS: &str = "LWT lwt availability config set get INFO1 INFO2 INFO3";

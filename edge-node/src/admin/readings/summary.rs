@@ -82,8 +82,8 @@ impl Summary {
     }
 }
 
-/// Shortens a text to `chars` characters, and spells out those that would control a terminal or
-/// reverse the text around them.
+/// Shortens a text to `chars` characters, and escapes any that would control a terminal or reverse
+/// the text around them.
 pub fn printable(text: &str, chars: usize) -> String {
     let mut shown = String::new();
     for (at, c) in text.chars().enumerate() {

@@ -110,7 +110,7 @@ pub(super) struct Table {
     hasher: RandomState,
     pub dictionary: Dictionary,
     pub schema_ids: BTreeSet<u32>,
-    /// Whether keys have had to make room for MQTT topics.
+    /// Whether keys were evicted in favour of MQTT topics.
     has_dropped_keys: bool,
 }
 

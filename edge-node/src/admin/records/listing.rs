@@ -241,7 +241,7 @@ impl Listing {
 }
 
 /// Fetches once, and keeps the first or the last matches. It keeps one more than a page holds, so
-/// that trimming moves the edge past those that it dropped. Returns whether it stopped early.
+/// that trimming moves the edge past the dropped ones. Returns whether it stopped early.
 async fn fetch(
     reader: &mut Reader,
     client: &Client,

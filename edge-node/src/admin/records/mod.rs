@@ -47,7 +47,7 @@ pub struct Page {
     pub at: String,
     /// Whether the scan has reached the end of every partition.
     pub is_complete: bool,
-    /// The number of records read, including those that did not match the search.
+    /// The number of records read, whether or not they matched the search.
     pub read: u64,
 }
 

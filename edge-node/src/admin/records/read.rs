@@ -118,7 +118,7 @@ impl Reader {
         &self.filter
     }
 
-    /// The number of records read so far, including those that did not match.
+    /// The number of records read so far, whether or not they matched.
     pub fn read(&self) -> u64 {
         self.read
     }

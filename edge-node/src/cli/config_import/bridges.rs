@@ -7,7 +7,7 @@ use crate::config::{Address, Style};
 use std::path::{Path, PathBuf};
 use weir_bridge::mqtt::settings::Source;
 
-/// Where distributions keep the system's CAs, which a source trusts by default.
+/// The directories of the system's CAs, which a source trusts by default.
 const SYSTEM_CAS: &str = "/etc/ssl/certs /etc/pki/tls/certs /usr/lib/ssl/certs";
 
 /// A password, and the file to store it in.

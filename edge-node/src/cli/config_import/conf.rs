@@ -25,7 +25,7 @@ const LISTENER: &str = "accept_protocol_versions bind_interface cafile capath ce
     proxy_protocol_v2_require_tls psk_hint require_certificate socket_domain tls_engine \
     tls_engine_kpass_sha1 tls_keyform tls_version use_identity_as_username \
     use_subject_as_username use_username_as_clientid websockets_origin";
-/// Besides those that start with `bridge_`.
+/// The bridge options that do not start with `bridge_`.
 const BRIDGE: &str = "address cleansession idle_timeout keepalive_interval local_cleansession \
     local_clientid local_password local_username notification_topic notifications \
     notifications_local_only remote_clientid remote_password remote_username restart_timeout \
@@ -44,7 +44,7 @@ pub struct Line {
     fate: RefCell<Fate>,
 }
 
-/// What the import did with a line.
+/// The outcome of importing a line.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Fate {
     Unused,

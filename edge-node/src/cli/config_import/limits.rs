@@ -65,7 +65,7 @@ fn limit(line: Option<&Line>, range: RangeInclusive<i64>) -> Result<Option<i64>,
     Ok((number > 0).then(|| clamped(line, number, range)))
 }
 
-/// The value that is nearest to `number` among those that Weir accepts.
+/// Returns the value nearest to `number` that Weir accepts.
 pub fn clamped(line: &Line, number: i64, range: RangeInclusive<i64>) -> i64 {
     let nearest = number.clamp(*range.start(), *range.end());
     if nearest != number {

@@ -37,7 +37,7 @@ struct Listener<'a> {
 pub struct Listeners<'a> {
     conf: &'a Conf,
     chosen: Vec<Listener<'a>>,
-    /// The ports of all listeners, including those that were not imported.
+    /// The ports of all listeners, whether or not they were imported.
     ports: Vec<u16>,
     is_local_only: bool,
 }

@@ -52,7 +52,7 @@ impl<'a> Policy<'a> {
         policy
     }
 
-    /// Applies a plugin. Those that are known by name come with Mosquitto 2.1 (`plugins/`).
+    /// Applies a plugin. The ones recognized by name come with Mosquitto 2.1 (`plugins/`).
     fn add_plugin(&mut self, plugin: &'a Block, used_by: &Line) {
         let Some(head) = plugin.head() else { return };
         let name = head.value.rsplit(['/', '\\', ' ']).next().unwrap_or_default();

@@ -62,7 +62,7 @@ async fn read_more(client: &Client, consumer: &mut Consumer, world: &Shared) -> 
 
 /// Succeeds if the centre has every reading once and unchanged. The sensors must be paused.
 ///
-/// Equal counts are not enough, because a duplicate could still be on its way. So this follows the
+/// Equal counts are not enough, because a duplicate could still be in flight. So this follows the
 /// last record: from the sensors to the gateway's log, through the mirror, to the end of the
 /// centre's topics.
 pub async fn compare(gateway: &Addresses, centre: &Addresses, world: &Shared) -> Outcome {

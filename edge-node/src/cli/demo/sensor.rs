@@ -79,7 +79,7 @@ impl Sensor {
             let Err(error) = result else { return };
             log::debug!("sensor {}: {error}", self.index);
             self.world.borrow_mut().sensor_error = Some(error.to_string());
-            // A sensor that has started measuring goes on while it is offline.
+            // A sensor that has started measuring continues while it is offline.
             let retry_at = Instant::now() + pause;
             while self.next_number > 0 && self.due < retry_at {
                 Timer::at(self.due).await;

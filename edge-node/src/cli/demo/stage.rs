@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The prefix of the gateway's topics at the centre.
 pub const PREFIX: &str = "nursery.";
-/// How long any step may wait for its condition. It allows for a slow board under load.
+/// The time that any step may wait for its condition. It allows for a slow board under load.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// File descriptors and connections that are needed besides one for each sensor.
 const SPARE_CONNECTIONS: usize = 100;

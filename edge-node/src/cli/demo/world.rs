@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_bridge::client::{Client, FetchFrom};
 
-/// How often conditions are checked.
+/// The interval at which conditions are checked.
 pub const TICK: Duration = Duration::from_millis(50);
 /// In the story, sensors pause when a reader is this many readings behind. The demo's logs are
 /// small, and a high `--rate` or a paused mirror must not push unread readings out of them.
@@ -84,7 +84,7 @@ pub struct Story {
     /// The gateway's process id while it serves clients.
     pub gateway_pid: Option<u32>,
     pub centre: String,
-    /// How far the centre's topics have been read.
+    /// The read positions in the centre's topics.
     pub centre_positions: Vec<FetchFrom>,
     /// Lines for plain output that have not been printed yet.
     pub news: Vec<String>,

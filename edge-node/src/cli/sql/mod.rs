@@ -22,8 +22,8 @@ use std::time::Duration;
 use weir_bridge::http::{Method, Request, StreamedResponse};
 use weir_bridge::query;
 
-/// The gateway sends a line at least every 10 seconds while a result is open, but a change may
-/// have to wait for an election.
+/// The gateway sends a line at least every 10 seconds while a result is open, but an election may
+/// delay a change.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
 const LINE_BYTES_MAX: usize = 512 << 20;
 /// The most that is read of an unsuccessful response.

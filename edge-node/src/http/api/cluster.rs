@@ -7,7 +7,7 @@ use crate::http::response::{Reply, Response, done, error, json};
 use serde_json::json;
 use std::time::Duration;
 
-/// How long an observer may take to catch up before it becomes a voter.
+/// The time allowed for an observer to catch up before it becomes a voter.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn status(call: Call) -> Reply {

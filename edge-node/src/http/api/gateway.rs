@@ -10,7 +10,7 @@ use smol::Timer;
 use std::time::{Duration, Instant};
 use weir_bridge::mirror;
 
-/// How long a request waits for a mirror to pause or resume, so that the next status shows it.
+/// The time that a request waits for a mirror to pause or resume, so that the next status shows it.
 const MIRROR_WAIT: Duration = Duration::from_secs(3);
 
 /// Responds only if the broker's thread does.

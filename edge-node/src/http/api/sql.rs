@@ -112,7 +112,7 @@ impl Session {
             return;
         }
         let is_valid = match authenticate(&self.call.connection, &self.call.head, None).await {
-            // Where anonymous clients are allowed, a session that has ended becomes one of them.
+            // If anonymous clients are allowed, an expired session becomes anonymous.
             Ok(access) => access.query_user().principal == self.script.user().principal,
             // A busy gateway has not rejected the login.
             Err(response) => response.code == 503,

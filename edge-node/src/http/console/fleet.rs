@@ -11,7 +11,7 @@ use std::rc::Rc;
 use weir_bridge::client::escaped;
 
 const SITES_PER_PAGE: usize = 100;
-/// How often a browser without JavaScript reloads the page.
+/// The interval at which a browser without JavaScript reloads the page.
 const RELOAD_SECONDS: u32 = 30;
 
 /// The fleet, or the reason why its state is unknown.

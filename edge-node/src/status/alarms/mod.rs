@@ -48,7 +48,7 @@ pub struct Alarm {
     /// `None` while the alarm is active.
     pub end_ms: Option<i64>,
     pub duration_ms: u64,
-    /// How many occurrences were merged into this alarm.
+    /// The number of occurrences merged into this alarm.
     pub count: u32,
     /// Whether the gateway stopped during the alarm. `end_ms` is then when it was last recorded.
     pub interrupted: bool,

@@ -16,7 +16,7 @@ const STARTUP_MS: i64 = MINUTE_MS;
 /// After a burst of writes, there is one write in each interval.
 const WRITE_BURST: i64 = 6;
 const WRITE_INTERVAL_MS: i64 = 15 * MINUTE_MS;
-/// How often the duration of active alarms is written.
+/// The interval at which the duration of active alarms is written.
 const REFRESH_MS: i64 = 60 * MINUTE_MS;
 
 /// Times of this run are relative to startup, so they follow a correction of the wall clock.

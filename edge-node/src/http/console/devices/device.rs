@@ -119,7 +119,7 @@ fn subscriptions(details: &Details) -> Markup {
     }
 }
 
-/// The will, and the messages on their way to the device.
+/// The will, and the messages queued or in flight to the device.
 fn queues(details: &Details) -> Markup {
     let device = &details.device;
     let lists = [

@@ -10,7 +10,7 @@ use weir_bridge::client::escaped;
 
 const LABEL_CHARACTERS_MAX: usize = 32;
 
-/// How much a chart shows.
+/// The time span of a chart.
 #[derive(Clone, Copy)]
 pub struct Detail {
     pub lines_max: usize,

@@ -144,7 +144,7 @@ fn text_start(start: &[u8], len: usize) -> Option<(&str, bool)> {
     Some(text.char_indices().nth(BRIEF_CHARS).map_or((text, is_cut), |(at, _)| (&text[..at], true)))
 }
 
-/// Appends valid JSON with one member on each line. Returns whether it had to stop early.
+/// Appends valid JSON with one member on each line. Returns whether it stopped early.
 fn put_formatted(out: &mut String, json: &str) -> bool {
     let mut tokens = json::tokens(json).filter(|token| !token.trim_ascii().is_empty()).peekable();
     let (mut depth, mut bytes) = (0, 0);
