@@ -24,7 +24,7 @@ const OFFSET_BYTES: usize = 130;
 /// Memory for a group's first offset in a topic: the root of that tree.
 const TOPIC_BYTES: usize = 800;
 
-/// What groups use of the limits that all groups of a gateway share.
+/// The usage of the limits that all groups on a gateway share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub groups: usize,
@@ -54,7 +54,7 @@ pub(super) struct OffsetsRoom {
 }
 
 impl Groups {
-    /// What these groups use.
+    /// The usage of this partition's groups.
     pub fn usage(&self) -> Usage {
         let mut usage = Usage {
             groups: self.groups.len() + self.shares.len(),
@@ -63,7 +63,7 @@ impl Groups {
             offsets_bytes: 0,
         };
         for group in self.groups.values() {
-            // Only the record of a classic group counts its assignments.
+            // A classic group's assignments are counted only in the size of its record.
             let record_bytes = group.record.as_ref().map_or(0, |record| record.len());
             usage.members_bytes += id_bytes(&group.id) + group.members_bytes.max(record_bytes);
             usage.offsets_bytes += group.offsets_bytes;
@@ -71,12 +71,12 @@ impl Groups {
         usage
     }
 
-    /// Sets what the groups of other partitions use: the limits are for all.
+    /// Sets the usage of the groups in other partitions, which share the limits.
     pub fn set_elsewhere(&mut self, usage: Usage) {
         self.elsewhere = usage;
     }
 
-    /// Near the limit of groups, deletes those with neither members nor offsets. They would
+    /// Deletes groups with neither members nor offsets when the group limit is near. They would
     /// otherwise stay until the next check for expired offsets, which needs a trusted clock.
     pub fn delete_unused_groups(&mut self) {
         let is_near = self.groups_count() >= self.settings.memory.groups() / 10 * 9;
@@ -112,7 +112,7 @@ impl Groups {
         Err((ErrorCode::GROUP_MAX_SIZE_REACHED, why))
     }
 
-    /// Checks that the members of a group may take this many more bytes.
+    /// Checks that a group's members may use `more` additional bytes.
     pub(super) fn check_members_bytes(
         &self,
         id: &str,
@@ -160,8 +160,9 @@ impl Groups {
 }
 
 impl OffsetsRoom {
-    /// Takes the room for an offset, if there is any. An offset that replaces `old` and has no more
-    /// metadata always fits. `is_new_topic`: it is the group's first offset in its topic.
+    /// Reserves capacity for an offset, and returns whether it fits. An offset that replaces `old`
+    /// without larger metadata always fits. `is_new_topic` marks the group's first offset in a
+    /// topic.
     pub fn take(
         &mut self,
         id: &str,
@@ -187,15 +188,15 @@ impl OffsetsRoom {
 }
 
 impl Committed {
-    /// Memory for this offset. Metadata counts in steps, so that a position that gains a digit does
-    /// not need more room.
+    /// The memory that this offset counts for. Metadata is rounded up, so that a position that
+    /// gains a digit needs no more capacity.
     pub(super) fn bytes(&self) -> usize {
         OFFSET_BYTES + self.metadata.len().next_multiple_of(64)
     }
 }
 
 impl Group {
-    /// Stores or deletes a committed offset, and returns the one before.
+    /// Stores or deletes a committed offset, and returns the previous one.
     pub(super) fn set_offset(
         &mut self,
         topic: String,
@@ -229,7 +230,7 @@ impl Group {
     }
 }
 
-/// Checks the size of what a member sends about itself.
+/// Checks the size of a member's subscription and metadata.
 pub(super) fn check_member_bytes(bytes: usize) -> Result<(), (ErrorCode, String)> {
     if bytes <= GROUP_MEMBER_BYTES_MAX {
         return Ok(());
@@ -241,7 +242,7 @@ pub(super) fn check_member_bytes(bytes: usize) -> Result<(), (ErrorCode, String)
     Err((ErrorCode::INVALID_REQUEST, "The member's metadata is too large.".into()))
 }
 
-/// Logs that a group has as many members as it may have.
+/// Logs that a group has reached its member limit.
 pub(super) fn log_full_group(id: &str, max: usize) {
     limit_reached!("group {id:.100} has reached its limit of {max} members and rejects new ones");
 }

@@ -1,17 +1,17 @@
 //! Per-group configs, which operators can alter while the group is running.
 
-/// Those of consumer groups (KIP-848).
+/// The configs of a consumer group (KIP-848).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupConfigs {
-    /// `consumer.session.timeout.ms`: a member that is not heard of for so long is gone.
+    /// `consumer.session.timeout.ms`: a member that is silent for this long is removed.
     pub session_timeout_ms: i32,
-    /// `consumer.heartbeat.interval.ms`: how often members send heartbeats.
+    /// `consumer.heartbeat.interval.ms`.
     pub heartbeat_interval_ms: i32,
-    /// `consumer.assignment.interval.ms`: how long an assignment holds at least.
+    /// `consumer.assignment.interval.ms`: the minimum time between assignments.
     pub assignment_interval_ms: i32,
 }
 
-/// What the coordinator needs of those of share groups (KIP-932).
+/// The configs of a share group (KIP-932) that the coordinator uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShareConfigs {
     /// `share.session.timeout.ms`
@@ -21,8 +21,9 @@ pub struct ShareConfigs {
 }
 
 impl Default for GroupConfigs {
-    /// Kafka's, but for the last: it has a second there, which saves work with hundreds of members.
-    /// At a gateway the second consumer would wait for its next heartbeat instead.
+    /// Kafka's defaults, except for the assignment interval. Kafka's one second saves work with
+    /// hundreds of members, but on a gateway it would only make the second consumer wait for its
+    /// next heartbeat.
     fn default() -> GroupConfigs {
         GroupConfigs {
             session_timeout_ms: 45_000,
@@ -32,13 +33,13 @@ impl Default for GroupConfigs {
     }
 }
 
-/// Those of streams groups (KIP-1071).
+/// The configs of a streams group (KIP-1071).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamsConfigs {
     /// `streams.session.timeout.ms`, `streams.heartbeat.interval.ms` and
     /// `streams.assignment.interval.ms`.
     pub members: GroupConfigs,
-    /// `streams.initial.rebalance.delay.ms`: how long the first member waits for others.
+    /// `streams.initial.rebalance.delay.ms`: the time that the first member waits for others.
     pub initial_rebalance_delay_ms: i32,
     /// `streams.num.standby.replicas`: copies of each task's state.
     pub standby_replicas: i32,

@@ -12,8 +12,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A new member sends no heartbeats while it waits for the rebalance. If its client is gone, it is
-/// removed after this time (`CLASSIC_GROUP_NEW_MEMBER_JOIN_TIMEOUT_MS` in Kafka).
+/// The time after which a new member that still waits for the rebalance is removed. It sends no
+/// heartbeats, and its client may have died (`CLASSIC_GROUP_NEW_MEMBER_JOIN_TIMEOUT_MS` in Kafka).
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 300_000;
 
 /// The shortest time that a rebalance waits for static members.
@@ -38,7 +38,7 @@ pub(super) struct Join<'a> {
 impl Join<'_> {
     fn protocols(&self) -> Vec<(String, Bytes)> {
         let protocols = self.request.protocols.iter();
-        // Copied, as the member would keep the whole request in memory.
+        // Copied, because a slice would keep the entire request in memory.
         protocols.map(|p| (p.name.clone(), Bytes::copy_from_slice(&p.metadata))).collect()
     }
 
@@ -85,8 +85,8 @@ impl Group {
         }
     }
 
-    /// During a rebalance only waiting members count, so that the last ones to rejoin are refused.
-    /// Static members that rejoin replace themselves.
+    /// Whether the member limit admits this member. During a rebalance only waiting members count,
+    /// so the last ones to rejoin are rejected. A returning static member replaces itself.
     fn has_room_for(&self, id: &str, instance_id: Option<&str>) -> bool {
         let is_known = match self.state {
             State::Empty => self.members.is_empty() && self.pending.len() < GROUP_MEMBERS_MAX,
@@ -147,9 +147,9 @@ impl Group {
         let same = join.has_protocols_of(member);
         let keeps = match self.state {
             State::PreparingRebalance => false,
-            // It may not have got the answer to its first request.
+            // The member may have missed the response to its first request.
             State::CompletingRebalance => same,
-            // The leader rejoins when the assignment has to change, for new partitions for example.
+            // The leader rejoins to change the assignment, for example for new partitions.
             State::Stable => same && !self.is_leader(&id),
             State::Empty => return join.refuse(cx, ErrorCode::UNKNOWN_MEMBER_ID),
         };
@@ -165,15 +165,15 @@ impl Group {
         member.protocols = join.protocols();
         member.rebalance_timeout_ms = join.request.rebalance_timeout_ms;
         member.session_timeout_ms = join.request.session_timeout_ms;
-        // The client has asked again: the old request needs an answer, too.
+        // The client has retried, and its earlier request still needs a response.
         if let Some(ticket) = member.awaiting_join.replace(join.ticket) {
             let response = join_error(id, ErrorCode::REBALANCE_IN_PROGRESS);
             cx.outbox.answer(ticket, AnyResponse::JoinGroup(response));
         }
     }
 
-    /// A static member rejoins without its member id: it gets a new one, and the old one is fenced.
-    /// If the group is stable and the protocol stays, there is no rebalance (KIP-345).
+    /// Gives a static member that rejoins without its member id a new one, and fences the old id. A
+    /// stable group does not rebalance unless its protocol changes (KIP-345).
     fn replace_static(&mut self, cx: &mut Context<'_>, join: Join<'_>, old_id: &str) {
         let id = join.new_id.clone();
         let mut member = self.members.remove(old_id).expect("static members are members");
@@ -194,13 +194,13 @@ impl Group {
                 self.keep_static(cx, &join, leader_before, can_skip);
             }
             State::Stable => self.rebalance_or_complete(cx),
-            // The leader may have got the old member id, and is assigning partitions to it.
+            // The leader may be assigning partitions to the old member id.
             State::CompletingRebalance => self.prepare_rebalance(cx),
             State::PreparingRebalance | State::Empty => self.complete_if_joined(cx),
         }
     }
 
-    /// Writes the group with the member's new id, and answers when that is durable.
+    /// Writes the group with the member's new id, and responds once that is durable.
     fn keep_static(
         &mut self,
         cx: &mut Context<'_>,
@@ -215,13 +215,14 @@ impl Group {
             generation: self.generation,
             member: join.new_id.clone(),
             ticket: join.ticket,
-            // An old client that is the leader would compute a new assignment: it gets the old id.
+            // An old client that saw itself as leader would compute a new assignment, so it gets
+            // the previous leader id.
             leader: if can_skip { self.leader.clone() } else { leader_before },
         };
         cx.outbox.append(Vec::from([record]), then);
     }
 
-    /// Answers a static member that has rejoined, unless a rebalance has begun.
+    /// Responds to a static member whose new id is durable, unless a rebalance has started.
     pub fn static_kept(&mut self, cx: &mut Context<'_>, id: &str, ticket: Ticket, leader: String) {
         let waits = self.members.get(id).is_some_and(|m| m.awaiting_join == Some(ticket));
         if !waits || self.state != State::Stable {
@@ -236,7 +237,7 @@ impl Group {
         self.answer_join(cx, id, response);
     }
 
-    /// Begins a rebalance, or ends the join phase if all members have joined.
+    /// Starts a rebalance, or ends the join phase if all members have joined.
     pub fn rebalance_or_complete(&mut self, cx: &mut Context<'_>) {
         match self.state {
             State::PreparingRebalance => self.complete_if_joined(cx),
@@ -272,7 +273,7 @@ impl Group {
         }
     }
 
-    /// The time to join is over.
+    /// Handles the join deadline: extends the initial delay, or ends the join phase.
     pub fn join_time_over(&mut self, cx: &mut Context<'_>) {
         match self.initial {
             Some(InitialDelay { remaining_ms, delay_ms, member_added: true })
@@ -290,7 +291,7 @@ impl Group {
         }
     }
 
-    /// Begins the next generation with the members that have joined, and with static members, which
+    /// Starts the next generation with the members that have joined, and with static members, which
     /// may be restarting.
     pub fn complete_join(&mut self, cx: &mut Context<'_>) {
         (self.join_deadline, self.initial) = (None, None);
@@ -301,8 +302,8 @@ impl Group {
             self.remove_member(cx, &id);
         }
         if !self.members.is_empty() && !self.elect_joined_leader() {
-            // Only static members are left, and none has joined: waits until their sessions expire.
-            // The minimum keeps the timer from firing all the time.
+            // Only static members are left, and none has joined, so wait for their sessions to
+            // expire. The minimum keeps the timer from firing continuously.
             let wait_ms = self.rebalance_timeout_ms().max(STATIC_WAIT_MS_MIN);
             self.join_deadline = Some(cx.wake_in(wait_ms));
             return;

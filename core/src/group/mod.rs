@@ -65,39 +65,39 @@ pub use topics::{KnownTopic, Topics};
 /// The coordinator of the groups of one partition.
 pub type Coordinator = coordinator::Coordinator<Groups>;
 
-/// What groups remember of a client.
+/// The request's API version and the client's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     pub api_version: i16,
     pub client_id: String,
-    /// As Kafka writes it: `/192.168.1.7`.
+    /// In Kafka's format: `/192.168.1.7`.
     pub client_host: String,
 }
 
 /// Kafka's broker configs for groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `group.initial.rebalance.delay.ms`: how long the first member of an empty group waits for
-    /// others.
+    /// `group.initial.rebalance.delay.ms`: the time that the first member of an empty group waits
+    /// for others.
     pub initial_rebalance_delay_ms: u32,
     /// `group.min.session.timeout.ms` and `group.max.session.timeout.ms`.
     pub session_timeout_ms_min: i32,
     pub session_timeout_ms_max: i32,
-    /// `offsets.retention.minutes`, in milliseconds: of a group that is empty, or of single
+    /// `offsets.retention.minutes`, in milliseconds. Applies to empty groups and to individual
     /// offsets.
     pub offsets_retention_ms: i64,
-    /// `offsets.retention.check.interval.ms`: also for empty groups without offsets.
+    /// `offsets.retention.check.interval.ms`. The check also removes empty groups without offsets.
     pub offsets_retention_check_interval_ms: u64,
     /// Determines the limits that all groups share.
     pub memory: Memory,
 }
 
 impl Default for Settings {
-    /// Kafka's defaults, except for the initial delay. Its 3 s save rebalances when hundreds of
-    /// members start together. Groups of a gateway have two or three, and whoever runs `kcat -G`
-    /// waits for the first record; the `server.properties` that came with Kafka until 3.x set 0 for
-    /// that reason. 200 ms gather members that one script starts, and a later one costs one quick
-    /// rebalance.
+    /// Kafka's defaults, except for the initial delay. Kafka's 3 s save rebalances when hundreds of
+    /// members start together, but a gateway's groups have two or three, and a user of `kcat -G` is
+    /// waiting for the first record. The `server.properties` shipped with Kafka until 3.x set 0 for
+    /// that reason. 200 ms is enough for members that one script starts, and a later member costs
+    /// only one quick rebalance.
     fn default() -> Settings {
         Settings {
             initial_rebalance_delay_ms: 200,
@@ -117,12 +117,12 @@ pub struct Groups {
     rng: Rng,
     groups: BTreeMap<String, Group>,
     shares: ShareGroups,
-    /// Committed offsets of all groups.
+    /// The number of committed offsets in all groups.
     offsets_count: usize,
-    /// What the groups of other partitions use.
+    /// The usage of the groups in other partitions.
     elsewhere: Usage,
     clock: Clock,
-    /// When to look for expired offsets next.
+    /// The time of the next check for expired offsets.
     expiry_due: Time,
     outbox: Outbox,
     /// Changes of consumer groups that the log may still reject.
@@ -130,7 +130,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// `seed` is for member ids, and has to be another one after each start.
+    /// `seed` is used for member ids, and must differ after each restart.
     pub fn new(settings: Settings, seed: u64) -> Groups {
         Groups {
             settings,
@@ -146,8 +146,9 @@ impl Groups {
         }
     }
 
-    /// Removes expired offsets, and empty groups without offsets, if it is time. `latest_ms` is the
-    /// date of the retention clock: a wall clock ahead of it expires nothing early.
+    /// Removes expired offsets, and empty groups without offsets, if the check is due. `latest_ms`
+    /// is the retention clock's time, and keeps a wall clock that runs ahead from expiring anything
+    /// early.
     pub fn expire_offsets(&mut self, now: Time, latest_ms: i64) {
         let Some(first_ms) = self.clock.first_ms().filter(|_| now >= self.expiry_due) else {
             return;
@@ -176,7 +177,7 @@ impl Groups {
         }
     }
 
-    /// Removes the offsets of topics that were deleted, also if they were created again.
+    /// Removes the offsets of deleted topics, even if they were recreated under the same name.
     pub fn forget_deleted_topics(&mut self, topics: &impl Topics) {
         let orphans = self.groups.values().flat_map(|group| group.orphaned(topics));
         let mut records: Vec<Record> = orphans.collect();
@@ -188,7 +189,7 @@ impl Groups {
 
     fn fire_timers(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
-        // Firing may set new timers: the next one is looked for below.
+        // Firing may set new timers, so the next deadline is computed below.
         self.outbox.set_wake(None);
         let members = [self.fire_consumer_timers(now), self.expire_share_members(now)];
         let mut next = members.into_iter().flatten().min();
@@ -201,8 +202,8 @@ impl Groups {
         self.groups.retain(|_, group| !group.is_forgettable());
     }
 
-    /// The live records once all polled batches are durable: a topic with only these, and what is
-    /// polled later, loads to the same groups.
+    /// The live records once all polled batches are durable. Loading these, followed by later
+    /// batches, restores the same groups.
     #[cfg(test)]
     pub(crate) fn live_records(&self) -> Vec<Record> {
         let overlay = self.outbox.overlay();
@@ -258,7 +259,7 @@ impl Groups {
             }
             Fact::ShareGroup { group, epoch } => self.shares.keep_group(&group, epoch),
             Fact::Share { key, state } => self.shares.keep(key, state),
-            // Consumer groups change when the request is processed.
+            // Consumer group records were already applied when their request was processed.
             Fact::Consumer { .. } | Fact::Unknown => {}
         }
     }
@@ -315,7 +316,7 @@ impl Machine for Groups {
         self.complete_transaction(ended);
     }
 
-    /// Starts the sessions of all members, in the generation that they had.
+    /// Starts the sessions of all restored members, in their stored generation.
     fn loaded(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
         let (settings, outbox) = (&self.settings, &mut self.outbox);
@@ -329,13 +330,12 @@ impl Machine for Groups {
         self.downgrade_all(now);
     }
 
-    /// Sets the wall clock; `None`: it is not trusted. Then commits have no timestamp and nothing
+    /// Sets the wall clock. While it is `None` (not trusted), commits have no timestamp and nothing
     /// expires.
     fn set_wall_clock(&mut self, now: Time, wall: Option<WallTime>) {
         self.clock.set(now, wall);
     }
 
-    /// Another gateway is the coordinator now: returns the answers for all waiting clients.
     fn resign(mut self, now: Time) -> Vec<(Ticket, AnyResponse)> {
         let (code, wall_ms) = (ErrorCode::NOT_COORDINATOR, self.wall_ms(now));
         let (settings, outbox) = (&self.settings, &mut self.outbox);
@@ -357,7 +357,7 @@ impl Machine for Groups {
         told
     }
 
-    /// The next output, until `None`. Fires the timers that are due.
+    /// Fires the timers that are due, and returns the next output.
     fn poll(&mut self, now: Time) -> Option<Output> {
         if self.outbox.wake().is_some_and(|wake| wake <= now) {
             self.fire_timers(now);
@@ -366,12 +366,10 @@ impl Machine for Groups {
         self.outbox.poll()
     }
 
-    /// The next timer of [`Groups::poll`].
     fn deadline(&self) -> Option<Time> {
         self.outbox.wake()
     }
 
-    /// A batch is durable.
     fn durable(&mut self, now: Time, token: AppendToken) {
         let batch = self.outbox.take_oldest(token);
         let producer_id = batch.producer.map(|producer| producer.producer_id);
@@ -404,7 +402,7 @@ impl Machine for Groups {
         }
     }
 
-    /// The log has rejected a batch: waiting clients get the error `code`.
+    /// Sends the error `code` to the clients that wait for a rejected batch.
     fn refused(&mut self, now: Time, token: AppendToken, code: ErrorCode) {
         let Some(batch) = self.outbox.take(token) else { return };
         let code = coordinator::refused_append(code);

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 /// OffsetCommit and OffsetFetch from this version on name topics by id.
 pub(super) const TOPIC_IDS_FROM: i16 = 10;
 
-/// OffsetCommit from this version on may say that a group does not exist.
+/// OffsetCommit from this version on may return GROUP_ID_NOT_FOUND.
 pub(super) const GROUP_ID_NOT_FOUND_FROM: i16 = 9;
 
 /// A committed offset.
@@ -28,9 +28,10 @@ pub(super) struct Committed {
     pub offset: i64,
     pub leader_epoch: i32,
     pub metadata: String,
-    /// Milliseconds since 1970; -1: the wall clock was not trusted.
+    /// Milliseconds since 1970, or -1 if the wall clock was not trusted.
     pub commit_ms: i64,
-    /// Set by old clients (OffsetCommit up to version 4); -1: by `offsets.retention.minutes`.
+    /// The expiry time set by old clients (OffsetCommit up to version 4). If -1,
+    /// `offsets.retention.minutes` applies.
     pub expire_ms: i64,
     pub topic_id: TopicId,
 }
@@ -57,7 +58,7 @@ impl Group {
         Ok(())
     }
 
-    /// A commit counts as a heartbeat.
+    /// Renews the member's session, since a commit counts as a heartbeat.
     pub fn committed_by(&mut self, cx: &mut Context<'_>, member_id: &str) {
         if matches!(self.state, State::Stable | State::PreparingRebalance)
             && let Some(member) = self.members.get_mut(member_id)
@@ -66,7 +67,7 @@ impl Group {
         }
     }
 
-    /// The topics that members are subscribed to; `None`: unknown.
+    /// The topics that members are subscribed to, or `None` if their metadata cannot be decoded.
     pub fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
         if !self.uses_consumer_protocol() {
             return None;
@@ -92,7 +93,7 @@ impl Group {
         }
     }
 
-    /// Whether these records of a commit say only what was committed less than so long ago.
+    /// Whether a commit's records only repeat offsets that were committed within `age_max_ms`.
     pub fn has_committed(&self, records: &[Record], age_max_ms: i64) -> bool {
         let is_known = |record: &Record| {
             let Ok(Fact::Offset { key, committed: Some(new) }) = Fact::decode(record) else {
@@ -116,7 +117,7 @@ impl Group {
     /// timestamp count from `undated_ms`.
     pub fn expired(&self, now_ms: i64, retention_ms: i64, undated_ms: i64) -> Vec<Record> {
         let is_simple = self.protocol_type.is_none();
-        // When it lost its members, if it has none.
+        // Whether all members have left, and when.
         let (is_left, left_ms) = match &self.consumer {
             Some(consumer) => {
                 let left_ms = Some(consumer.assigned_ms).filter(|ms| *ms > 0);
@@ -154,7 +155,7 @@ impl Group {
         old.map(|(topic, partition, _)| self.offset_tombstone(topic, partition)).collect()
     }
 
-    /// Tombstones of the offsets of deleted topics, also of those in open transactions.
+    /// Tombstones for the offsets of deleted topics, including offsets in open transactions.
     pub fn orphaned(&self, topics: &impl Topics) -> Vec<Record> {
         let is_there = |topic: &str, committed: &Committed| {
             topics.by_name(topic).is_some_and(|known| {
@@ -197,7 +198,7 @@ impl Group {
     }
 }
 
-/// The records of a commit, for the partitions that exist, and the answer once they are durable.
+/// The records of a commit's valid partitions, and the response to send once they are durable.
 pub(super) fn decide_commit(
     group: Option<&Group>,
     request: &OffsetCommitRequest,

@@ -33,7 +33,7 @@ impl Context<'_> {
     }
 }
 
-/// What follows when a batch is durable.
+/// The action to run once a batch is durable.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Then {
     #[default]
@@ -42,13 +42,13 @@ pub(super) enum Then {
         ticket: Ticket,
         response: AnyResponse,
     },
-    /// Members get the leader's assignment.
+    /// Send the leader's assignment to the members.
     Assign {
         group: String,
         generation: i32,
         assignments: BTreeMap<String, Bytes>,
     },
-    /// A static member that has rejoined is answered.
+    /// Respond to a static member that has rejoined.
     Rejoin {
         group: String,
         generation: i32,
@@ -56,14 +56,14 @@ pub(super) enum Then {
         ticket: Ticket,
         leader: Option<String>,
     },
-    /// Answers to members of a consumer group that depend on the change.
+    /// Send the responses that depend on this change of a consumer group.
     Consumers {
         group: String,
         answers: Vec<(Ticket, AnyResponse)>,
     },
 }
 
-/// Turns an answer into a refusal, as its records were not appended.
+/// Turns a response into an error response, for example because its records were rejected.
 pub(super) fn fail(response: &mut AnyResponse, code: ErrorCode) {
     match response {
         AnyResponse::OffsetCommit(response) => {

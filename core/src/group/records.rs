@@ -98,7 +98,7 @@ pub(super) enum Fact {
         key: OffsetCommitKey,
         committed: Option<Committed>,
     },
-    /// With the value's bytes, which are written again as they are.
+    /// A classic group's record, both encoded and decoded.
     Group {
         group: String,
         record: Option<(Bytes, GroupMetadataValue)>,
@@ -108,7 +108,7 @@ pub(super) enum Fact {
         group: String,
         fact: consumer::Fact,
     },
-    /// A share group, with its epoch at the time.
+    /// A share group, with its epoch when the record was written.
     ShareGroup {
         group: String,
         epoch: Option<i32>,
@@ -131,7 +131,7 @@ impl Fact {
             }
             Key::Group(GroupMetadataKey { group }) => {
                 let decoded = record.value.clone().map(decode_value::<GroupMetadataValue>);
-                // Copied, as it would keep the whole batch in memory.
+                // Copied, because a slice would keep the entire batch in memory.
                 let bytes = record.value.as_deref().map(Bytes::copy_from_slice);
                 Fact::Group { group, record: bytes.zip(decoded.transpose()?) }
             }
@@ -191,7 +191,7 @@ impl Group {
 fn restored(member: MemberMetadata, protocol: &str) -> (String, Member) {
     let session_timeout_ms = member.session_timeout;
     let rebalance_timeout_ms = match member.rebalance_timeout {
-        // Before version 1 there was one for both.
+        // Records before version 1 have one timeout for both.
         -1 => session_timeout_ms,
         ms => ms,
     };

@@ -11,7 +11,7 @@ use crate::wire::streams_group::StreamsGroupHeartbeatResponse;
 use crate::wire::{AnyRequest, AnyResponse};
 use alloc::vec::Vec;
 
-/// The refusal of a request about groups; `None`: it is another request.
+/// The error response to a group request. `None` for any other request.
 pub fn refusal(api_version: i16, request: AnyRequest, code: ErrorCode) -> Option<AnyResponse> {
     Some(match request {
         AnyRequest::JoinGroup(request) => {
@@ -80,8 +80,8 @@ fn uncommitted(request: OffsetCommitRequest) -> OffsetCommitResponse {
     OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
 }
 
-/// The refusal of OffsetFetch. Version 1 has an error for each partition only, up to 7 there is one
-/// for all, and from 8 on one for each group.
+/// The error response to OffsetFetch. Version 1 has only per-partition errors, versions up to 7
+/// have a top-level error, and later versions have one per group.
 pub fn unfetched(
     api_version: i16,
     request: OffsetFetchRequest,

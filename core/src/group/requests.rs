@@ -41,7 +41,7 @@ impl Groups {
             if !consumer.members.is_empty() {
                 return self.join_consumer_group(now, caller, request, new_id, topics, ticket);
             }
-            // Its last member has left: the offsets stay.
+            // The consumer group is empty, so convert it and keep its offsets.
             let records = consumer.tombstones(&group_id);
             self.change_consumer_group(&group_id, None, records, None);
         }
@@ -83,7 +83,7 @@ impl Groups {
         self.check_members_bytes(&request.group_id, more).map_err(|(code, _)| code)
     }
 
-    /// Kafka's format: the instance id or the client id, and a UUID.
+    /// Generates a member id in Kafka's format: the instance id or client id, and a UUID.
     fn new_member_id(&mut self, caller: &Caller, request: &JoinGroupRequest) -> String {
         let name = request.group_instance_id.as_ref().unwrap_or(&caller.client_id);
         let id = u128::from_be_bytes(self.rng.uuid());
@@ -126,7 +126,7 @@ impl Groups {
         HeartbeatResponse { error_code, ..HeartbeatResponse::default() }
     }
 
-    /// Up to version 2 there is one member, and its error is that of the response.
+    /// Handles LeaveGroup. Up to version 2 it has one member, whose error is the top-level error.
     pub fn leave(
         &mut self,
         now: Time,
@@ -199,14 +199,14 @@ impl Groups {
         self.append_then_answer(records, ticket, response);
     }
 
-    /// Whether a member commits what is committed already. Java's consumers do so every five
-    /// seconds when they have read nothing, and each time would cost a flush. An offset expires by
-    /// its time once no member is subscribed to the topic, so that is renewed: once a day, if
-    /// offsets are kept for a week.
+    /// Whether a member's commit repeats the stored offsets, and can be skipped. Idle Java
+    /// consumers do that every five seconds, and each write would cost a flush. Repeats are still
+    /// written once per seventh of the retention time, because an offset expires by its timestamp
+    /// once no member is subscribed to the topic.
     fn repeats(&self, request: &OffsetCommitRequest, records: &[Record]) -> bool {
         let age_max_ms = self.settings.offsets_retention_ms / 7;
         let group = self.groups.get(&request.group_id);
-        // What is on its way may change what is committed.
+        // A batch in flight may change the stored offsets.
         request.generation_id_or_member_epoch >= 0
             && self.outbox.in_flight().next().is_none()
             && group.is_some_and(|group| group.has_committed(records, age_max_ms))

@@ -19,7 +19,7 @@ use bytes::Bytes;
 /// | state | event | next state |
 /// |---|---|---|
 /// | Empty | a member joins | PreparingRebalance, for the initial delay at least |
-/// | PreparingRebalance | all have joined, or the rebalance timeout is over | CompletingRebalance |
+/// | PreparingRebalance | all have joined, or the rebalance times out | CompletingRebalance |
 /// | PreparingRebalance | the last member leaves or its session expires | Empty |
 /// | CompletingRebalance | the leader's assignment is on flash | Stable |
 /// | CompletingRebalance, Stable | a member joins, or changes its metadata | PreparingRebalance |
@@ -38,7 +38,7 @@ pub enum State {
 }
 
 impl State {
-    /// Kafka's name for it.
+    /// Kafka's name for the state.
     pub fn name(self) -> &'static str {
         match self {
             State::Empty => "Empty",
@@ -61,26 +61,26 @@ pub(super) struct Group {
     pub members: BTreeMap<String, Member>,
     /// Member ids by group instance id.
     pub static_members: BTreeMap<String, String>,
-    /// Member ids that were assigned and not used yet, with their time-out.
+    /// Member ids that were assigned but not used yet, with their expiry times.
     pub pending: BTreeMap<String, Time>,
-    /// When `state` began, in milliseconds of the wall clock; -1 is unknown.
+    /// The wall clock time of the last state change, in milliseconds, or -1 if unknown.
     pub state_since_ms: i64,
-    /// When the join phase ends, even if members are missing.
+    /// The end of the join phase, even if members are missing.
     pub join_deadline: Option<Time>,
-    /// While the first members of an empty group join.
+    /// Set during the initial delay of a group that was empty.
     pub initial: Option<InitialDelay>,
-    /// When members that did not sync are removed.
+    /// The time at which members that have not synced are removed.
     pub sync_deadline: Option<Time>,
-    /// The leader's assignment of this generation is not on flash yet.
+    /// Whether the leader's assignment for this generation is being written.
     pub assigning: bool,
-    /// Bytes of the members after the last join. Assignments come later, and are bounded by the
-    /// size of the group's record.
+    /// The members' memory after the last join. Assignments come later, and are bounded by the size
+    /// of the group's record.
     pub members_bytes: usize,
-    /// Memory for its offsets, those of open transactions included.
+    /// The memory of its offsets, including offsets in open transactions.
     pub offsets_bytes: usize,
     /// The group's durable record.
     pub record: Option<Bytes>,
-    /// The consumer group (KIP-848), if it is one; then `state` is Empty.
+    /// Set if this is a consumer group (KIP-848), in which case `state` is Empty.
     pub consumer: Option<Box<ConsumerGroup>>,
     /// Durable offsets, by topic and partition index.
     pub offsets: BTreeMap<String, BTreeMap<i32, Committed>>,
@@ -103,16 +103,16 @@ pub(super) struct Member {
     pub client_host: String,
     pub rebalance_timeout_ms: i32,
     pub session_timeout_ms: i32,
-    /// By preference.
+    /// Protocol names and metadata, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
     pub assignment: Bytes,
     pub awaiting_join: Option<Ticket>,
     pub awaiting_sync: Option<Ticket>,
-    /// Its first join is not answered yet, so it cannot send heartbeats.
+    /// Whether it still waits for its first JoinGroup response, and so cannot send heartbeats.
     pub is_new: bool,
-    /// Has synced in this generation.
+    /// Whether it has synced in this generation.
     pub synced: bool,
-    /// When its session expires; `None` while it waits for an answer.
+    /// The end of its session. `None` while it waits for a response.
     pub expires: Option<Time>,
 }
 
@@ -164,7 +164,7 @@ impl Group {
         }
     }
 
-    /// Whether it can be removed from memory.
+    /// Whether the group can be removed from memory.
     pub fn is_forgettable(&self) -> bool {
         self.state == State::Empty
             && self.pending.is_empty()
@@ -174,12 +174,13 @@ impl Group {
             && self.consumer.is_none()
     }
 
-    /// Whether it has no members, of either protocol.
+    /// Whether the group has no members of either protocol.
     pub fn is_empty(&self) -> bool {
         self.state == State::Empty && self.consumer.as_ref().is_none_or(|it| it.members.is_empty())
     }
 
-    /// Replaces the classic group. Offsets and consumer group stay.
+    /// Replaces the classic state and returns the old one. Keeps the offsets and the consumer
+    /// group.
     pub fn replace_classic(&mut self, by: Group) -> Group {
         let mut old = core::mem::replace(self, by);
         self.offsets = core::mem::take(&mut old.offsets);
@@ -238,8 +239,8 @@ impl Group {
             && protocols.any(|name| self.members.values().all(|member| member.offers(name)))
     }
 
-    /// The protocol with the most votes among those that every member offers; each member votes for
-    /// the one it prefers. On a tie the leader's preference decides.
+    /// Selects the protocol with the most votes. Each member votes for its favourite among the
+    /// protocols that all members offer, and the leader's preference breaks ties.
     pub fn select_protocol(&self) -> String {
         let common = |name: &str| self.members.values().all(|member| member.offers(name));
         let vote = |member: &Member| {
@@ -250,7 +251,7 @@ impl Group {
         let candidates =
             leader.into_iter().flat_map(|leader| &leader.protocols).map(|(name, _)| name);
         let count = |name: &String| votes.iter().filter(|vote| *vote == name).count();
-        // Of equal ones, `max_by_key` returns the last.
+        // `max_by_key` returns the last of equal elements.
         let preferred = candidates.rev().max_by_key(|name| count(name));
         preferred.cloned().unwrap_or_default()
     }
@@ -281,8 +282,8 @@ impl Group {
         self.members.insert(id, member);
     }
 
-    /// Removes a member or a pending member. A client that waits with its id has to join again,
-    /// without a member id.
+    /// Removes a member or a pending member. A client that waits with this id must rejoin without
+    /// one.
     pub fn remove_member(&mut self, cx: &mut Context<'_>, id: &str) {
         self.pending.remove(id);
         let Some(member) = self.members.remove(id) else { return };
@@ -295,7 +296,7 @@ impl Group {
         }
     }
 
-    /// The answer to a successful JoinGroup. Only the leader gets the members.
+    /// The response to a successful JoinGroup. Only the leader gets the member list.
     pub fn join_response(&self, member_id: &str) -> JoinGroupResponse {
         let is_leader = self.is_leader(member_id);
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
@@ -317,7 +318,7 @@ impl Group {
         }
     }
 
-    /// Answers a member's JoinGroup, if it waits for one, and starts its session.
+    /// Responds to a member's pending JoinGroup, if any, and starts its session.
     pub fn answer_join(&mut self, cx: &mut Context<'_>, id: &str, response: JoinGroupResponse) {
         let Some(member) = self.members.get_mut(id) else { return };
         if let Some(ticket) = member.awaiting_join.take() {
@@ -326,7 +327,7 @@ impl Group {
         member.renew_session(cx);
     }
 
-    /// Answers the SyncGroup requests of all waiting members.
+    /// Responds to all pending SyncGroup requests.
     pub fn answer_syncs(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
         let told = |name: &Option<String>| if code.is_error() { None } else { name.clone() };
         for member in self.members.values_mut() {
@@ -350,7 +351,7 @@ impl Member {
         self.expires = Some(cx.wake_in(self.session_timeout_ms.into()));
     }
 
-    /// Answers the member's waiting requests with an error.
+    /// Fails the member's pending requests.
     pub fn refuse_waiting(&self, cx: &mut Context<'_>, id: &str, code: ErrorCode) {
         if let Some(ticket) = self.awaiting_join {
             cx.outbox.answer(ticket, AnyResponse::JoinGroup(join_error(id, code)));

@@ -31,7 +31,7 @@ impl Group {
             };
             cx.outbox.answer(ticket, AnyResponse::SyncGroup(response));
         } else {
-            // The member has asked again: the old request needs an answer, too.
+            // The member has retried, and its earlier request still needs a response.
             if let Some(old) = member.awaiting_sync.replace(ticket) {
                 let response = sync_error(ErrorCode::REBALANCE_IN_PROGRESS);
                 cx.outbox.answer(old, AnyResponse::SyncGroup(response));
@@ -67,8 +67,8 @@ impl Group {
         Ok(())
     }
 
-    /// Writes the leader's assignment before any member gets it. Otherwise a power cut might lose
-    /// it, and two members would own a partition after the next one.
+    /// Writes the leader's assignment before any member gets it. Otherwise a power cut could lose
+    /// it, and two members could own a partition after the next assignment.
     fn append_assignment(&mut self, cx: &mut Context<'_>, request: SyncGroupRequest) {
         let mut assignments = BTreeMap::new();
         for assigned in request.assignments {
@@ -87,7 +87,7 @@ impl Group {
         cx.outbox.append(Vec::from([record]), Then::Assign { group, generation, assignments });
     }
 
-    /// The assignment is durable, and no other rebalance has begun.
+    /// Distributes an assignment that has become durable before another rebalance started.
     pub fn assigned(&mut self, cx: &mut Context<'_>, mut assignments: BTreeMap<String, Bytes>) {
         self.assigning = false;
         for (id, member) in &mut self.members {
@@ -97,7 +97,7 @@ impl Group {
         self.answer_syncs(cx, ErrorCode::NONE);
     }
 
-    /// The assignment could not be written: all members join again.
+    /// Makes all members rejoin, because the assignment could not be written.
     pub fn assignment_refused(&mut self, cx: &mut Context<'_>, code: ErrorCode) {
         self.assigning = false;
         self.answer_syncs(cx, code);
@@ -122,7 +122,8 @@ impl Group {
         }
     }
 
-    /// Several members leave in one rebalance. Tools give only the instance id of static members.
+    /// Removes several members in one rebalance. Admin tools identify static members by instance id
+    /// only.
     pub fn leave(&mut self, cx: &mut Context<'_>, members: &[MemberIdentity]) -> Vec<ErrorCode> {
         let codes: Vec<ErrorCode> =
             members.iter().map(|identity| self.leave_one(cx, identity)).collect();
@@ -149,7 +150,7 @@ impl Group {
         ErrorCode::NONE
     }
 
-    /// Fires the timers that are due, and returns the next one.
+    /// Fires the timers that are due, and returns the next deadline.
     pub fn fire_timers(&mut self, cx: &mut Context<'_>) -> Option<Time> {
         let now = cx.now;
         let expired = self.expired_members(now);
@@ -176,8 +177,8 @@ impl Group {
         members.chain(pending).chain(self.join_deadline).chain(self.sync_deadline).min()
     }
 
-    /// Members whose session has expired. A member that waits for an answer sends no heartbeats,
-    /// but a new one may be gone.
+    /// The members whose session has expired. A member that waits for a response sends no
+    /// heartbeats and is exempt, unless it is new: its client may have died.
     fn expired_members(&mut self, now: Time) -> Vec<String> {
         let mut gone = Vec::new();
         for (id, member) in &mut self.members {
@@ -194,8 +195,8 @@ impl Group {
         gone
     }
 
-    /// Removes members that have joined and never sent SyncGroup: nobody would read their
-    /// partitions.
+    /// Removes members that joined but never sent SyncGroup, since their partitions would go
+    /// unread.
     fn sync_time_over(&mut self, cx: &mut Context<'_>) {
         self.sync_deadline = None;
         let lost = self.members.iter().filter(|(_, member)| !member.synced);

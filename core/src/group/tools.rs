@@ -121,8 +121,8 @@ impl Groups {
         classic.chain(consumer).chain(share)
     }
 
-    /// The state of a share group: topic, partition index, start offset, and how many records
-    /// behind that are complete.
+    /// A share group's progress: topic, partition index, start offset, and the number of completed
+    /// records after it.
     pub fn share_offsets(&self, group: &str) -> impl Iterator<Item = (TopicId, i32, i64, i32)> {
         let states = self.shares.get(group).into_iter().flat_map(|group| &group.states);
         states.map(|((topic, index), state)| {
@@ -181,9 +181,9 @@ impl Groups {
         DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() }
     }
 
-    /// Returns durable offsets only, so that none ever goes back; with `require_stable` none that
-    /// an open transaction may change (KIP-447). There is one group up to version 7, and topic ids
-    /// from version 10 on.
+    /// Handles OffsetFetch. Returns only durable offsets, so that none ever goes back. With
+    /// `require_stable`, offsets that an open transaction may change are errors (KIP-447). Requests
+    /// have one group up to version 7, and topic ids from version 10 on.
     pub fn fetch_offsets(
         &self,
         api_version: i16,
@@ -311,7 +311,8 @@ fn single_group(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
     OffsetFetchResponseTopic { name: topic.name, partitions }
 }
 
-/// Metadata and assignments of a stable group only: otherwise they are of different generations.
+/// Describes a classic group. Metadata and assignments are included only if it is stable, since
+/// they otherwise belong to different generations.
 fn described(group: &Group) -> DescribedGroup {
     let is_stable = group.state == State::Stable;
     let protocol = group.protocol_name.clone().filter(|_| is_stable).unwrap_or_default();

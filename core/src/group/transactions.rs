@@ -92,7 +92,7 @@ impl Groups {
         }
     }
 
-    /// An offset was committed or deleted outside of transactions, and replaces uncommitted ones.
+    /// Drops the uncommitted offsets that a non-transactional commit or deletion replaces.
     pub(super) fn supersede(&mut self, key: &OffsetCommitKey) {
         let Some(group) = self.groups.get_mut(&key.group) else { return };
         if group.uncommitted.is_empty() {
@@ -107,7 +107,7 @@ impl Groups {
         group.uncommitted.retain(|_, offsets| !offsets.is_empty());
     }
 
-    /// The partition of these groups has the marker of a transaction.
+    /// Commits or aborts a transaction's offsets, once its marker is in this partition.
     pub(super) fn complete_transaction(&mut self, ended: Ended) {
         let mut done = Vec::new();
         for (id, group) in &mut self.groups {
@@ -195,7 +195,7 @@ fn as_transactional(response: OffsetCommitResponse) -> TxnOffsetCommitResponse {
     TxnOffsetCommitResponse { throttle_time_ms: 0, topics }
 }
 
-/// The refusal of TxnOffsetCommit.
+/// The error response to TxnOffsetCommit.
 pub(super) fn refused(request: TxnOffsetCommitRequest, code: ErrorCode) -> AnyResponse {
     let partition = |partition: TxnOffsetCommitRequestPartition| TxnOffsetCommitResponsePartition {
         partition_index: partition.partition_index,

@@ -114,7 +114,7 @@ fn range(
             let before = candidates[*place].target.into_iter().flatten();
             let before = before.filter(|(it, index)| it == topic && left.contains(index));
             let before: Vec<i32> = before.map(|(_, index)| *index).collect();
-            // One more than the least, while extra ones are left.
+            // A member may keep one more than the minimum while extra partitions remain.
             let has_extra = extra > 0 && before.len() > least;
             extra -= usize::from(has_extra);
             let kept = before.into_iter().take(least + usize::from(has_extra));
@@ -141,8 +141,8 @@ mod tests {
 
     const TOPICS: [TopicId; 2] = [TopicId([1; 16]), TopicId([2; 16])];
 
-    /// Assigns to members that read these topics and had these partitions, and checks what always
-    /// holds: each partition of a topic with readers has one owner among them.
+    /// Runs an assignor on members with these topics and previous partitions. Checks that each
+    /// partition of a subscribed topic goes to exactly one of its subscribers.
     fn check(
         assignor: &str,
         sizes: [i32; 2],

@@ -36,7 +36,7 @@ use bytes::Bytes;
 const CONSUMER: &str = "consumer";
 
 impl Draft<'_> {
-    /// JoinGroup, for the first time or after REBALANCE_IN_PROGRESS.
+    /// Handles JoinGroup: a first join, or a rejoin after REBALANCE_IN_PROGRESS.
     pub fn join_classic(
         &mut self,
         around: &Around<'_, impl Topics>,
@@ -157,7 +157,7 @@ impl ConsumerGroup {
         })
     }
 
-    /// The answer to SyncGroup.
+    /// Handles SyncGroup.
     pub fn classic_sync(
         &mut self,
         now: Time,
@@ -190,7 +190,8 @@ impl ConsumerGroup {
         })
     }
 
-    /// The member ids for a LeaveGroup request. Tools give only the instance id of static members.
+    /// The member ids that a LeaveGroup request refers to. Admin tools identify static members by
+    /// instance id only.
     pub fn classic_leavers(&self, members: &[MemberIdentity]) -> Vec<Result<String, ErrorCode>> {
         let find = |identity: &MemberIdentity| match &identity.group_instance_id {
             Some(instance_id) => match self.static_member(instance_id) {
@@ -263,10 +264,10 @@ impl ConsumerGroup {
         Ok(upgraded)
     }
 
-    /// Converts to a classic group, whose members have to join again.
+    /// Converts to a classic group, whose members must rejoin.
     pub fn downgraded(&self, id: &str) -> Group {
         let mut group = Group::new(id.into());
-        // The epoch that members have, so that their next heartbeat is answered with the rebalance.
+        // Use the members' current epoch, so that their next heartbeat gets REBALANCE_IN_PROGRESS.
         group.generation = self.assignment_epoch;
         for (id, member) in &self.members {
             let said = &member.subscription;

@@ -19,7 +19,7 @@ const REGEX_BYTES_MAX: usize = 64 << 10;
 /// An error code and its message, which is Kafka's if there is one.
 pub(in crate::group) type Refusal = (ErrorCode, String);
 
-/// What else a request depends on.
+/// The environment of a request: time, topics and the group's configs.
 pub(in crate::group) struct Around<'a, T> {
     pub now: Time,
     /// Milliseconds since 1970, or -1.
@@ -28,7 +28,7 @@ pub(in crate::group) struct Around<'a, T> {
     pub configs: GroupConfigs,
 }
 
-/// The group is copied with the first change.
+/// A copy-on-write view of a group, with the records of its changes.
 #[derive(Debug)]
 pub(in crate::group) struct Draft<'a> {
     pub id: &'a str,
@@ -52,7 +52,7 @@ impl<'a> Draft<'a> {
         self.after.get_or_insert_with(|| self.before.clone()).apply(fact);
     }
 
-    /// The changed group and its records; `None`: nothing has changed.
+    /// The changed group and its records, or `None` if nothing has changed.
     pub fn into_change(self) -> Option<(ConsumerGroup, Vec<Record>)> {
         Some((self.after?, self.records))
     }
@@ -100,8 +100,8 @@ impl<'a> Draft<'a> {
         self.say(Fact::Current(id.into(), Some(current)));
     }
 
-    /// Matches regular expressions with the topics, and raises the group epoch if subscribed topics
-    /// have changed. `is_new`: a member has changed its subscription.
+    /// Matches regular expressions against the topics, and raises the group epoch if subscribed
+    /// topics have changed. `is_new` means that a member has changed its subscription.
     pub fn follow_topics(&mut self, around: &Around<'_, impl Topics>, is_new: bool) {
         let version = around.topics.version();
         let has_looked = self.group().checked_version == Some(version);
@@ -148,7 +148,8 @@ impl<'a> Draft<'a> {
         hash_topics(&self.group().subscribed_topics(), topics)
     }
 
-    /// Computes the target assignment, if the group epoch has none and it is time.
+    /// Computes the target assignment, if the group epoch has none and the assignment interval has
+    /// passed.
     pub fn assign(&mut self, around: &Around<'_, impl Topics>) {
         if self.group().epoch > self.group().assignment_epoch {
             // A member that has left may have been the only one with a topic.
@@ -172,7 +173,7 @@ impl<'a> Draft<'a> {
         self.set_targets(around, assigned);
     }
 
-    /// Whether the last assignment is too young for another one.
+    /// Whether the assignment interval since the last assignment has yet to pass.
     pub fn is_early(&self, around: &Around<'_, impl Topics>) -> bool {
         let group = self.group();
         let interval_ms = u64::try_from(around.configs.assignment_interval_ms).unwrap_or(0);
@@ -180,7 +181,7 @@ impl<'a> Draft<'a> {
         is_young && group.assignment_epoch > 0
     }
 
-    /// What the members are to have from the group's epoch on, in their order.
+    /// Sets the target assignment for the group epoch. `assigned` is in member id order.
     pub fn set_targets(&mut self, around: &Around<'_, impl Topics>, assigned: Vec<Partitions>) {
         let group = self.group();
         let mut facts = Vec::new();
@@ -214,7 +215,7 @@ impl<'a> Draft<'a> {
         if next == member.current {
             return;
         }
-        // A member of the classic protocol has its own time-out, for joining.
+        // A classic member has its own timeout, for joining.
         let is_classic = member.subscription.classic.is_some();
         let revokes = (next.state == MemberState::Unrevoked && !is_classic).then(|| {
             let timeout_ms = u64::try_from(member.subscription.rebalance_timeout_ms).unwrap_or(0);
@@ -227,7 +228,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// FNV-1a of these topics, as far as they are there.
+/// The FNV-1a hash of the ids and partition counts of these topics, skipping missing ones.
 pub(in crate::group) fn hash_topics(names: &BTreeSet<&str>, topics: &impl Topics) -> i64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
@@ -243,7 +244,7 @@ pub(in crate::group) fn hash_topics(names: &BTreeSet<&str>, topics: &impl Topics
 }
 
 impl ConsumerGroup {
-    /// The assignor that most members name.
+    /// The assignor that most members request.
     pub fn assignor(&self) -> &str {
         if self.streams.is_some() {
             return streams::ASSIGNOR;
@@ -252,13 +253,13 @@ impl ConsumerGroup {
             let members = self.members.values();
             members.filter(|it| it.subscription.assignor.as_deref() == Some(name)).count()
         };
-        // Of equal ones, `max_by_key` returns the last: the default.
+        // `max_by_key` returns the last of equal elements, which is the default.
         let most = ASSIGNORS.into_iter().rev().max_by_key(|name| named(name));
         most.filter(|name| named(name) > 0).unwrap_or(UNIFORM)
     }
 }
 
-/// The expression has to match the whole name of a topic, as in Kafka.
+/// Compiles a subscription pattern, which must match the entire topic name, as in Kafka.
 pub(super) fn compile(regex: &str) -> Result<Regex, Refusal> {
     let compiled = RegexBuilder::new(&format!("^(?:{regex})$")).size_limit(REGEX_BYTES_MAX).build();
     compiled.map_err(|why| {

@@ -14,7 +14,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// `None` is a tombstone.
+/// A decoded record of a consumer group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::group) enum Fact {
     /// The group epoch, and the hash of its topics. Its tombstone deletes the group.
@@ -25,7 +25,7 @@ pub(in crate::group) enum Fact {
     Target(String, Option<Partitions>),
     Current(String, Option<Current>),
     Regex(String, Option<Matched>),
-    /// It is a streams group with this topology.
+    /// The topology, which makes the group a streams group.
     Topology(Option<Topology>),
 }
 
@@ -206,7 +206,7 @@ fn member_value(said: &Subscription) -> Bytes {
 }
 
 fn subscription(said: ConsumerGroupMemberMetadataValue) -> Subscription {
-    // Copied, as it would keep the whole batch in memory.
+    // Copied, because a slice would keep the entire batch in memory.
     let protocol = |it: ClassicProtocol| (it.name, Bytes::copy_from_slice(&it.metadata));
     Subscription {
         instance_id: said.instance_id,
@@ -271,7 +271,7 @@ pub(in crate::group) fn by_topic(
     topics
 }
 
-/// The reverse. Partitions without an epoch were assigned in the member's epoch.
+/// The inverse of [`by_topic`]. Partitions without an epoch get the member's epoch.
 pub(in crate::group) fn owned(topics: Vec<TopicPartitions>, member_epoch: i32) -> Owned {
     let partitions = topics.into_iter().flat_map(|topic| {
         let TopicPartitions { topic_id, partitions, assignment_epochs } = topic;

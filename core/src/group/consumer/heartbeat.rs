@@ -71,7 +71,8 @@ pub(super) fn check(
 }
 
 impl Draft<'_> {
-    /// A member joins, or keeps its session. `id` is its member id, which may be new.
+    /// Handles a heartbeat that joins the group or renews a session. `id` is the member id, which
+    /// may be new.
     pub fn heartbeat(
         &mut self,
         around: &Around<'_, impl Topics>,
@@ -165,7 +166,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// The answer has the assignment if the member has sent a full heartbeat, or may not know it.
+    /// Builds the response. It includes the assignment if the heartbeat was a full one, or if the
+    /// member may not know it.
     fn answer(
         &self,
         around: &Around<'_, impl Topics>,
@@ -193,7 +195,8 @@ impl Draft<'_> {
         }
     }
 
-    /// A member leaves. A static one may be restarting, and keeps its partitions.
+    /// Handles a heartbeat that leaves the group. A static member that is only restarting keeps its
+    /// partitions.
     pub fn leave(
         &mut self,
         wall_ms: i64,
@@ -257,8 +260,8 @@ impl Member {
         self.current.epoch == AWAY_EPOCH || self.subscription.classic.is_some()
     }
 
-    /// A member that did not get the last answer sends the previous epoch. That is accepted if it
-    /// has only partitions that it may have.
+    /// Validates a heartbeat's member epoch. The previous epoch, from a member that missed the last
+    /// response, is accepted if the member reports only partitions that are assigned to it.
     pub fn check_epoch(&self, epoch: i32, reported: Option<&Partitions>) -> Result<(), Refusal> {
         let current = &self.current;
         let has_no_more =

@@ -17,12 +17,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 impl Groups {
-    /// The consumer group, if it is one.
+    /// The consumer group with this id, if there is one.
     pub(in crate::group) fn consumers_of(&mut self, group: &str) -> Option<&mut ConsumerGroup> {
         self.groups.get_mut(group)?.consumer.as_deref_mut()
     }
 
-    /// JoinGroup of a client in a consumer group.
+    /// Handles a classic JoinGroup for a consumer group.
     pub(in crate::group) fn join_consumer_group(
         &mut self,
         now: Time,
@@ -39,7 +39,7 @@ impl Groups {
         let instance_id = request.group_instance_id.as_deref();
         let is_new = request.member_id.is_empty();
         let replaced = instance_id.and_then(|it| consumers.static_member(it)).filter(|_| is_new);
-        // It replaces the last member of the consumer protocol: the group becomes a classic one.
+        // The member replaces the last one of the consumer protocol, so the group becomes classic.
         if let Some((old_id, old)) = replaced
             && old.subscription.classic.is_none()
             && consumers.is_classic_without(core::slice::from_ref(old_id))
@@ -73,7 +73,7 @@ impl Groups {
         let Some(consumers) = self.consumers_of(group_id) else { return };
         consumers.checked_version = Some(topics.version());
         if let Some(member) = consumers.members.get_mut(&id) {
-            // It has to send SyncGroup.
+            // The member must send SyncGroup within its rebalance timeout.
             let timeout_ms = u64::try_from(request.rebalance_timeout_ms).unwrap_or(0);
             (member.expires, member.revokes) = (None, Some(now.plus_ms(timeout_ms)));
         }
@@ -145,13 +145,14 @@ impl Groups {
         self.downgrade(now, group_id);
     }
 
-    /// Converts a group to a classic one if all members use the classic protocol. They join again.
+    /// Converts a group to a classic one if all members use the classic protocol, and makes them
+    /// rejoin.
     pub(super) fn downgrade(&mut self, now: Time, group_id: &str) {
         let consumers = self.groups.get(group_id).and_then(|group| group.consumer.as_ref());
         let Some(consumers) = consumers.filter(|it| it.is_classic_without(&[])) else { return };
         let mut classic = consumers.downgraded(group_id);
         let mut said = consumers.tombstones(group_id);
-        // If this gateway restarts before they have joined, the generation makes them join again.
+        // Store the next generation, so that members also rejoin if this gateway restarts first.
         classic.generation += 1;
         said.push(records::group(&classic, &BTreeMap::new()));
         classic.generation -= 1;
@@ -164,7 +165,7 @@ impl Groups {
         });
     }
 
-    /// The restart may have come before a group was converted.
+    /// Completes any downgrades that a restart interrupted.
     pub(in crate::group) fn downgrade_all(&mut self, now: Time) {
         let ids: Vec<String> = self.groups.keys().cloned().collect();
         ids.iter().for_each(|id| self.downgrade(now, id));

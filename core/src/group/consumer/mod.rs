@@ -64,18 +64,19 @@ pub(super) struct ConsumerGroup {
     /// The hash of the subscribed topics when the epoch began.
     pub metadata_hash: i64,
     pub assignment_epoch: i32,
-    /// When the assignment was computed, or the last member left: milliseconds since 1970, or 0.
+    /// The time of the last assignment, or when the last member left: milliseconds since 1970, or
+    /// 0.
     pub assigned_ms: i64,
     pub members: BTreeMap<String, Member>,
     /// The target assignment.
     pub targets: BTreeMap<String, Partitions>,
     /// The topics that each regular expression matches.
     pub regexes: BTreeMap<String, Matched>,
-    /// For a streams group, whose members have tasks in the place of partitions.
+    /// Set for a streams group, whose members have tasks instead of partitions.
     pub streams: Option<Box<Streams>>,
     /// The metadata version for which the topics were last checked. In memory only.
     pub checked_version: Option<u64>,
-    /// When this gateway computed the assignment. In memory only.
+    /// The time at which this gateway computed the assignment. In memory only.
     pub assigned_at: Option<Time>,
 }
 
@@ -83,13 +84,13 @@ pub(super) struct ConsumerGroup {
 pub(super) struct Member {
     pub subscription: Subscription,
     pub current: Current,
-    /// When its session expires. In memory only, like the next one.
+    /// The end of its session. In memory only, like `revokes`.
     pub expires: Option<Time>,
-    /// Until when it has to revoke partitions; with the classic protocol: to join, or to sync.
+    /// The deadline for revoking partitions or, with the classic protocol, for joining or syncing.
     pub revokes: Option<Time>,
 }
 
-/// What a member has sent about itself.
+/// A member's subscription and metadata.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Subscription {
     pub instance_id: Option<String>,
@@ -102,14 +103,14 @@ pub(super) struct Subscription {
     pub assignor: Option<String>,
     /// For a member that uses the classic protocol.
     pub classic: Option<Classic>,
-    /// Of a member of a streams group.
+    /// For a member of a streams group.
     pub process: Option<Box<Process>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Classic {
     pub session_timeout_ms: i32,
-    /// By preference, with the member's subscription.
+    /// Protocol names and subscriptions, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
 }
 
@@ -117,11 +118,11 @@ pub(super) struct Classic {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Current {
     pub epoch: i32,
-    /// A member that did not get the last answer sends this one.
+    /// The epoch that a member sends if it missed the last response.
     pub previous_epoch: i32,
     pub state: MemberState,
     pub assigned: Owned,
-    /// The partitions that it has to revoke.
+    /// The partitions that the member must revoke.
     pub revoking: Owned,
 }
 
@@ -155,8 +156,8 @@ pub(super) struct Matched {
     pub matched_ms: i64,
 }
 
-/// Member epochs that are requests (KIP-848), also in share and streams groups: to join, to leave,
-/// and to leave as a static member that is restarting.
+/// Special member epochs (KIP-848), also used by share and streams groups: join, leave, and leave
+/// temporarily as a static member that is restarting.
 pub(super) const JOIN_EPOCH: i32 = 0;
 pub(super) const LEAVE_EPOCH: i32 = -1;
 pub(super) const AWAY_EPOCH: i32 = -2;
@@ -208,13 +209,13 @@ impl ConsumerGroup {
         ids.collect()
     }
 
-    /// The next time-out of a member.
+    /// The earliest timeout of any member.
     pub fn deadline(&self) -> Option<Time> {
         let members = self.members.values();
         members.flat_map(|member| member.expires.into_iter().chain(member.revokes)).min()
     }
 
-    /// Its approximate size in memory.
+    /// The group's approximate size in memory.
     pub fn bytes(&self) -> usize {
         let members = self.members.iter().map(|(id, member)| id.len() + member.bytes());
         let regexes = self.regexes.iter().map(|(regex, matched)| {

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 /// OffsetCommit from this version on has member epochs.
 const MEMBER_EPOCH_FROM: i16 = 9;
 
-/// The request of a commit.
+/// The kind of request that commits offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Commit {
     /// OffsetCommit, with its version.
@@ -20,8 +20,8 @@ pub(in crate::group) enum Commit {
 }
 
 impl ConsumerGroup {
-    /// A member may commit with an earlier epoch for partitions that it has kept since: no other
-    /// member reads them.
+    /// Validates a commit's member and epoch. An earlier epoch is accepted for partitions that the
+    /// member has owned since then, because no other member has read them.
     pub fn check_commit(
         &self,
         how: Commit,
@@ -56,8 +56,8 @@ impl ConsumerGroup {
         })
     }
 
-    /// A member may fetch offsets with its present epoch only: with an earlier one, the partition
-    /// may have another owner.
+    /// Validates an offset fetch. A member must use its current epoch, because a partition from an
+    /// earlier one may have another owner.
     pub fn check_fetch(&self, request: &OffsetFetchRequestGroup) -> Result<(), ErrorCode> {
         let epoch = request.member_epoch;
         if request.member_id.is_none() && epoch < 0 {

@@ -4,16 +4,16 @@ use super::{ConsumerGroup, Current, Member, MemberState, Owned, Partition, Parti
 use crate::types::TopicId;
 use alloc::collections::BTreeSet;
 
-/// The input of a step.
+/// The input of one reconciliation step.
 pub(super) struct Step<'a> {
     pub group: &'a ConsumerGroup,
     pub id: &'a str,
     pub member: &'a Member,
     /// The topics that the member is subscribed to.
     pub topics: BTreeSet<TopicId>,
-    /// The member has changed its subscription.
+    /// Whether the member has changed its subscription.
     pub is_changed: bool,
-    /// The partitions in its heartbeat; `None`: there are none.
+    /// The partitions that the member reported in its heartbeat, if it included them.
     pub reported: Option<&'a Partitions>,
 }
 

@@ -27,10 +27,10 @@ pub(in crate::group) struct Undo {
     pub(super) classic: Option<Box<Group>>,
 }
 
-/// The changed group and its records; `None`: nothing has changed.
+/// The changed group and its records, or `None` if nothing has changed.
 pub(in crate::group) type Change = Option<(ConsumerGroup, Vec<Record>)>;
 
-/// The outcome of a heartbeat: the changed group with its records, and the answer.
+/// The outcome of a heartbeat: the changed group with its records, and the response.
 struct Decided {
     change: Change,
     response: ConsumerGroupHeartbeatResponse,
@@ -73,8 +73,8 @@ impl Groups {
         }
     }
 
-    /// Does what a heartbeat has come to. `heard`: the member that goes on, and how long it may be
-    /// silent.
+    /// Applies the outcome of a heartbeat. `heard` is the member whose session to renew, with its
+    /// session timeout in milliseconds.
     pub(in crate::group) fn settle(
         &mut self,
         now: Time,
@@ -138,7 +138,7 @@ impl Groups {
                 };
                 return Err((ErrorCode::GROUP_ID_NOT_FOUND, why));
             }
-            // An empty classic group is replaced, and its offsets stay.
+            // An empty classic group is converted, and keeps its offsets.
             Some((group, None)) if group.state == State::Empty => {
                 records.extend(group.classic_tombstone());
                 &new
@@ -171,7 +171,7 @@ impl Groups {
         Ok(Decided { change, response })
     }
 
-    /// A change with what is to be said before it, if there is room for it.
+    /// Prepends `records` to a change, and checks the result against the limits.
     pub(in crate::group) fn changed(
         &self,
         group_id: &str,
@@ -200,7 +200,7 @@ impl Groups {
         check_member_bytes(texts + ids + names.sum::<usize>())
     }
 
-    /// Checks that there is memory for a change, and that it fits one batch, as it has to be
+    /// Checks that there is memory for a change, and that it fits in one batch, since it must be
     /// atomic.
     pub(super) fn check_change(
         &self,
@@ -219,7 +219,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Replaces a consumer group, and writes the records; `None` removes it.
+    /// Replaces a consumer group, or removes it if `after` is `None`, and writes the records.
     pub(in crate::group) fn change_consumer_group(
         &mut self,
         id: &str,
@@ -236,7 +236,8 @@ impl Groups {
         self.undo.push_back(Undo { token, group: id.into(), before, classic: None });
     }
 
-    /// Answers after earlier changes of the group are durable, as the answer may depend on them.
+    /// Responds once the group's earlier changes are durable, because the response may depend on
+    /// them.
     pub(super) fn answer_behind_changes(&mut self, id: &str, answer: (Ticket, AnyResponse)) {
         let changes = |then: &Then| matches!(then, Then::Consumers { group, .. } if group == id);
         match self.outbox.last_in_flight(changes) {
@@ -245,13 +246,13 @@ impl Groups {
         }
     }
 
-    /// Forgets changes that were appended: the log cannot reject them any more.
+    /// Drops the undo state of appended changes, which the log can no longer reject.
     pub(in crate::group) fn forget_undo(&mut self) {
         let appended = self.outbox.polled();
         self.undo.retain(|undo| undo.token >= appended);
     }
 
-    /// The log has rejected a change: restores the group, and refuses all requests since.
+    /// Rolls a group back to before a change that the log rejected, and fails all later requests.
     pub(in crate::group) fn undo(&mut self, now: Time, refused: AppendToken, code: ErrorCode) {
         let Some(place) = self.undo.iter().position(|undo| undo.token == refused) else { return };
         let Some(undo) = self.undo.remove(place) else { return };

@@ -28,7 +28,7 @@ impl Groups {
 
 impl ConsumerGroup {
     fn described(&self, topics: &impl Topics) -> DescribedGroup {
-        // The client has to be authorized for all topics of the group.
+        // The client must be authorized for all topics of the group.
         let subscribed = self.subscribed_topics();
         if !subscribed.into_iter().all(|topic| topics.is_allowed(topic)) {
             let why =
@@ -60,7 +60,7 @@ impl ConsumerGroup {
         topics: &impl Topics,
     ) -> crate::wire::consumer_group::Member {
         let said = &member.subscription;
-        // It still has the partitions that it has to revoke.
+        // A member still owns the partitions that it must revoke.
         let mut owned: Vec<Partition> = member.current.owned().copied().collect();
         owned.sort_unstable();
         let target = self.targets.get(id).into_iter().flatten();

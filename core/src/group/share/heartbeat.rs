@@ -68,7 +68,7 @@ impl Groups {
         let Some(member) = group.and_then(|group| group.members.get(id)) else {
             let members = group.map_or(0, |group| group.members.len());
             return match epoch {
-                // Also after a restart of this gateway: the member joins again.
+                // Members also get this after the gateway restarts, and then rejoin.
                 epoch if epoch != JOIN_EPOCH => {
                     let why = format!("Member {id} is not a member of group {group_id}.");
                     Err((ErrorCode::UNKNOWN_MEMBER_ID, why))

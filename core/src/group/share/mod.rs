@@ -38,7 +38,7 @@ type Partition = (TopicId, i32);
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShareGroups {
     by_id: BTreeMap<String, ShareGroup>,
-    /// The states of all groups.
+    /// The number of partition states in all groups.
     states_count: usize,
     batches_count: usize,
 }
@@ -48,7 +48,7 @@ pub(super) struct ShareGroup {
     /// Raised when the assignment changes.
     pub epoch: i32,
     pub members: BTreeMap<String, Member>,
-    /// Whether it has a record: from its first state on, until it is deleted.
+    /// Whether the group has a record, which it does from its first state until it is deleted.
     is_kept: bool,
     /// The durable states.
     pub states: BTreeMap<Partition, ShareStateValue>,
@@ -64,7 +64,7 @@ pub(super) struct Member {
     pub client_id: String,
     pub client_host: String,
     pub topics: BTreeSet<String>,
-    /// The last epoch that it got, and the one before: it may have missed the last answer.
+    /// The member's current epoch, and the previous one in case it missed the last response.
     pub epoch: i32,
     pub previous_epoch: i32,
     pub assigned: BTreeSet<Partition>,

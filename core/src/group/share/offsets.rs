@@ -72,7 +72,8 @@ impl Groups {
         DescribeShareGroupOffsetsResponseGroup { group_id, topics, ..Default::default() }
     }
 
-    /// The group has to be empty: the leaders of partitions would not learn of the change.
+    /// Resets start offsets. The group must be empty, because partition leaders would not learn of
+    /// the change.
     pub fn alter_share_offsets(
         &mut self,
         now: Time,
@@ -172,7 +173,7 @@ impl Groups {
         self.append_share_records(records, ticket, AnyResponse::DeleteShareGroupOffsets(response));
     }
 
-    /// Checks that a share group has no members. `creates`: it need not exist.
+    /// Checks that a share group has no members. With `creates`, the group need not exist.
     fn check_idle(&self, id: &str, creates: bool) -> Result<(), (ErrorCode, String)> {
         match self.shares.get(id) {
             Some(group) if group.members.is_empty() => Ok(()),
@@ -192,7 +193,7 @@ impl Groups {
         (ErrorCode::GROUP_ID_NOT_FOUND, why)
     }
 
-    /// The tombstones of a share group; `None`: it does not exist.
+    /// The tombstones that delete a share group, or `None` if it does not exist.
     pub(in crate::group) fn share_tombstones(
         &self,
         id: &str,

@@ -185,7 +185,7 @@ impl Groups {
         }
     }
 
-    /// Whether a record of this state is not durable yet.
+    /// Whether a write of this state is in flight.
     pub(super) fn is_on_its_way(&self, key: &ShareStateKey) -> bool {
         let key = records::share_state(key, None).key;
         self.outbox.in_flight().any(|batch| batch.records.iter().any(|it| it.key == key))
@@ -247,7 +247,7 @@ pub(super) fn share_key(group: &str, topic_id: TopicId, partition: i32) -> Share
     ShareStateKey { group: String::from(group), topic_id, partition }
 }
 
-/// Refusals of requests about share groups.
+/// The error response to a share group request. `None` for any other request.
 pub(in crate::group) fn refusal(request: AnyRequest, error_code: ErrorCode) -> Option<AnyResponse> {
     Some(match request {
         AnyRequest::ShareGroupHeartbeat(_) => {

@@ -24,7 +24,7 @@ impl Groups {
 
 impl ShareGroup {
     fn described_to(&self, topics: &impl Topics) -> DescribedGroup {
-        // The client has to be authorized for all topics of the group.
+        // The client must be authorized for all topics of the group.
         let mut subscribed = self.members.values().flat_map(|member| &member.topics);
         if !subscribed.all(|topic| topics.is_allowed(topic)) {
             let why =

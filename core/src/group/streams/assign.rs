@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// A member with what its assignment depends on.
+/// A member, as input of the assignor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub process: &'a str,
@@ -62,7 +62,7 @@ impl Quota {
         if self.members == 0 { 0 } else { self.tasks.div_ceil(self.members) }
     }
 
-    /// A member has got another task.
+    /// Updates the quota after a member's task count has grown to `tasks`.
     fn count(&mut self, tasks: usize) {
         if self.members > 0 && tasks == self.each() {
             self.members -= 1;

@@ -28,8 +28,8 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 /// The heartbeat interval while internal topics are being created.
 const TOPICS_INTERVAL_MS: i32 = 500;
 
-/// A process id is a UUID, and a host name has 253 bytes at most. Each member is told the endpoints
-/// of all others.
+/// The limit for process ids (UUIDs) and host names (at most 253 bytes), which matters because each
+/// member receives the endpoints of all others.
 const NAME_BYTES_MAX: usize = 253;
 
 /// Configs of the group, and its state in memory.
@@ -186,7 +186,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The first member's topology is the group's until that is deleted.
+    /// Adopts the first member's topology, which is fixed until the group is deleted.
     fn take_topology(&mut self, said: Option<&Topology>) -> Result<(), Refusal> {
         let (Some(said), known) = (said, &self.group().streams) else { return Ok(()) };
         match known.as_ref().map(|streams| &streams.topology) {
@@ -231,7 +231,7 @@ impl Draft<'_> {
         assign(&candidates.collect::<Vec<_>>(), configured, standby_replicas)
     }
 
-    /// The response has the assignment if the member may not know it.
+    /// Builds the response, which includes the assignment if the member may not know it.
     fn answer_tasks(
         &self,
         around: &Around<'_, impl Topics>,
@@ -283,13 +283,13 @@ impl Draft<'_> {
     }
 }
 
-/// Whether the topics are as the topology needs them.
+/// The result of checking the topics against the topology.
 struct Readiness {
-    /// `None`: not ready, so that no task is assigned.
+    /// `None` if the topology is not ready, in which case no task is assigned.
     configured: Option<Vec<ConfiguredSubtopology>>,
     /// Missing internal topics that the client is authorized to create.
     missing: Vec<CreatableTopic>,
-    /// The heartbeat interval until that may have changed.
+    /// The heartbeat interval, shortened if readiness may change soon.
     interval_ms: i32,
 }
 

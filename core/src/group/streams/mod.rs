@@ -79,8 +79,8 @@ impl Role {
     pub const ALL: [Role; 3] = [Role::Active, Role::Standby, Role::Warmup];
 }
 
-/// Encodes a role and a subtopology id in the 16 bytes of a topic id. `None`: the id is too long;
-/// Kafka Streams uses small numbers.
+/// Encodes a role and a subtopology id in the 16 bytes of a topic id. `None` if the id does not
+/// fit; Kafka Streams uses small numbers.
 pub(super) fn subtopology_key(role: Role, subtopology: &str) -> Option<TopicId> {
     let mut id = [0; 16];
     let is_plain = !subtopology.is_empty() && !subtopology.contains('\0');

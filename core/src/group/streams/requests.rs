@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 impl Groups {
-    /// Returns the internal topics to create.
+    /// Handles StreamsGroupHeartbeat, and returns the internal topics to create.
     pub fn streams_heartbeat(
         &mut self,
         now: Time,

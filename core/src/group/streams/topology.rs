@@ -28,20 +28,20 @@ const MISSING_SOURCE_TOPICS: i8 = 1;
 const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
 const MISSING_INTERNAL_TOPICS: i8 = 3;
 
-/// Topics named in a status.
+/// The maximum number of topics named in a status.
 const NAMED_MAX: usize = 3;
 
 /// A subtopology whose topics exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ConfiguredSubtopology {
-    /// Of its active tasks: [`subtopology_key`].
+    /// The [`subtopology_key`] of its active tasks.
     pub key: TopicId,
     pub tasks: i32,
-    /// It has changelog topics, and so standby tasks.
+    /// Whether it has changelog topics, and therefore standby tasks.
     pub is_stateful: bool,
 }
 
-/// Why a topology is not ready.
+/// The reason why a topology is not ready.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum TopologyError {
     /// Missing or wrong topics: status code and detail for the members, and topics to create.
@@ -54,11 +54,11 @@ type Counts<'a> = BTreeMap<&'a str, i32>;
 
 struct PartitionCounts<'a> {
     topology: &'a Topology,
-    /// Of existing topics.
+    /// The partition counts of existing topics.
     there: Counts<'a>,
-    /// Decided for internal topics.
+    /// The partition counts decided for internal topics.
     decided: Counts<'a>,
-    /// Repartition topics with a count.
+    /// Repartition topics with an explicit count.
     fixed: BTreeSet<&'a str>,
 }
 

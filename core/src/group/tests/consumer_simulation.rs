@@ -12,23 +12,23 @@ use alloc::format;
 
 const PARTITIONS: usize = 4;
 
-/// After so long without an answer a client must not read any more: the session of its group.
+/// The group's session timeout. A client must stop reading after this long without a response.
 const SESSION_MS: u64 = 45_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mutation {
     None,
-    /// Batches are called durable before they are on flash.
+    /// Batches are reported as durable before they are flushed.
     DurableBeforeFlush,
-    /// Clients go on reading what they say that they have given up.
+    /// Clients keep reading partitions that they reported as revoked.
     KeepWhatIsGivenUp,
-    /// A power cut loses what members have, though it was on flash.
+    /// A power cut loses assignments that were durable.
     ForgetAssignments,
-    /// Time does not pass for the coordinator, so whoever is gone stays a member.
+    /// The coordinator's clock stands still, so dead members are never removed.
     NoTimers,
-    /// A client that was put out commits in the name of who has its partitions now.
+    /// A fenced client commits under the id of its partitions' new owner.
     CommitForOthers,
-    /// Threads of one instance say that they are instances of their own.
+    /// Threads of one instance claim to be separate instances.
     HideProcess,
 }
 
@@ -37,12 +37,12 @@ struct Client {
     consumer: Consumer,
     is_on: bool,
     hangs_until: Time,
-    /// When the last heartbeat was sent that was answered.
+    /// The send time of the last heartbeat that got a response.
     heard: Time,
-    /// A heartbeat without answer, and when it was sent.
+    /// The heartbeat in flight, and its send time.
     beat: Option<(Ticket, Time)>,
     commit: Option<Ticket>,
-    /// It missed an answer, so it says everything of itself again.
+    /// Whether it missed a response, and must send a full heartbeat.
     says_all: bool,
     /// The next offset of each partition that it has.
     positions: BTreeMap<i32, i64>,
@@ -54,7 +54,7 @@ struct Simulation {
     rng: Rng,
     mutation: Mutation,
     clients: Vec<Client>,
-    /// They run Kafka Streams, two threads in each instance.
+    /// Whether the clients run Kafka Streams, with two threads per instance.
     streams: bool,
     offsets_seen: BTreeMap<i32, i64>,
 }
@@ -178,7 +178,7 @@ impl Simulation {
         }
     }
 
-    /// Connections are gone, with what was on its way.
+    /// Closes all connections, losing the responses in flight.
     fn lose_answers(&mut self) {
         for client in &mut self.clients {
             client.says_all |= client.beat.take().is_some();
@@ -246,7 +246,7 @@ impl Simulation {
         }
     }
 
-    /// Takes the answers that have come.
+    /// Handles the responses that have arrived for a client.
     fn hear(&mut self, who: usize) {
         self.world.pump();
         let committed: BTreeMap<i32, i64> =
@@ -338,7 +338,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Threads of an instance share a folder: two of them cannot have the state of one task.
+    /// Threads of an instance share a state directory, so no two of them may have the same task.
     fn process_has_task_once(&self) -> Checked {
         let in_time =
             |client: &&Client| client.is_on && self.world.now < client.heard.plus_ms(SESSION_MS);
@@ -366,7 +366,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Without disorder those who are there have everything soon, and those who are gone nothing.
+    /// Without faults, running clients soon own all partitions, and stopped clients none.
     fn calm_down(&mut self) -> Checked {
         if self.clients.iter().all(|client| !client.is_on) {
             self.clients[0].start(0);

@@ -9,7 +9,7 @@ use alloc::collections::BTreeSet;
 pub(super) const SENSORS: TopicId = TopicId([7; 16]);
 const NONE: ErrorCode = ErrorCode::NONE;
 
-/// A client that does as it is told: it gives up at once what it is not assigned any more.
+/// A well-behaved client, which immediately revokes partitions that are no longer assigned to it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Consumer {
     pub id: String,
@@ -60,7 +60,7 @@ impl Consumer {
         }
     }
 
-    /// Sends a heartbeat, takes the answer, and says how many partitions it has.
+    /// Sends a heartbeat, applies the response, and returns the number of owned partitions.
     pub fn beat(&mut self, world: &mut World) -> usize {
         let said = world.consumer_beat(self.request());
         assert_eq!(said.error_code, NONE, "{said:?}");
@@ -131,7 +131,7 @@ impl World {
 fn pair(world: &mut World) -> (Consumer, Consumer) {
     let (mut a, mut b) = (Consumer::new("a"), Consumer::new("b"));
     assert_eq!((a.beat(world), b.beat(world)), (4, 0));
-    // The first gives up two, says so, and only then the second has them.
+    // The second member gets two partitions only after the first has reported revoking them.
     assert_eq!((a.beat(world), b.beat(world)), (2, 0));
     assert_eq!((a.beat(world), b.beat(world)), (2, 2));
     assert!(a.has.is_disjoint(&b.has) && a.epoch == b.epoch);
@@ -157,14 +157,14 @@ fn members_share_what_there_is_and_a_heartbeat_that_changes_nothing_writes_nothi
         assert_eq!(a, before);
     }
     assert_eq!(world.log.len(), written);
-    // One leaves: the other has all with its next heartbeat, and stops reading nothing meanwhile.
+    // One member leaves. The other gets all partitions with its next heartbeat, and revokes none.
     let left = b.clone();
     let said =
         world.consumer_beat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..b.request() });
     assert_eq!((said.error_code, said.member_epoch), (NONE, -1));
     assert_eq!(left.code(&mut world), ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(a.beat(&mut world), 4);
-    // One that is not heard of is gone after its session.
+    // A silent member is removed after its session timeout.
     b = Consumer::new("c");
     assert_eq!(b.beat(&mut world), 0);
     world.pass(44_000);
@@ -201,11 +201,11 @@ fn epochs_fence_members_as_in_kafka() {
     assert_eq!(ahead.code(&mut world), ErrorCode::FENCED_MEMBER_EPOCH);
     let unknown = Consumer { epoch: 1, ..Consumer::new("x") };
     assert_eq!(unknown.code(&mut world), ErrorCode::UNKNOWN_MEMBER_ID);
-    // It did not hear the last answer.
+    // The member missed the last response.
     let mut behind = Consumer { epoch: a.epoch - 1, ..a.clone() };
     assert_eq!(behind.beat(&mut world), 2);
     assert_eq!(behind, a);
-    // Whoever is fenced starts again, and gets back what nobody else has.
+    // A fenced member rejoins, and gets back the partitions that no other member has.
     b.epoch = 0;
     b.has.clear();
     assert_eq!(b.beat(&mut world), 2);
@@ -257,7 +257,7 @@ fn a_static_member_gets_its_partitions_back_and_a_second_one_is_refused() {
     assert_eq!((twin.beat(&mut world), &twin.has), (2, &a.has));
     assert_eq!((b.beat(&mut world), &b), (2, &before), "nobody else has noticed");
     assert_eq!(a.code(&mut world), ErrorCode::FENCED_INSTANCE_ID);
-    // Away for longer than its session, it has left.
+    // A static member that is offline for longer than its session is removed.
     let away = ConsumerGroupHeartbeatRequest { member_epoch: -2, ..twin.request() };
     world.consumer_beat(away);
     world.pass(40_000);
@@ -275,7 +275,7 @@ fn new_topics_that_match_a_regular_expression_are_assigned() {
         world.topics.0.push((name.into(), TopicId([place as u8 + 1; 16]), 3));
     }
     assert_eq!(a.beat(&mut world), 7);
-    // As are partitions that a topic gets, and without it nothing is left of it.
+    // New partitions of a matched topic are assigned too.
     world.topics.0[0].2 = 6;
     assert_eq!(a.beat(&mut world), 9);
     world.restart();
@@ -315,7 +315,7 @@ fn offsets_are_committed_in_the_members_epoch_or_for_partitions_kept_since() {
     assert_eq!(world.commit_as(9, &a, 10), NONE);
     assert_eq!(world.commit_as(10, &a, 11), NONE);
     assert_eq!(world.commit_as(8, &a, 12), ErrorCode::UNSUPPORTED_VERSION);
-    // It has had these since the first epoch, so nobody else can have read them.
+    // The member has owned these since the first epoch, so no other member can have read them.
     let behind = Consumer { epoch: a.epoch - 1, ..a.clone() };
     assert_eq!(world.commit_as(9, &behind, 13), NONE);
     let stale = ErrorCode::STALE_MEMBER_EPOCH;
@@ -355,7 +355,7 @@ fn a_group_changes_its_protocol_when_it_is_empty_and_keeps_its_offsets() {
     assert_eq!(world.view().unwrap().state, "Stable");
     world.restart();
     assert_eq!((a.beat(&mut world), world.offsets()), (4, vec![(0, 5)]));
-    // And back.
+    // Convert back to a classic group.
     world.consumer_beat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..a.request() });
     world.stable_group(2);
     assert_eq!(world.offsets(), [(0, 5)]);
@@ -393,7 +393,7 @@ fn a_change_that_the_log_rejects_is_undone_with_those_that_depend_on_it() {
     a.beat(&mut world);
     world.flushes_itself = false;
     let before = world.groups.groups[GROUP].consumer.clone();
-    // Both are decided before the node hears that the first cannot be written.
+    // Both changes are made before the log rejects the first.
     let topics = world.topics.clone();
     for (id, ticket) in [("b", Ticket(91)), ("c", Ticket(92))] {
         let caller = Caller { api_version: 1, ..Caller::default() };
@@ -417,7 +417,7 @@ fn members_are_answered_when_changes_are_durable() {
     world.flushes_itself = false;
     let request = Consumer::new("a").request();
     let first = world.ask_consumer_beat(request.clone());
-    // The connection was lost; this one changes nothing, and still has to wait.
+    // A retry after a lost connection changes nothing, but must still wait for the flush.
     let again = world.ask_consumer_beat(request);
     assert!(!world.is_answered(first) && !world.is_answered(again));
     world.flush();

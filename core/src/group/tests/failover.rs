@@ -6,7 +6,7 @@ use crate::group::Coordinator;
 use crate::types::{LeaderEpoch, Offset};
 use crate::wire::AnyRequest;
 
-/// A partition of `__consumer_offsets`, and who coordinates its groups.
+/// A partition of `__consumer_offsets`, with its coordinator.
 struct Partition {
     coordinator: Coordinator,
     topics: Model,
@@ -21,7 +21,7 @@ fn fresh(seed: u64) -> Groups {
 }
 
 impl Partition {
-    /// Empty, and served.
+    /// An empty partition whose coordinator has loaded.
     fn new() -> Partition {
         let coordinator = Coordinator::new(fresh(1), LeaderEpoch(0), Offset::ZERO, Offset::ZERO);
         let mut partition = Partition {
@@ -36,7 +36,7 @@ impl Partition {
         partition
     }
 
-    /// Appends what is asked for, and takes the answers.
+    /// Appends the requested batches, and collects the responses.
     fn pump(&mut self) {
         while let Some(output) = self.coordinator.poll(self.now) {
             match output {
@@ -59,7 +59,7 @@ impl Partition {
         self.pump();
     }
 
-    /// Somebody else leads, and begins with what is there.
+    /// Moves leadership to a new coordinator, which must load the existing records.
     fn lead_anew(&mut self) {
         let epoch = LeaderEpoch(self.coordinator.epoch().0 + 1);
         let begun = Coordinator::new(fresh(2), epoch, Offset::ZERO, self.end);
@@ -119,7 +119,7 @@ impl Partition {
         all.next().map(|(_, _, offset)| offset)
     }
 
-    /// What a commit was answered, if it was.
+    /// The error code of a request's response, if it has one yet.
     fn outcome(&self, ticket: u64) -> Option<ErrorCode> {
         self.answers.get(&Ticket(ticket)).map(|answer| match answer {
             AnyResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
@@ -210,7 +210,7 @@ fn an_assignment_is_not_sent_before_it_is_replicated() {
     assert_eq!(partition.outcome(3), None);
     partition.lead_anew();
     assert_eq!(partition.outcome(3), Some(ErrorCode::NOT_COORDINATOR));
-    // The next leader has the record all the same: the member finds its generation there.
+    // The next leader has the record nevertheless, so the member's generation is still valid.
     partition.load();
     partition.replicated();
     let groups = partition.coordinator.serving().unwrap();

@@ -80,7 +80,7 @@ fn a_new_member_makes_the_others_join_again_and_those_that_do_not_are_removed() 
     assert_eq!(world.heartbeat(&old[0], None), ErrorCode::REBALANCE_IN_PROGRESS);
     let leader = world.member(&old[0].member_id);
     assert!(!world.is_answered(newcomer));
-    // The other one only sends heartbeats, so that its session goes on.
+    // The other member only sends heartbeats, which keep its session alive.
     for _ in 0..12 {
         world.pass(5_000);
         world.heartbeat(&old[1], None);
@@ -232,7 +232,7 @@ fn the_memory_of_members_is_bounded_over_all_groups() {
         }
     }
     assert_eq!(full, 80 - world.groups.settings.memory.members_bytes() / 250_400);
-    // Who is in may join again, since it brings nothing new.
+    // An existing member may rejoin, since it needs no more memory.
     let mut request = join_request(&id, None);
     request.group_id = "0".into();
     request.protocols[0].metadata = vec![0; 250_000].into();
@@ -274,7 +274,7 @@ fn members_keep_their_generation_and_assignment_over_a_restart() {
         let sync = world.ask_sync(member, &[]);
         assert_eq!(world.synced(sync), Ok(place.to_string()));
     }
-    // Their sessions started again, and end.
+    // Their sessions restarted, and now expire.
     world.pass(11_000);
     assert_eq!(world.view().unwrap().members, 0);
 }

@@ -7,7 +7,7 @@ use crate::wire::consumer_protocol::{
     ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition, decode, encode,
 };
 
-/// A client of the classic protocol, which gives up everything before it joins.
+/// A client of the classic protocol, which revokes all partitions before it joins.
 #[derive(Debug, Default)]
 struct Old {
     joined: JoinGroupResponse,
@@ -32,7 +32,8 @@ impl Old {
         world.ask_join(5, request)
     }
 
-    /// Takes the answer, and assigns if it has to; each member gets two partitions.
+    /// Handles the JoinGroup response and sends SyncGroup. A leader assigns two partitions to each
+    /// member.
     fn sync(&mut self, world: &mut World, joined: Ticket) -> Ticket {
         self.joined = world.joined(joined);
         assert_eq!(self.joined.error_code, ErrorCode::NONE);
@@ -68,7 +69,7 @@ impl Old {
         self.has = assigned.assigned_partitions.into_iter().flat_map(|it| it.partitions).collect();
     }
 
-    /// A heartbeat, and what follows when the group has changed.
+    /// Sends a heartbeat, and rejoins if the group has changed.
     fn beat(&mut self, world: &mut World) -> ErrorCode {
         let code = world.heartbeat(&self.joined, None);
         if code == ErrorCode::REBALANCE_IN_PROGRESS {
@@ -117,10 +118,10 @@ fn the_clients_of_a_group_are_upgraded_and_downgraded_one_by_one() {
     }
     assert_eq!((world.view().unwrap().state, all(&old, &new)), ("Stable", vec![0, 1, 2, 3]));
     assert_eq!(old[0].beat(&mut world), ErrorCode::NONE);
-    // A start in between changes nothing.
+    // A restart in between changes nothing.
     world.restart();
     assert_eq!((old[0].beat(&mut world), new[0].beat(&mut world) > 0), (ErrorCode::NONE, true));
-    // One that was upgraded leaves and comes back by the new protocol; then the new ones go.
+    // A classic member leaves and returns with the new protocol. Then the new members leave.
     let gone = old.pop().unwrap();
     assert_eq!(world.leave(&[(&gone.joined.member_id, None)]), [ErrorCode::NONE]);
     for _ in 0..3 {

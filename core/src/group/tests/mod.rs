@@ -26,7 +26,7 @@ use bytes::Bytes;
 
 const GROUP: &str = "dashboards";
 
-/// Topics by name, with ids and numbers of partitions; and standby replicas of streams groups.
+/// The topics (name, id, partition count), and the number of standby replicas of streams groups.
 #[derive(Clone, Default)]
 struct Model(Vec<(String, TopicId, i32)>, i32);
 
@@ -66,11 +66,11 @@ struct World {
     topics: Model,
     now: Time,
     wall: Option<i64>,
-    /// What is on flash.
+    /// The durable records.
     log: Vec<Record>,
-    /// What is on its way there.
+    /// Batches that are appended but not flushed.
     unflushed: VecDeque<(AppendToken, Vec<Record>)>,
-    /// Every append is on flash at once.
+    /// Whether each append is flushed immediately.
     flushes_itself: bool,
     answers: BTreeMap<Ticket, AnyResponse>,
     next_ticket: u64,
@@ -104,7 +104,7 @@ impl World {
         Ticket(self.next_ticket)
     }
 
-    /// Does everything that the groups ask for.
+    /// Performs all pending outputs.
     fn pump(&mut self) {
         while let Some(output) = self.groups.poll(self.now) {
             match output {
@@ -130,7 +130,7 @@ impl World {
         true
     }
 
-    /// Lets time pass, timer by timer.
+    /// Advances time, stopping at each timer.
     fn pass(&mut self, ms: u64) {
         let end = self.now.plus_ms(ms);
         self.pump();
@@ -141,7 +141,7 @@ impl World {
         self.now = end;
     }
 
-    /// Cuts the power: what is not flushed is gone, and so are all questions.
+    /// Simulates a power cut, which loses unflushed batches and pending requests.
     fn restart(&mut self) {
         self.unflushed.clear();
         self.answers.clear();
@@ -151,8 +151,8 @@ impl World {
         self.load();
     }
 
-    /// Another gateway coordinates from now on. Of what is on its way it has the first `kept`
-    /// batches; whoever waited is told.
+    /// Simulates a failover, which the first `kept` unflushed batches survive. Waiting clients get
+    /// an error response.
     fn fail_over(&mut self, kept: usize) {
         self.pump();
         let kept = kept.min(self.unflushed.len());
@@ -262,12 +262,12 @@ impl World {
         response.members.iter().map(|member| member.error_code).collect()
     }
 
-    /// A dynamic member joins; answered when the group goes on.
+    /// Sends a dynamic member's JoinGroup, which is answered when the join phase ends.
     fn member(&mut self, id: &str) -> Ticket {
         self.ask_join(5, join_request(id, None))
     }
 
-    /// A new dynamic member joins, as clients do: it gets its id first.
+    /// Joins a new dynamic member as real clients do, by getting a member id first.
     fn new_member(&mut self) -> (String, Ticket) {
         let ticket = self.member("");
         let response = self.joined(ticket);
@@ -276,7 +276,8 @@ impl World {
         (response.member_id, ticket)
     }
 
-    /// A stable group of `count` dynamic members, the leader first. Each is assigned its place.
+    /// A stable group of `count` dynamic members, the leader first. Each one's assignment is its
+    /// index.
     fn stable_group(&mut self, count: usize) -> Vec<JoinGroupResponse> {
         let asked: Vec<Ticket> = (0..count).map(|_| self.new_member().1).collect();
         self.pass(2_000);

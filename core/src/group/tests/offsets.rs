@@ -47,7 +47,7 @@ impl World {
         }
     }
 
-    /// What a consumer without membership is told when it commits.
+    /// Commits as a consumer that is not a member, and returns the error codes.
     pub(super) fn commit(&mut self, partitions: &[(i32, i64)]) -> Vec<ErrorCode> {
         let ticket = self.ask_commit(8, None, partitions);
         self.committed(ticket)
@@ -129,7 +129,7 @@ fn only_members_of_the_generation_commit_to_a_group_that_has_members() {
     check(8, Some(&old), ErrorCode::ILLEGAL_GENERATION);
     let stranger = JoinGroupResponse { member_id: "stranger".into(), ..members[0].clone() };
     check(8, Some(&stranger), ErrorCode::UNKNOWN_MEMBER_ID);
-    // While others join again, the old generation still commits what it has read.
+    // During a rebalance, members of the old generation may still commit.
     let leader = world.member(&members[0].member_id);
     let ticket = world.ask_commit(8, Some(&members[1]), &[(0, 6)]);
     assert_eq!(world.committed(ticket), [NONE]);
@@ -157,7 +157,7 @@ fn a_member_that_repeats_its_commit_writes_once_a_day() {
         world.log.len() - written
     };
     assert_eq!([5, 5, 6, 5, 5].map(|offset| writes(&mut world, offset)), [1, 0, 1, 1, 0]);
-    // What is committed is about to change.
+    // A commit in flight is about to change the offset.
     world.flushes_itself = false;
     for offset in [6, 5] {
         world.ask_commit(8, Some(&member), &[(0, offset)]);
@@ -276,7 +276,7 @@ fn offsets_expire_a_week_after_the_group_lost_its_members_and_only_by_a_trusted_
     assert_eq!(expire(&mut world, Some(1_000)), 0);
     world.commit(&[(0, 5)]);
     let members = world.stable_group(1);
-    // Topics that a member reads do not expire, however long nothing is committed.
+    // Offsets of subscribed topics never expire, however old the commit is.
     assert_eq!(expire(&mut world, Some(3 * WEEK_MS)), 1);
     world.leave(&[(&members[0].member_id, None)]);
     assert_eq!(expire(&mut world, Some(4 * WEEK_MS - 1)), 1);
@@ -284,12 +284,12 @@ fn offsets_expire_a_week_after_the_group_lost_its_members_and_only_by_a_trusted_
     world.restart();
     assert_eq!(expire(&mut world, Some(4 * WEEK_MS)), 0);
     assert!(world.view().is_none(), "the empty group goes with its offsets");
-    // What was committed without a clock counts from the first time that is known.
+    // A commit without a timestamp ages from the first trusted time.
     let mut world = World::new();
     world.commit(&[(0, 5)]);
     assert_eq!(expire(&mut world, Some(100 * WEEK_MS)), 1);
     assert_eq!(expire(&mut world, Some(101 * WEEK_MS)), 0);
-    // The wall clock is a year ahead of the time that has gone by.
+    // The wall clock is a year ahead of the elapsed time.
     let mut world = World::new();
     expire(&mut world, Some(100 * WEEK_MS + 1));
     world.commit(&[(0, 5)]);
@@ -330,7 +330,7 @@ fn live_records_load_to_the_same_groups_also_while_batches_are_not_durable() {
     world.ask_commit(8, Some(&members[0]), &[(0, 5), (1, 1)]);
     world.flushes_itself = false;
     world.ask_commit(8, Some(&members[0]), &[(0, 6), (2, 2)]);
-    // The topic is written again behind what is on its way, and all before is trimmed.
+    // Simulate compaction: rewrite the live records after the batches in flight, and trim the rest.
     let live = world.groups.live_records();
     world.ask_commit(8, Some(&members[0]), &[(0, 7)]);
     world.flush();

@@ -9,17 +9,17 @@ use alloc::format;
 
 const PARTITIONS: i32 = 4;
 
-/// A fault that is put in on purpose.
+/// A deliberately injected fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mutation {
     None,
-    /// Leaders assign partition 0 to everybody.
+    /// Leaders assign partition 0 to every member.
     AssignTwice,
-    /// Batches are called durable before they are on flash.
+    /// Batches are reported as durable before they are flushed.
     DurableBeforeFlush,
-    /// A node that takes over tells what is not on all replicas, and may be lost with it.
+    /// A new coordinator serves unreplicated records, which may then be lost with it.
     ServeUnreplicated,
-    /// A power cut loses what is said of groups, though it was on flash.
+    /// A power cut loses group records that were durable.
     ForgetGroups,
 }
 
@@ -34,7 +34,7 @@ enum Phase {
     In,
 }
 
-/// A client: joins, reads, commits, and does as it is told.
+/// A well-behaved client that joins, reads and commits.
 #[derive(Clone, Debug)]
 struct Client {
     instance: Option<String>,
@@ -49,9 +49,9 @@ struct Simulation {
     rng: Rng,
     mutation: Mutation,
     clients: Vec<Client>,
-    /// Commits without answer yet, and whose they are.
+    /// The commits in flight, with the index of their client.
     commits: BTreeMap<Ticket, usize>,
-    /// Which client owns a partition in a generation.
+    /// The client that owns each partition in each generation.
     owners: BTreeMap<(i32, i32), usize>,
     offsets_seen: BTreeMap<i32, i64>,
     generation_synced: i32,
@@ -120,7 +120,7 @@ impl Simulation {
         if self.mutation == Mutation::DurableBeforeFlush {
             if let Some((token, records)) = self.world.unflushed.pop_front() {
                 self.world.groups.durable(self.world.now, token);
-                // On flash only later, if there is a later.
+                // The batch may never reach flash.
                 if self.rng.percent(70) {
                     self.world.log.extend(records);
                 }
@@ -138,7 +138,7 @@ impl Simulation {
         self.world.restart();
         self.commits.clear();
         for client in &mut self.clients {
-            // The connection is gone: what was asked is asked again.
+            // The connection has closed, so the client retries.
             match client.phase {
                 Phase::Joining(_) => client.phase = Phase::Out,
                 Phase::Syncing(_) => client.phase = Phase::Out,
@@ -147,7 +147,7 @@ impl Simulation {
         }
     }
 
-    /// Another node has some of what was on its way, and everybody who waits is sent there.
+    /// Fails over to a node that has some of the batches in flight. Waiting clients retry there.
     fn fail_over(&mut self) -> Checked {
         let kept = self.rng.below(4) as usize;
         let unreplicated = self.world.log.len();
@@ -167,13 +167,13 @@ impl Simulation {
         Ok(())
     }
 
-    /// The node writes the topic again and trims what is before.
+    /// Simulates compaction: rewrites the live records, and trims everything before them.
     fn compact(&mut self) {
         let live = self.world.groups.live_records();
         self.world.flush();
         self.world.pump();
         self.world.log = live;
-        // What was polled while flushing comes behind.
+        // Batches that were polled during the flush come after them.
         while !self.world.unflushed.is_empty() {
             self.world.flush();
             self.world.pump();
@@ -210,7 +210,8 @@ impl Simulation {
         self.world.pump();
         let answers = &mut self.world.answers;
         self.commits.retain(|ticket, _| answers.remove(ticket).is_none());
-        // As real consumers do: else it would read offsets from before its own commit.
+        // Wait for pending commits, as real consumers do. Otherwise the client would read offsets
+        // from before its own commit.
         if self.commits.values().any(|committer| *committer == who) {
             return;
         }
@@ -250,7 +251,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Deals the partitions out, each to one.
+    /// Assigns each partition to one member, round-robin.
     fn assign(&mut self, members: &[JoinGroupResponseMember]) -> Vec<(String, String)> {
         let first = self.rng.below(members.len() as u64) as usize;
         let mut dealt: Vec<(String, String)> =
@@ -296,7 +297,7 @@ impl Simulation {
         match self.rng.below(100) {
             0..=2 => self.stop(who),
             3..=5 => {
-                // Static members just stop; a restart takes their place.
+                // Static members stop without leaving, and a restarted instance replaces them.
                 if self.clients[who].instance.is_none() {
                     self.world.leave(&[(&joined.member_id, None)]);
                 }
@@ -373,8 +374,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A generation whose assignment was told is never given out again. One that nobody was told an
-    /// assignment of may be: a power cut forgets it, and its members join again.
+    /// A generation whose assignment was distributed is never reused. Any other generation may be,
+    /// because a power cut forgets it and its members rejoin.
     fn generation_only_grows(&self) -> Checked {
         let generation = self.world.view().map_or(0, |view| view.generation);
         let synced = self.generation_synced;
@@ -384,7 +385,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Without disorder every client is in the group soon, and every partition is owned.
+    /// Without faults, every client soon joins the group, and every partition gets an owner.
     fn calm_down(&mut self) -> Checked {
         for client in &mut self.clients {
             if client.phase == Phase::Off {

@@ -34,7 +34,7 @@ fn a_static_member_that_comes_back_gets_its_assignment_without_a_rebalance() {
     assert_eq!(world.heartbeat(&members[0], Some("pump-1")), ErrorCode::NONE);
     let sync = world.ask_sync(&back, &[]);
     assert_eq!(world.synced(sync), Ok("1".to_string()));
-    // Also after a restart it is known by its new id.
+    // The new member id survives a restart.
     world.restart();
     assert_eq!(world.heartbeat(&back, Some("pump-2")), ErrorCode::NONE);
 }
@@ -62,7 +62,7 @@ fn a_static_leader_that_comes_back_is_told_to_skip_the_assignment() {
     let back = world.joined(back);
     assert!(back.skip_assignment && back.leader == back.member_id);
     assert_eq!((back.members.len(), back.generation_id), (2, 1));
-    // An old client would assign again if it were told that it leads.
+    // An old client would compute a new assignment if it saw itself as leader.
     let old = world.static_member(5, "", "pump-1");
     let old = world.joined(old);
     assert!(!old.skip_assignment && old.leader == back.member_id && old.members.is_empty());

@@ -12,7 +12,7 @@ use alloc::format;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 
-/// What stands for the standby tasks of a client where consumers have a topic.
+/// The pseudo topic that represents a client's standby tasks in the consumer test harness.
 const COPIES: TopicId = TopicId([1; 16]);
 
 pub(super) fn topic(name: &str, partitions: i32) -> TopicInfo {
@@ -35,7 +35,7 @@ pub(super) fn subtopology(
     }
 }
 
-/// One subtopology that counts what sensors say.
+/// One stateful subtopology that counts the records of `sensors`.
 pub(super) fn counting() -> Vec<Subtopology> {
     let store = vec![topic("app-store-changelog", 0)];
     vec![Subtopology { state_changelog_topics: store, ..subtopology("0", &["sensors"], &[], &[]) }]
@@ -104,7 +104,7 @@ pub(super) fn as_consumers(said: &StreamsGroupHeartbeatResponse) -> ConsumerGrou
     }
 }
 
-/// A thread of an application, which gives up at once what it is not assigned any more.
+/// An application thread, which immediately revokes tasks that are no longer assigned to it.
 pub(super) struct Thread {
     pub request: StreamsGroupHeartbeatRequest,
 }
@@ -158,7 +158,7 @@ impl World {
         ticket
     }
 
-    /// The answer, and what is to be created.
+    /// Sends a heartbeat. Returns the response and the topics to create.
     pub(super) fn streams_beat(
         &mut self,
         request: &StreamsGroupHeartbeatRequest,
@@ -198,7 +198,7 @@ fn members_share_the_tasks_and_give_them_up_before_others_get_them() {
     second.beat(&mut world);
     assert_eq!(second.has().0, "");
     assert_eq!(world.described_streams().group_state, "Reconciling");
-    // It is told what it keeps, and the next heartbeat says that the rest is free.
+    // The member learns which tasks it keeps, and its next heartbeat releases the rest.
     first.beat(&mut world);
     second.beat(&mut world);
     assert_eq!((first.has().0.len(), second.has().0.as_str()), ("0[0, 1]".len(), ""));
@@ -211,12 +211,12 @@ fn members_share_the_tasks_and_give_them_up_before_others_get_them() {
     first.beat(&mut world);
     assert_eq!(world.log.len(), written);
 
-    // After a power cut everybody goes on, and a new topology has to wait for a new group.
+    // All members continue after a power cut. A different topology needs a new group.
     world.restart();
     assert_eq!(first.beat(&mut world).active_tasks, None);
     let other = joining("c", "r", vec![subtopology("0", &["sensors"], &[], &[])]);
     assert_eq!(world.streams_beat(&other).0.error_code, ErrorCode::INVALID_REQUEST);
-    // Who is silent is gone.
+    // A silent member is removed.
     for _ in 0..12 {
         world.pass(4_000);
         second.beat(&mut world);
@@ -244,7 +244,8 @@ fn other_instances_keep_copies_of_the_state_and_take_over() {
     let active: usize = has.iter().map(|it| count(&it.0)).sum();
     let copies: usize = has.iter().map(|it| count(&it.1)).sum();
     assert_eq!((active, copies), (4, 4), "{has:?}");
-    // The other instance has a copy of whatever this one processes, and nobody both.
+    // The other instance has a standby for each active task of this one, and no instance has both
+    // roles.
     let gone = threads.pop().unwrap();
     let (processed, kept) = gone.has();
     assert!(!processed.is_empty() && processed != kept, "{has:?}");
@@ -360,7 +361,7 @@ fn other_protocols_and_offsets_find_a_streams_group() {
     assert_eq!(commit(&mut world, epoch, 1, 10), NONE);
     assert_eq!(commit(&mut world, epoch, 1, 8), ErrorCode::UNSUPPORTED_VERSION);
     assert_eq!(commit(&mut world, epoch + 1, 1, 9), ErrorCode::STALE_MEMBER_EPOCH);
-    // A member may commit what it has had since before, though its epoch has grown.
+    // A member may commit with an earlier epoch for tasks that it has kept since.
     let mut second = Thread { request: joining("b", "q", counting()) };
     for _ in 0..4 {
         second.beat(&mut world);
@@ -391,7 +392,7 @@ fn other_protocols_and_offsets_find_a_streams_group() {
     assert_eq!(world.described_streams().error_code, ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
-/// An application that is stopped may change its protocol, and go on where it was.
+/// A stopped application may change its protocol and resume from its offsets.
 #[test]
 fn offsets_stay_when_an_application_changes_its_protocol() {
     let mut world = World::new();

@@ -80,7 +80,7 @@ fn members_are_told_which_topics_do_not_fit() {
     let want = "Following topics do not have the same number of partitions: [{sensors=4, x=3}]";
     assert_eq!((code, why.as_str()), (2, want));
     assert_eq!(status(&[("x", 4)], joined.clone()).0, 5);
-    // What can never run is refused.
+    // A topology that can never run is rejected.
     joined[0].copartition_groups[0].source_topics = vec![7];
     assert_eq!(status(&[("x", 4)], joined).0, -1);
     let loops = subtopology("0", &[], &[topic("a", 0)], &["a"]);

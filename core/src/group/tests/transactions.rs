@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// The offset of partition 0, or why it is not told.
+    /// The offset of partition 0, or the error for it.
     fn fetched(&mut self, require_stable: bool) -> Result<i64, ErrorCode> {
         let topic = OffsetFetchRequestTopics {
             name: "sensors".into(),
@@ -155,7 +155,7 @@ fn the_next_coordinator_restores_open_transactions_and_their_outcome() {
     crate::batch::stamp(&mut batch, Offset::ZERO, 0);
     let groups = Groups::new(Settings::default(), 1);
     let mut next = Coordinator::new(groups, LeaderEpoch(1), Offset::ZERO, Offset(1));
-    // A marker that comes while it is loading counts behind what is loaded.
+    // A marker that arrives during loading is applied after the loaded records.
     next.ended(Ended { producer_id, committed: true }, Offset(2));
     assert!(!next.advance(world.now, Offset(2)));
     next.take(&batch).unwrap();

@@ -77,8 +77,8 @@ impl Controller {
         Decision { records: draft.into_records(), answer: Ok(()) }
     }
 
-    /// Handles ElectLeaders (KIP-183, KIP-460). `None` means all partitions, and omits those that
-    /// need no election from the response.
+    /// Handles ElectLeaders (KIP-183, KIP-460). `None` means all partitions; the response then
+    /// omits partitions that need no election.
     pub fn elect(
         &self,
         image: &Image,
