@@ -1,4 +1,4 @@
-//! The signing key of a site, and the little else that its reporter stores.
+//! The signing key of a site, and the rest of its reporter's persistent state.
 //!
 //! ```text
 //! key in __mirrors   value
@@ -27,9 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub seed: [u8; 32],
-    /// When the centre received the first report.
+    /// Time at which the centre received the first report.
     pub since_ms: Option<i64>,
-    /// Whether the centre has been told that the data budget is spent.
+    /// Whether a report has announced that the data budget is spent.
     pub is_over_budget: bool,
 }
 
@@ -52,7 +52,7 @@ impl IdentityStore {
         self.current
     }
 
-    /// Reads what another gateway may have written.
+    /// Reads any identity that another gateway has written.
     pub async fn refresh(&mut self) -> Result<(), String> {
         let mut latest = None;
         let take = |record: OwnedRecord| {

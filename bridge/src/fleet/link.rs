@@ -1,7 +1,8 @@
 //! The reporter's own connection to the centre, which no backlog or rate limit delays.
 //!
-//! Why it stays open: a TLS handshake and a login cost as much as five reports. TCP keep-alives
-//! keep it in the tables of NAT routers, and a small request keeps the broker from closing it.
+//! The connection stays open, because a TLS handshake and a login cost as much as five reports. TCP
+//! keep-alives keep it in the tables of NAT routers, and a small request keeps the broker from
+//! closing it.
 
 use std::time::{Duration, Instant};
 

@@ -32,7 +32,7 @@ pub struct Settings {
     /// The route to report through. Without one, the site has a name but sends no reports.
     pub mirror: Option<String>,
     pub interval: Duration,
-    /// When a sensor counts as silent; `None` learns that from each sensor's readings.
+    /// Time after which a sensor counts as silent; `None` learns that from each sensor's readings.
     pub sensor_timeout: Option<Duration>,
 }
 

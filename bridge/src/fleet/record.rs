@@ -36,7 +36,7 @@ pub const HEADER_SIGNATURE: &str = "weir.signature";
 
 /// Raised only for a change that older readers would misread.
 pub const FORMAT: u32 = 1;
-/// A typical value has 500 bytes. This leaves room for the fields of later releases.
+/// A typical value has 500 bytes. This leaves space for the fields of later releases.
 pub const VALUE_BYTES_MAX: usize = 8 << 10;
 /// The length of a DNS label, so that any host name fits.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -47,7 +47,8 @@ pub const TEXT_BYTES_MAX: usize = 63;
 pub const PROBLEMS_MAX: usize = 3;
 pub const SUMMARY_BYTES_MAX: usize = 160;
 pub const SILENT_NAMES_MAX: usize = 3;
-/// The longest promise: until the next billing month, when the data budget is spent.
+/// The longest time to the next report: until the next billing month, when the data budget is
+/// spent.
 pub const NEXT_SECONDS_MAX: u64 = 32 * 86_400;
 
 /// The state of a site. Absent fields are zero, or unknown if they are optional.
@@ -67,7 +68,7 @@ pub struct Report {
     pub sequence: u64,
     /// Time since the centre acknowledged the first report of this run; 0 until it has.
     pub run_ms: u64,
-    /// When this key first reported, by the centre's clock. Absent from that first report.
+    /// Time of this key's first report, by the centre's clock. Absent from that first report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<i64>,
     /// The next report is due this long after this one.

@@ -1,8 +1,8 @@
 //! Sends a site's reports: on change and at every interval, always the newest state.
 //!
 //! Reports count toward the route's data budget. Mirrors leave [`LAST_REPORT_BYTES`] of it, which
-//! pays for a last report. That one says that the budget is spent, and promises the next for the
-//! start of the next billing month.
+//! pays for a last report. That report announces that the budget is spent, and that the next one is
+//! due at the start of the next billing month.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +15,23 @@ use crate::client::{Bootstrap, Meter};
 use crate::mirror::{self, LAST_REPORT_BYTES, Route, month_left};
 use crate::runtime::{self, wall_ms};
 
-/// How often the gateway's state is checked for changes.
+/// Interval between checks of the gateway's state for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often a standby gateway reads the key, which it cannot do once the site has lost its quorum.
+/// Interval at which a standby gateway reads the key, which it cannot do once the site has lost its
+/// quorum.
 const STANDBY_READ_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Mirrors that have just started show an unused budget until they have read the saved counts.
 const BUDGET_SETTLES: Duration = Duration::from_secs(5);
 
-/// The attempts to deliver the last report of a month.
+/// Maximum attempts to deliver the last report of a month.
 const LAST_ATTEMPTS: u32 = 5;
 
-/// How long the last report may delay a shutdown.
+/// Maximum time by which the last report delays a shutdown.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
-/// The gateway's state at one moment.
+/// A snapshot of the gateway's state.
 pub struct Observation {
     /// The reporter fills in the name, the labels, the clock and the fields about reporting.
     pub report: Report,

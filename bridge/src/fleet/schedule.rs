@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use super::record::Report;
 
-/// The changes that are reported immediately after a quiet period.
+/// Number of changes that are reported immediately after a quiet period.
 const BURST: u32 = 10;
 
 /// After the burst, one change is reported per this many intervals. So a state that flaps all month
 /// adds at most a third to the number of reports.
 const INTERVALS_PER_CHANGE: u32 = 3;
 
-/// A backlog of this age is news. No mirror lingers that long.
+/// A backlog of this age triggers a report. No mirror lingers that long.
 const BEHIND_SECONDS: u64 = 15 * 60;
 
 /// The reason for a failed attempt, which determines the longest wait before the next one.
@@ -30,7 +30,7 @@ pub(super) struct Schedule {
     due: Instant,
     /// The condition at the last attempt.
     condition: String,
-    /// The time at which the whole burst is available again.
+    /// The time at which the full burst is available again.
     refilled: Instant,
     failures: u32,
 }

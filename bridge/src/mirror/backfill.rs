@@ -2,10 +2,10 @@
 //!
 //! Both lanes share the route's producer, and a partition has one committed position that covers
 //! both ([`super::progress`]). So fencing, restores and copied cards work as they do for one lane.
-//! The lanes take turns, and a backfill transaction is kept short because new records wait for it.
+//! The lanes alternate, and a backfill transaction is kept short because new records wait for it.
 //!
-//! A jump is saved at the site before anything is sent behind it. Otherwise a position that is
-//! later recovered from the target's records would hide the backlog.
+//! A jump is saved at the site before any later record is sent. Otherwise a position that is later
+//! recovered from the target's records would hide the backlog.
 
 use std::time::{Duration, Instant};
 
@@ -22,21 +22,21 @@ use crate::client::{EARLIEST, LATEST, Topic};
 /// A smaller backlog crosses even a slow link in seconds, and stays in order.
 const BACKLOG_BYTES_MIN: i64 = 64 << 10;
 
-/// The newest records stay in the live lane. They include those that came between the link's return
-/// and the route's next attempt.
+/// Amount of the newest records that stays in the live lane. It covers the records written between
+/// the link's return and the route's next attempt.
 const NEWEST_BYTES: i64 = 32 << 10;
 
-/// The size of a record, if the source does not tell the size of its partition.
+/// Assumed record size, if the source does not report the size of a partition.
 const RECORD_BYTES: i64 = 100;
 
-/// The first load of a lane, when the speed of the link is not known.
+/// Size of a lane's first batch set, while the link's speed is unknown.
 const FIRST_LOAD_BYTES: usize = 64 << 10;
 
-/// How long a transaction of either lane should take.
+/// Target duration of a transaction in either lane.
 const TRANSACTION_TIME: Duration = Duration::from_millis(1_500);
 
-/// How long the live lane may be behind before it jumps again. It grows with the number of ranges,
-/// so that a link that is too slow for good does not use them all up.
+/// Time that the live lane may lag before it jumps again. The wait grows with the number of backlog
+/// ranges, so that a permanently slow link does not exhaust them.
 const BEHIND_FOR: Duration = Duration::from_secs(2);
 
 /// The state of the backfill lane in one session.
@@ -44,9 +44,9 @@ pub(super) struct Backfilling {
     pub reader: Reader,
     live_bytes: usize,
     backfill_bytes: usize,
-    /// The quickest transaction so far, which is mostly round trips.
+    /// Duration of the fastest transaction so far, which is mostly round trips.
     quickest: Duration,
-    /// Since when every load of the live lane has been full.
+    /// Start of the period in which every batch set of the live lane has been full.
     behind_since: Option<Instant>,
 }
 
@@ -61,7 +61,7 @@ impl Backfilling {
         }
     }
 
-    /// Adapts to a load of either lane that has arrived.
+    /// Adjusts a lane's size limit after one of its batch sets was committed.
     pub fn arrived(&mut self, load: &Load, took: Duration, bytes_max: usize) {
         self.quickest = self.quickest.min(took);
         let wanted = TRANSACTION_TIME.max(self.quickest * 2);
@@ -90,7 +90,7 @@ impl Writer {
 }
 
 impl Session<'_> {
-    /// Reads the next load of the backfill lane, without waiting.
+    /// Reads the next batch set of the backfill lane, without waiting.
     pub async fn read_backfill(&mut self, bytes_max: usize) -> Result<Load, Ended> {
         let (reader, written) = (&mut self.backfilling.reader, &self.writer.written);
         let oldest = |key: &Key| written.get(key)?.position.progress.backlog.first().cloned();
@@ -112,7 +112,7 @@ impl Session<'_> {
         load.map_err(Ended::Source)
     }
 
-    /// Whether the live lane has been behind for long enough to jump again.
+    /// Whether the live lane has lagged for long enough to jump again.
     pub fn is_overtaking_due(&self) -> bool {
         let written = self.writer.written.values();
         let ranges = written.map(|it| it.position.progress.backlog.len() as u32).max().unwrap_or(0);
@@ -120,7 +120,7 @@ impl Session<'_> {
         since.is_some_and(|since| since.elapsed() >= BEHIND_FOR * (1 + ranges * ranges))
     }
 
-    /// The size of the next load of the live lane.
+    /// Size limit of the live lane's next batch set.
     pub fn live_bytes(&self) -> usize {
         match self.may_overtake() {
             true => self.backfilling.live_bytes.min(self.route.settings.transaction_bytes),
@@ -134,7 +134,8 @@ impl Session<'_> {
             && self.rollback.is_none()
     }
 
-    /// Moves the live lane to the newest records, if the backlog is large. Call it between loads.
+    /// Moves the live lane to the newest records, if the backlog is large. Call it between batch
+    /// sets.
     pub async fn overtake(&mut self) -> Result<(), Ended> {
         self.backfilling.behind_since = None;
         if !self.may_overtake() {
@@ -235,7 +236,8 @@ impl Session<'_> {
         }
     }
 
-    /// Finds out from the backfill topic how much of a backlog arrived after it was last saved.
+    /// Advances `progress` by the backlog records that reached the backfill topic after the last
+    /// save.
     pub async fn recover_backfill(
         &self,
         key: &Key,

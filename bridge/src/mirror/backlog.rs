@@ -17,12 +17,13 @@ use crate::client::{
 };
 use crate::runtime::wall_ms;
 
-/// How often it is looked at. A look may take a twentieth of the time at most: a gateway with
-/// thousands of partitions has other things to do.
+/// Minimum interval between measurements. Measuring is also limited to a twentieth of the time,
+/// which matters on a gateway with thousands of partitions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 const LOOK_SHARE: u32 = 20;
 
-/// Partitions whose oldest record is read in one look; the others have their turn in the next.
+/// Maximum number of partitions whose oldest record is read per measurement. The rest follow in
+/// later ones.
 const READS_MAX: usize = 50;
 
 /// Kafka's `READ_COMMITTED`.
@@ -33,13 +34,13 @@ type Key = (String, i32);
 pub(super) struct Backlog {
     source: Client,
     filter: TopicFilter,
-    /// Stands in front of the topics' names on the target.
+    /// Prefix of the topic names on the target.
     prefix: String,
     store: RouteStore,
     handle: RouteHandle,
     others: Vec<Other>,
-    /// By partition: a position that did not move since the last look, and the time of the record
-    /// there, once it was read.
+    /// Positions that have not moved since the last measurement, by partition, each with the
+    /// timestamp of its record once that has been read.
     oldest: RefCell<BTreeMap<Key, (i64, Option<i64>)>>,
 }
 
@@ -47,11 +48,12 @@ pub(super) struct Backlog {
 struct Other {
     name: String,
     filter: TopicFilter,
-    /// A pattern of one route is a name that the other takes: they overlap whatever topics exist.
+    /// Whether one route's filter matches a pattern of the other, so that they overlap regardless
+    /// of which topics exist.
     overlaps: bool,
 }
 
-/// The other routes that send to a target of this one.
+/// Returns the other routes that have the same target and direction.
 fn others(route: &Route, routes: &[Route]) -> Vec<Other> {
     let same_target = |other: &&Route| {
         other.name != route.name
@@ -69,7 +71,7 @@ fn others(route: &Route, routes: &[Route]) -> Vec<Other> {
 }
 
 impl Backlog {
-    /// The client must not be used for fetches that wait.
+    /// `source` must not be used for long-polling fetches.
     pub fn new(
         source: Client,
         route: &Route,
@@ -88,7 +90,7 @@ impl Backlog {
         }
     }
 
-    /// Keeps the status up to date, for ever.
+    /// Keeps the status up to date. Never returns.
     pub async fn watch(&self) {
         loop {
             let start = Instant::now();
@@ -102,7 +104,7 @@ impl Backlog {
         }
     }
 
-    /// Brings every partition's row up to date.
+    /// Updates the status of every partition.
     pub async fn look(&self) -> Result<()> {
         let topics = wanted(&self.filter, self.source.cluster(None).await?);
         let ends = offsets(&self.source, &topics, LATEST).await;
@@ -159,7 +161,8 @@ impl Backlog {
         }
     }
 
-    /// Bytes and age of what has been waiting since the last look at least.
+    /// Estimates the size and age of the records that have been waiting since the last measurement
+    /// or longer.
     async fn measure(&self, topics: &[Topic], waiting: BTreeMap<Key, i64>) -> Result<()> {
         let mut oldest = std::mem::take(&mut *self.oldest.borrow_mut());
         oldest.retain(|key, (position, _)| waiting.get(key) == Some(position));
@@ -202,7 +205,7 @@ impl Backlog {
         Ok(())
     }
 
-    /// The time of the first record at or after a position.
+    /// Returns the base timestamp of the first batch at or after an offset.
     async fn time_at(&self, key: &Key, offset: i64) -> Result<Option<i64>> {
         let from = [FetchFrom { topic: key.0.clone(), partition: key.1, offset }];
         let limits = FetchLimits {
@@ -220,14 +223,14 @@ impl Backlog {
     }
 }
 
-/// The topics of a cluster that a route carries.
+/// Selects the topics of a cluster that a route mirrors.
 pub(super) fn wanted(filter: &TopicFilter, cluster: Cluster) -> Vec<Topic> {
     let wanted = |t: &Topic| filter.matches(&t.name) && !t.is_internal && !t.error_code.is_error();
     cluster.topics.into_iter().filter(wanted).collect()
 }
 
-/// The first or the last stable offset of all partitions of some topics, with one request to each
-/// leader. What is not available at this moment is left out.
+/// Lists the log start offsets or last stable offsets of all partitions of `topics`, with one
+/// request per leader. Unavailable partitions are omitted.
 pub(super) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> BTreeMap<Key, i64> {
     let mut found = BTreeMap::new();
     for (leader, topics) in by_leader(topics) {
@@ -264,7 +267,7 @@ pub(super) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> BTree
     found
 }
 
-/// How many bytes the leaders have of each partition.
+/// Returns the size in bytes of each partition on its leader.
 pub(super) async fn sizes(client: &Client, topics: &[Topic]) -> BTreeMap<Key, i64> {
     let mut found = BTreeMap::new();
     for (leader, topics) in by_leader(topics) {

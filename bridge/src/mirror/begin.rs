@@ -21,12 +21,12 @@ use super::gap::Gap;
 use super::position::Position;
 use super::store::{PartitionProgress, TopicRecord, is_another};
 
-/// What is known of a partition when a session takes it in.
+/// The state of a partition on both sides at the time a session adds it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     pub partition: i32,
     pub source_id: TopicId,
-    /// The target's topic was created just now.
+    /// Whether this session has just created the target topic.
     pub is_target_new: bool,
     pub target_id: TopicId,
     pub saved: Option<TopicRecord>,
@@ -40,13 +40,13 @@ pub(super) struct Begin {
     /// The leader epoch that was committed with the position.
     pub epoch: Option<i32>,
     pub gap: Option<Gap>,
-    /// The target knows no position, and more may have come there than the site knows of: its
-    /// records from this offset on may tell.
+    /// Target offset from which to search for mirrored records. Set if the target has no committed
+    /// position but may have more records than the site has saved.
     pub search_from: Option<i64>,
-    /// The target's position is that of a later topic of this name, in a history that was rolled
-    /// back. Only its records tell how far this one came.
+    /// Whether the committed position belongs to a later topic of this name, in a history that was
+    /// rolled back. Only the target's records then show this topic's progress.
     pub is_superseded: bool,
-    /// The target's topic is another one than that which was written: all is sent again.
+    /// Whether the target topic was recreated, so that everything is sent again.
     pub is_anew: bool,
 }
 
@@ -80,7 +80,7 @@ pub(super) fn begin(known: Known) -> Begin {
         }
         None => {
             let gap = of_before.and_then(saved_place).map(|before| recreated(before.position));
-            // Only the target knows what came after the last save; older releases saved nothing.
+            // Records may have arrived after the last save, and older releases saved nothing.
             let is_older = saved.is_some_and(|topic| topic.is_older);
             let search_from = (is_confirmed || is_older).then_some(place.target_next.max(0));
             Begin { place, backlog, gap, search_from, ..Begin::default() }
@@ -88,8 +88,8 @@ pub(super) fn begin(known: Known) -> Begin {
     }
 }
 
-/// The marker between the records of a topic and those of the next one of its name. How many of
-/// the first were never sent, nobody can tell any more.
+/// The gap marker between the records of a deleted topic and those of its successor. Its range is
+/// empty, because the number of unsent records is no longer known.
 fn recreated(position: i64) -> Gap {
     Gap { from: position, to: position, reason: Gap::RECREATED.into() }
 }
@@ -140,7 +140,7 @@ mod tests {
         let source = Known { saved: saved(OTHER, ID, place), ..Known::default() };
         check(source.clone(), 0, Some(50));
         check(Known { committed: committed.clone(), ..source }, 0, Some(50));
-        // At the target: all that belongs to the route is sent there again.
+        // At the target: all of the route's records are sent again.
         let target = Known { saved: saved(ID, OTHER, place), ..Known::default() };
         assert!(check(target, 20, None).is_anew);
         let gone = saved(ID, ID, place);

@@ -22,29 +22,27 @@ use super::store::{TopicRecord, is_another};
 use super::writer::Written;
 use crate::client::{Broker, Error, ErrorKind, LATEST, NewTopic, Partition, Topic};
 
-/// How often the source is asked for new topics and partitions.
+/// Interval between checks of the source for new topics and partitions.
 const DISCOVER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When the target is asked whether its topics are still the same ones: soon after the last record,
-/// and otherwise rarely, because every question costs bytes. A metered route asks only while its
-/// connection is in use anyway, or with the renewal of its positions.
+/// Intervals for checking that the target's topics have not been recreated: soon after the last
+/// record, and otherwise rarely, because each request costs bytes. A metered route checks only
+/// while its connection is in use anyway, or when it renews its positions.
 const CHECK_AFTER_SENDING: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_secs(900);
 const CHECK_INTERVAL_METERED: Duration = Duration::from_secs(3_600);
 
-/// A topic as the target has it.
+/// The metadata of a topic on the target.
 pub(super) struct TargetTopic {
-    /// None from brokers older than Kafka 2.8.
+    /// `TopicId::NONE` from brokers older than Kafka 2.8.
     pub id: TopicId,
-    /// It was created just now.
+    /// Whether the topic has just been created.
     pub is_new: bool,
     pub partitions: usize,
 }
 
 impl Session<'_> {
-    /// Looks for topics and partitions of the source that are to be mirrored, and makes sure that
-    /// the target has them. False when a topic is another one than before: then the session has to
-    /// start over.
+    /// Adds the source's new topics and partitions to the session, and creates them on the target.
     pub async fn discover(&mut self) -> Result<bool, Ended> {
         self.discover_due = Instant::now() + DISCOVER_INTERVAL;
         self.reader.is_outdated = false;
@@ -52,7 +50,7 @@ impl Session<'_> {
         if !cluster.is_first(&self.route.source.settings().bootstrap) {
             return Ok(false);
         }
-        // Another gateway of the site may have been asked for a pause.
+        // The route may have been paused through another gateway of the site.
         self.route.catch_up().await;
         self.route.handle.saved(self.route.store.is_paused());
         if !self.target_is_the_same().await? {
@@ -82,7 +80,7 @@ impl Session<'_> {
                     self.add(&topic, target).await?;
                     self.is_late = true;
                 }
-                // One topic that the target refuses does not stop the others.
+                // A topic that the target rejects must not stop the others.
                 Err(error) if concerns_topic(&error) => {
                     log::warn!("mirror {}: {error}", self.route.settings.name);
                     self.topics_failed.insert(topic.name.clone(), error.to_string());
@@ -91,13 +89,14 @@ impl Session<'_> {
             }
         }
         if self.route.store.has_unsaved() {
-            // Before anything is sent: what starts over must not do so twice.
+            // Save before sending, so that a partition is not restarted from its beginning twice.
             self.route.save().await;
         }
         Ok(true)
     }
 
-    /// Whether the target still has the topics that were written, and not others of their names.
+    /// Returns false if a target topic was deleted or recreated. Queries the target only when a
+    /// check is due.
     async fn target_is_the_same(&mut self) -> Result<bool, Ended> {
         let since = self.target_checked.map_or(Duration::MAX, |at| at.elapsed());
         let idle = self.sent_at.elapsed();
@@ -124,7 +123,7 @@ impl Session<'_> {
         }))
     }
 
-    /// Creates the topic on the target, or gives it as many partitions as the source's has. A
+    /// Creates the topic on the target, or adds partitions until it has as many as the source. A
     /// shared topic is never changed.
     pub async fn ensure_target(&self, topic: &Topic, lane: Lane) -> Result<TargetTopic, Error> {
         let name = lane.topic(&self.target_name(topic));
@@ -160,11 +159,11 @@ impl Session<'_> {
             other => other?,
         }
         log::info!("mirror {}: created topic {name}", self.route.settings.name);
-        // The broker that is asked may not know of it for a moment.
+        // The new topic may take a moment to appear in the brokers' metadata.
         target.retry(Broker::Leader(name, 0), async || target.topic(name).await).await
     }
 
-    /// Takes a topic's partitions in, each where it goes on.
+    /// Adds a topic's new partitions to the reader and the writer, each at its resume position.
     async fn add(&mut self, topic: &Topic, target: TargetTopic) -> Result<(), Ended> {
         let name: Arc<str> = topic.name.as_str().into();
         let compacted = may_have_holes(&self.reader.source, &topic.name).await;
@@ -228,7 +227,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Decides where a partition goes on.
+    /// Determines the position at which a partition resumes.
     async fn begin(
         &mut self,
         topic: &Topic,
@@ -302,7 +301,8 @@ impl Session<'_> {
         format!("{}{}", self.route.settings.prefix, topic.name)
     }
 
-    /// Without topic ids only this tells that a topic was created again: it is shorter than it was.
+    /// Whether a target partition ends before `offset`. Without topic ids, this is the only sign
+    /// that the topic was recreated.
     async fn ends_before(
         &self,
         (topic, partition): (&str, i32),
@@ -336,8 +336,8 @@ impl Session<'_> {
     }
 }
 
-/// Whether the site or the target knows a partition's records to be in another partition of the
-/// same topic.
+/// Whether the saved or the committed state puts a partition's records in another partition of the
+/// same target topic.
 fn has_moved(saved: &TopicRecord, committed: Option<&Position>, now: &Placement) -> bool {
     let is_saved = saved.places.iter().any(|place| place.target_next >= 0)
         && !saved.placement.is_elsewhere(&now.topic);

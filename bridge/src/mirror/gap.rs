@@ -22,43 +22,43 @@ pub(super) fn is_marker_key(key: Option<&[u8]>) -> bool {
     key.and_then(|key| key.rsplit(|byte| *byte == b'/').next()) == Some(GAP.as_bytes())
 }
 
-/// Source offsets that are missing on the target.
+/// A range of source offsets that is missing on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub from: i64,
-    /// Excluded.
+    /// Exclusive.
     pub to: i64,
     pub reason: String,
 }
 
-/// What a marker says about records that were skipped on purpose (see [`super::thin`]).
+/// The extra fields of a marker for records that were skipped on purpose (see [`super::thin`]).
 #[derive(Clone, Debug)]
 pub(super) struct Thinned {
     /// The topic at the target whose rows summarise the records.
     pub table: String,
-    /// Those of the first and the last record, if the source still has them.
+    /// Timestamps of the first and the last skipped record, if the source still has them.
     pub first_timestamp: Option<i64>,
     pub last_timestamp: Option<i64>,
 }
 
 impl Gap {
-    /// Retention or DeleteRecords was faster than the link.
+    /// Retention or DeleteRecords removed the records before they were sent.
     pub const TRIMMED: &str = "trimmed at the source before it was mirrored";
-    /// The source's log ends before what was mirrored; what it has lost is on the target.
+    /// The source's log ends before the mirrored position. The lost records are on the target.
     pub const TRUNCATED: &str = "the source lost records that the target has";
-    /// The offsets that follow are those of a new history.
+    /// The following offsets belong to a new history.
     pub const RESTORED: &str =
         "the source was restored from a backup; later records that were not mirrored yet are lost";
-    /// A hole where compaction makes none: the source's disk has lost what stood there.
+    /// Offsets are missing in a topic that is not compacted, so the source's disk has lost them.
     pub const DAMAGED: &str = "lost at the source to damage";
-    /// Another topic of the same name.
+    /// The following records belong to a new topic of the same name.
     pub const RECREATED: &str = "the source topic was deleted and created again";
     /// Skipped on purpose; the source may still have the records.
     pub const THINNED: &str = "thinned: replaced by the rows of a table";
 
     pub fn write(&self, builder: &mut Builder, origin: &Origin, thinned: Option<&Thinned>) {
         let now = wall_ms();
-        // Only what has to be escaped in JSON; reasons are sentences, at times a broker's.
+        // A reason may contain a broker's error message, so it needs escaping for JSON.
         let reason: String = self
             .reason
             .chars()

@@ -1,5 +1,5 @@
-//! Store and forward: tells the local node which records the routes have not delivered, so that
-//! retention spares them, and forecasts when the disk budget will no longer allow that.
+//! Store and forward: reports undelivered records to the local node, so that retention spares them,
+//! and forecasts when the disk budget will no longer allow that.
 //!
 //! This runs on every gateway of a site, because each applies retention to its own replicas. The
 //! gateway that runs a route has its positions in memory. The others read the saved ones, which are
@@ -22,13 +22,13 @@ use crate::LocalNode;
 use crate::client::{Bootstrap, Client, Result, Settings, Topic};
 use forecast::Forecast;
 
-/// How often the holds are reported. Reporting takes at most one part in [`REPORT_SHARE`] of the
+/// Minimum interval between reports. Reporting takes at most one part in [`REPORT_SHARE`] of the
 /// time, unless that would make the interval longer than [`REPORT_INTERVAL_MAX`].
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REPORT_SHARE: u32 = 50;
 
-/// How often a gateway that stands by reads the saved positions.
+/// Interval at which a standby gateway reads the saved positions.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The holds that apply until the routes have reported: everything that any of them may need. Give
@@ -104,7 +104,8 @@ impl Holder {
         }
     }
 
-    /// Never returns. After an error, the node keeps the previous report, which holds no less.
+    /// Reports the holds periodically, and never returns. After an error, the node keeps the
+    /// previous report, which holds at least as many records.
     pub async fn run(mut self) {
         let Some(node) = self.node.take().filter(|_| !self.routes.is_empty()) else {
             return std::future::pending().await;

@@ -1,4 +1,4 @@
-//! The name under which the target knows a route: its transactional id and its group.
+//! A route's identity at the target: its transactional id, which also names its group.
 //!
 //! ```text
 //! weir.<cluster>.<route>[.<suffix>]               it first reached its target without a name
@@ -21,7 +21,7 @@ use super::route::Running;
 use super::session::Ended;
 use super::store::RouteRecord;
 
-/// What the target knows about a group.
+/// The state of a group on the target.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Group {
     HasPositions,
@@ -29,7 +29,7 @@ enum Group {
     Denied,
 }
 
-/// The start of the identities of a site's new routes.
+/// The prefix of the identities of a named site's new routes.
 pub(super) fn site_prefix(site: &str) -> String {
     format!("weir.site.{site}.")
 }
@@ -52,7 +52,7 @@ impl Running {
         format!("{}{}", self.cluster, self.record().suffix)
     }
 
-    /// Decides whether a route that has no token yet takes the site's name into its identity.
+    /// Decides whether the identity of a route without a saved token includes the site's name.
     pub async fn choose_identity(&mut self) -> Result<(), Ended> {
         let saved = self.store.route().unwrap_or_default();
         if self.settings.site.is_none() || !saved.tokens.is_empty() {
@@ -69,23 +69,24 @@ impl Running {
         Ok(())
     }
 
-    /// Reads what other gateways of the site have stored. If that fails, the route goes on with
-    /// what it knows.
+    /// Reads the records that other gateways of the site have saved. On failure, the route
+    /// continues with its cached state.
     pub async fn catch_up(&self) {
         if let Err(error) = self.store.refresh().await {
             log::debug!("mirror {}: {error}", self.settings.name);
         }
     }
 
-    /// Reads the site's records again, after the target's positions. Another gateway of the site
-    /// may have run the route until it was fenced just now, and would be taken for a copied card if
-    /// its token were missed.
+    /// Rereads the site's records after the target's positions were read, and restarts the session
+    /// if the identity has changed. Another gateway of the site may have run the route until it was
+    /// fenced just now, and would be mistaken for a copied card if its token were missed.
     pub async fn confirm_identity(&self, fenced: &str) -> Result<(), Ended> {
         self.catch_up().await;
         if self.identity() == fenced { Ok(()) } else { Err(Ended::Again) }
     }
 
-    /// The mark of this process, saved before it is used; none when it cannot be saved.
+    /// Returns the token of this process, which is saved before its first use. `None` if it cannot
+    /// be saved.
     pub async fn token(&mut self) -> Option<u64> {
         if self.token.is_none() {
             let token = random();
@@ -102,8 +103,9 @@ impl Running {
         self.token
     }
 
-    /// Takes a new identity. After a restore it is named by that restore's epoch: a backup that was
-    /// made before this moment then leads to the same identity, and finds its positions.
+    /// Switches to a new identity. After a restore, the suffix is that restore's epoch, so that
+    /// restoring a backup made before this point leads to the same identity and finds its
+    /// positions.
     pub async fn renew_identity(&mut self, cause: &str) {
         let old = self.identity();
         let mut record = self.store.route().unwrap_or_default();
@@ -130,8 +132,8 @@ impl Running {
 
     async fn group(&self, record: &RouteRecord) -> Result<Group, Ended> {
         let group = record.identity(&self.cluster, &self.settings.name);
-        // A transaction that an earlier process left open must not hold this up: it ends only when
-        // its identity is fenced.
+        // Do not require stable offsets: a transaction that an earlier process left open ends only
+        // when its identity is fenced.
         match self.target.committed(&group, None, false).await {
             Ok(positions) if positions.is_empty() => Ok(Group::Empty),
             Ok(_) => Ok(Group::HasPositions),
@@ -143,7 +145,7 @@ impl Running {
     }
 }
 
-/// A number that two copies of one card do not both draw, whatever their clocks say.
+/// Returns a random number that differs between two copies of a card, even if their clocks agree.
 fn random() -> u64 {
     RandomState::new().hash_one(SystemTime::now())
 }

@@ -1,8 +1,8 @@
-//! Chooses the format of committed positions by the site's cluster level.
+//! Chooses the format of committed positions by the site's feature level.
 //!
-//! A site raises its level by itself some minutes after an upgrade, which leaves time to roll back.
-//! A route asks for the level at once only if that takes nothing away: it is new, or it uses a key
-//! that an earlier release would reject.
+//! A site raises its feature level by itself some minutes after an upgrade, which leaves time to
+//! roll back. A route requests the level earlier only if that prevents no rollback: the route is
+//! new, or it uses a setting that an earlier release would reject.
 
 use weir_core::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
@@ -19,7 +19,7 @@ const FORMAT_2_LEVEL: i16 = 10;
 const UPGRADE: i8 = 1;
 
 impl Running {
-    /// The newest format that every gateway which may run the route can read.
+    /// Returns the newest format that all gateways which may run the route can read.
     pub async fn format(&self) -> Result<Format, Ended> {
         let is_gateway = matches!(self.source.settings().bootstrap, Bootstrap::Local(_));
         if !is_gateway || self.has_level().await? {
@@ -36,12 +36,13 @@ impl Running {
     }
 
     async fn has_level(&self) -> Result<bool, Ended> {
-        // A connection knows only the level at which it was opened.
+        // A connection caches the feature level from the time it was opened.
         self.source.disconnect();
         Ok(self.source.feature(FEATURE).await.map_err(Ended::Source)? >= Some(FORMAT_2_LEVEL))
     }
 
-    /// The controller refuses while a gateway is offline or runs an earlier release.
+    /// Requests the feature level. The controller rejects this while a gateway is offline or runs
+    /// an earlier release.
     async fn ask_for_level(&self) {
         let update = FeatureUpdateKey {
             feature: FEATURE.into(),

@@ -14,7 +14,7 @@
 //! A route keeps this state across sessions. A fixed timeout is not enough: a batch that takes
 //! longer would be retried forever, and nothing would arrive.
 //!
-//! In a shared topic an open transaction holds up the readers of other sites' records. There the
+//! In a shared topic, an open transaction blocks the consumers of other sites' records. There the
 //! timeout is short, and a transaction is sized to a quarter of it. The timeout grows only if
 //! smaller transactions time out too, and shrinks again when the link has recovered.
 
@@ -26,47 +26,47 @@ use weir_core::batch::Codec;
 
 use super::settings::Route;
 
-/// The first request: small, because nobody knows yet how slow the link is.
+/// Size of the first request. It is small because the link's speed is still unknown.
 const REQUEST_BYTES_FIRST: usize = 64 << 10;
 
-/// Below this a request costs more in headers and round trips than it carries.
+/// Below this size, headers and round trips outweigh a request's payload.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
 
-/// As much as every topic takes in a batch by default, less the header and what compression may
-/// add.
+/// Kafka's default limit for a batch, less the header and the worst-case compression overhead.
 const BATCH_BYTES_MAX: usize = 1_000_000;
 
-/// Room in a request for its header, the transactional id and the names of its topics.
+/// Space reserved in a request for its header, the transactional id and the topic names.
 const REQUEST_OVERHEAD: usize = 1 << 10;
 
-/// How long the records of one transaction may take to carry. A cut costs so much at most, and
-/// readers of the target wait for the whole transaction.
+/// Target time for transferring one transaction's records. It bounds the work that a disconnect
+/// loses, and the time that the target's consumers wait for the commit.
 const TRANSACTION_TIME: Duration = Duration::from_secs(10);
 
-/// Readers of the target wait as long after a gateway has died; one that comes back ends its
-/// transaction at once.
+/// The target's consumers are blocked for this long after a gateway has died. A gateway that
+/// returns aborts its open transaction immediately.
 const TRANSACTION_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
-/// Kafka looks for expired transactions every 10 seconds
-/// (`transaction.abort.timed.out.transaction.cleanup.interval.ms`), so readers wait 10 to 20
+/// Kafka checks for expired transactions every 10 seconds
+/// (`transaction.abort.timed.out.transaction.cleanup.interval.ms`), so consumers wait 10 to 20
 /// seconds. A shorter timeout would gain little, and abort transactions at every hiccup of a link.
 const SHARED_TIMEOUT: Duration = Duration::from_secs(10);
 const SHARED_TRANSACTION_TIME: Duration = Duration::from_millis(2_500);
 const SHARED_REQUEST_BYTES_FIRST: usize = 16 << 10;
 
-/// So many transactions in a row must fit half the timeout with ease before it is lowered.
+/// Number of consecutive fast transactions after which the timeout is lowered.
 const QUICK_COMMITS: u32 = 3;
 
-/// The same while a large record that needs the long timeout has not arrived yet.
+/// Replaces [`QUICK_COMMITS`] while a large record that needs the long timeout is still unsent.
 const QUICK_COMMITS_WAITING: u32 = 64;
 
 /// Kafka's default for `transaction.max.timeout.ms`.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(900);
 
-/// However slow the link was: a request is given up after this time.
+/// Upper limit of the extra time that a request gets on a slow link.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(600);
 
-/// What a route's reader and writer know of the link. Cheap to clone; clones share it.
+/// The measured speed and the limits of a route's link, used by its reader and its writer. Clones
+/// share their state.
 #[derive(Clone, Debug)]
 pub(super) struct Link(Arc<Mutex<State>>);
 
@@ -76,16 +76,16 @@ struct State {
     request_bytes: usize,
     /// Requests stay below this size, since the target closed the connection on a larger one.
     request_ceiling: usize,
-    /// The largest batch that fits a request, as configured or as found out.
+    /// The largest batch that fits a request, as configured or as detected.
     batch_bytes_max: usize,
-    /// Batches stay this small so that the route can use up its monthly budget.
+    /// Batch size limit that lets the route use nearly all of its monthly budget.
     batch_bytes_budget: usize,
-    /// Bytes a second, once a request was large enough to tell.
+    /// Bytes per second, once a request was large enough to measure that.
     rate: Option<f64>,
     transaction_timeout: Duration,
-    /// No more goes into one transaction, since it timed out with more.
+    /// Transaction size limit, lowered when a larger transaction times out.
     transaction_bytes: usize,
-    /// The largest batch by target topic, where one was refused.
+    /// Batch size limits of the target topics that have rejected a batch as too large.
     batch_bytes: BTreeMap<String, usize>,
     codecs_refused: Vec<Codec>,
     /// Whether the route writes to shared topics.
@@ -94,7 +94,8 @@ struct State {
     has_timed_out: bool,
     /// The size of an indivisible transaction that timed out, until one like it arrives.
     indivisible_bytes: usize,
-    /// The latest transactions that were quick for the timeout: their number and the longest time.
+    /// The current streak of transactions well within the timeout: their count and longest
+    /// duration.
     quick: (u32, Duration),
 }
 
@@ -131,36 +132,37 @@ impl Link {
         })))
     }
 
-    /// What one request may carry, if its batches can be divided so far.
+    /// Size limit of a request. A single batch may exceed it.
     pub fn request_bytes(&self) -> usize {
         self.state().request_bytes()
     }
 
-    /// A larger batch is not even sent.
+    /// Size above which a batch is rejected without being sent.
     pub fn batch_bytes_max(&self) -> usize {
         self.state().batch_bytes_max
     }
 
-    /// The target cannot take a batch of this size.
+    /// Lowers [`Link::batch_bytes_max`] to `bytes`.
     pub fn rule_out(&self, bytes: usize) {
         let mut state = self.state();
         state.batch_bytes_max = state.batch_bytes_max.min(bytes);
     }
 
-    /// The target closed the connection on a request, but it is still reachable.
+    /// Shrinks requests after the target closed the connection on one of `bytes`, although it is
+    /// still reachable.
     pub fn closed(&self, bytes: usize) {
         let mut state = self.state();
         state.request_ceiling = (bytes / 2).clamp(REQUEST_BYTES_MIN, state.request_ceiling);
     }
 
-    /// What one batch for a topic of the target may have.
+    /// Size limit of a batch for a target topic.
     pub fn batch_bytes(&self, target_topic: &str) -> usize {
         let state = self.state();
         let topic = state.batch_bytes.get(target_topic).copied().unwrap_or(BATCH_BYTES_MAX);
         topic.min(state.request_bytes()).min(state.transaction_bytes).min(state.batch_bytes_budget)
     }
 
-    /// What one transaction may carry.
+    /// Size limit of a transaction.
     pub fn transaction_bytes(&self) -> usize {
         let state = self.state();
         let time = if state.is_shared { SHARED_TRANSACTION_TIME } else { TRANSACTION_TIME };
@@ -168,18 +170,18 @@ impl Link {
         (carried as usize).max(state.request_bytes).min(state.transaction_bytes)
     }
 
-    /// Whether a transaction that has been open for so long should commit what it has sent. Its
-    /// size does not account for round trips, or for a link that has just become slower.
+    /// Whether a transaction that has been open for `open_for` should commit now. Its size limit
+    /// does not account for round trips, or for a link that has just become slower.
     pub fn is_overdue(&self, open_for: Duration) -> bool {
         self.state().is_shared && open_for >= SHARED_TRANSACTION_TIME
     }
 
-    /// How long the target may let a transaction stay open.
+    /// The transaction timeout to request from the target.
     pub fn transaction_timeout(&self) -> Duration {
         self.state().transaction_timeout
     }
 
-    /// The time that so many bytes take, beyond the request's time-out.
+    /// The transfer time to allow for `bytes`, in addition to the request timeout.
     pub fn allowance(&self, bytes: usize) -> Duration {
         let rate = self.state().rate.unwrap_or(f64::INFINITY);
         let takes = Duration::try_from_secs_f64(2.0 * bytes as f64 / rate);
@@ -188,7 +190,7 @@ impl Link {
 
     pub fn carried(&self, bytes: usize, took: Duration) {
         let mut state = self.state();
-        // A small request tells how far away the target is, not how fast the link is.
+        // A small request measures latency, not bandwidth.
         if bytes * 2 < state.request_bytes() {
             return;
         }
@@ -246,13 +248,13 @@ impl Link {
         state.quick = (0, Duration::ZERO);
     }
 
-    /// A topic of the target takes batches of so many bytes at most. A little less is made, since a
-    /// batch is closed by an estimate of its next record.
+    /// Limits the batches for a target topic to a little under `bytes`. The margin is needed
+    /// because a batch is closed by an estimate of its next record's size.
     pub fn limit_batches(&self, target_topic: &str, bytes: usize) {
         self.state().batch_bytes.insert(target_topic.to_string(), bytes - bytes / 16);
     }
 
-    /// Codecs that the target does not know.
+    /// Codecs that the target does not support.
     pub fn codecs_refused(&self) -> Vec<Codec> {
         self.state().codecs_refused.clone()
     }
@@ -262,13 +264,13 @@ impl Link {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Plain numbers, which a panic elsewhere leaves readable.
+        // The state is plain numbers, which stay valid after a panic.
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
 
 impl State {
-    /// Leaves room below a known limit, as a request may have many partitions.
+    /// Stays well below a known limit, because each partition adds overhead to a request.
     fn request_bytes(&self) -> usize {
         self.request_bytes.min(self.request_ceiling).min(self.batch_bytes_max / 4 * 3)
     }

@@ -10,13 +10,13 @@ use std::time::{Duration, SystemTime};
 use super::settings::Route;
 use crate::client::Sasl;
 
-/// How often the files are looked at.
+/// Interval between checks of the credential files.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// How many times longer than after a failure of the link the route waits: from 10 s to 20 minutes.
+/// Factor by which the backoff exceeds that for a link failure, giving 10 s to 20 minutes.
 pub(super) const SLOWER: u32 = 10;
 
-/// Whether others can read the password on its way to the target.
+/// Whether the route sends its password over the network unencrypted.
 pub(super) fn is_readable(route: &Route) -> bool {
     let is_here = |broker: &String| {
         let host = broker.rsplit_once(':').map_or(broker.as_str(), |(host, _)| host);
@@ -27,7 +27,7 @@ pub(super) fn is_readable(route: &Route) -> bool {
     tells && route.tls.is_none() && !route.bootstrap.iter().all(is_here)
 }
 
-/// Resolves when somebody has changed a file.
+/// Resolves when one of the route's credential files has changed.
 pub(super) async fn corrected(route: &Route) {
     let before = changed(route);
     while changed(route) == before {

@@ -38,10 +38,10 @@
 //! best. While one gateway is cut off from its site, two may both consider themselves first. They
 //! then fence each other, which is slow but creates no duplicates.
 //!
-//! Why positions are stored under the *target's* topic names: Kafka 4 rejects offsets for topics
-//! that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on both
-//! sides, and the name is the prefix followed by the source's name. A topic that many sites share
-//! has one partition for each site instead ([`placement`]), and its own form of positions.
+//! Positions are stored under the *target's* topic names, because Kafka 4 rejects offsets for
+//! topics that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on
+//! both sides, and the name is the prefix followed by the source's name. A topic that many sites
+//! share has one partition for each site instead ([`placement`]), and its own position format.
 //!
 //! Topic configs are not mirrored.
 
@@ -124,12 +124,14 @@ use store::RouteStore;
 use turns::Turns;
 use usage::{Account, Usage};
 
-/// How long a transaction that is under way may take when the mirror is stopped. One that does not
-/// end is ended by the next start, or by the target after a minute.
+/// Time that a transaction in flight gets to finish when the mirror stops. An unfinished one is
+/// aborted by the next start, or by the target after a minute.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
-/// Mirrors every route until `stop` gets a message or is closed. An error is a wrong section, as a
-/// sentence. Packing batches takes the caller's thread: give it one of its own.
+/// Runs every route until `stop` receives a message or is closed. Fails with a message for the
+/// operator if a route's settings are invalid.
+///
+/// Batches are compressed on the calling thread, so run this on a dedicated one.
 pub async fn run(
     routes: Vec<Route>,
     source: Bootstrap,
@@ -175,7 +177,7 @@ pub async fn run(
             stopping: stopping.clone(),
         };
         let settings = inbound::recognisable(settings, &routes);
-        // A connection of its own for each: a fetch that waits holds up what comes behind it.
+        // Each part gets its own connection, because a long-polling fetch blocks later requests.
         running.push(Running::new(settings, filter, client(), shared));
     }
     let routes = async {
@@ -220,7 +222,7 @@ fn initial_status(settings: &Route) -> RouteStatus {
     }
 }
 
-/// What a route must have saved before it ends.
+/// Saves a route's pending pause request and unsaved positions at shutdown.
 async fn save_last(store: &RouteStore, handle: &RouteHandle) {
     if let Some(paused) = handle.asked()
         && let Err(error) = store.save_paused(paused).await
@@ -234,7 +236,7 @@ async fn save_last(store: &RouteStore, handle: &RouteHandle) {
     }
 }
 
-/// What a stop has to know: whether it is wanted, and how many transactions are under way.
+/// Coordinates a graceful shutdown with the routes' transactions in flight.
 #[derive(Clone, Debug, Default)]
 struct Stopping {
     wanted: Arc<AtomicBool>,
@@ -242,7 +244,7 @@ struct Stopping {
 }
 
 impl Stopping {
-    /// Resolves when a stop is wanted and the transactions under way have had their time.
+    /// Resolves after a stop request, once the transactions in flight have ended or timed out.
     async fn after(&self, stop: Receiver<()>) {
         let _ = stop.recv().await;
         self.wanted.store(true, Ordering::Relaxed);
@@ -253,7 +255,7 @@ impl Stopping {
     }
 }
 
-/// What routes share with the others and with their observers.
+/// The parts of a route that other routes or its observers also use.
 struct Shared {
     store: RouteStore,
     backlog: Backlog,

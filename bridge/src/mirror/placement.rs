@@ -33,7 +33,7 @@ pub(super) struct SitePartition {
     pub index: i32,
 }
 
-/// Where a topic's records are at the target, as the site saves it.
+/// The location of a topic's records at the target, as saved by the site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Placement {
     /// The target topic. Empty in the records of earlier releases.
@@ -69,7 +69,8 @@ pub(super) fn differ(one: Option<SitePartition>, other: Option<SitePartition>) -
 }
 
 impl Session<'_> {
-    /// The placement of a topic for this session. It keeps what still holds of the saved one.
+    /// Returns a topic's placement for this session, keeping the parts of the saved one that are
+    /// still valid.
     pub fn placement(&self, topic: &Topic, target: &TargetTopic) -> Placement {
         let name = self.target_name(topic);
         let mut saved = self.route.store.topic(&topic.name).unwrap_or_default();
@@ -155,7 +156,7 @@ impl Session<'_> {
         }
     }
 
-    /// Whether a topic's positions can still be committed with so many more backlog ranges.
+    /// Whether a topic's positions would still fit the commit metadata with `more` backlog ranges.
     pub fn has_room_for_ranges(&self, topic: &Topic, more: usize) -> bool {
         let (mut ranges, mut shared_partitions) = (more, None);
         for (_, written) in self.writer.written.iter().filter(|(key, _)| *key.0 == *topic.name) {

@@ -10,9 +10,9 @@
 //!            token      16 hex digits
 //! ```
 //!
-//! Why the offset is the target's: lag monitors subtract it from the target's log end. Commit
-//! markers take offsets there, so a source position falls further behind with every transaction.
-//! An earlier release would read that offset as a source position and skip records, so format 2 is
+//! The offset is the target's because lag monitors subtract it from the target's log end. Commit
+//! markers use up offsets there, so a source position would lag further with every transaction. An
+//! earlier release would read that offset as a source position and skip records, so format 2 is
 //! written only when no earlier release can run any more ([`super::level`]).
 //!
 //! Each process that runs a route generates a token and saves it at its site before committing
@@ -43,7 +43,7 @@ pub(super) enum Format {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The source topic. Another one of the same name starts over.
+    /// The source topic's id. A recreated topic starts from its beginning.
     pub topic_id: TopicId,
     pub progress: Progress,
     /// The target's offset after the last record of the live lane; -1 before the first one.
@@ -109,7 +109,7 @@ impl Position {
         (self.target_next + i64::from(ahead), metadata)
     }
 
-    /// An offset without Weir's metadata was set by hand, and is taken as a source position.
+    /// An offset without Weir's metadata was set by hand, and is treated as a source position.
     fn decode(committed: &CommittedOffset) -> Position {
         let (offset, text) = (committed.offset, committed.metadata.as_str());
         let ours = Position::decode_2(offset, text).or_else(|| Position::decode_1(offset, text));

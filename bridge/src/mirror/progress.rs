@@ -1,7 +1,7 @@
 //! The source offsets of one partition that the target has.
 //!
 //! With strict order that is everything before one position. With `order = "live-first"` the
-//! position jumps over a backlog, which leaves a range of unsent offsets behind it:
+//! position jumps over a backlog, which leaves a range of unsent offsets before it:
 //!
 //! ```text
 //! source     0 ─────────── 120 ┄┄┄┄┄┄┄┄┄┄┄┄ 9000 ─────── 9042 ┄┄┄ log end
@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 /// Appended to the name of the target topic that receives a backlog.
 pub(super) const BACKFILL_SUFFIX: &str = ".backfill";
 
-/// The ranges are committed with every position, and have to fit its metadata.
+/// The ranges are committed with every position, and must fit its metadata.
 const RANGES_MAX: usize = 32;
 
-/// The two ways to the target. Each keeps the order of the source.
+/// One of the two record streams to the target. Each keeps the order of the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     #[default]
@@ -91,7 +91,8 @@ impl Progress {
         self.advance(Lane::Live, self.position.min(offset));
     }
 
-    /// Leaves the offsets before `position` to the backfill lane. Returns whether it could.
+    /// Jumps to `position`, leaving the skipped offsets to the backfill lane. Returns false if
+    /// `position` is not ahead, or if there are too many ranges.
     pub fn overtake(&mut self, position: i64) -> bool {
         if position <= self.position {
             return false;
@@ -106,7 +107,7 @@ impl Progress {
         true
     }
 
-    /// The offsets that either of two has sent.
+    /// The offsets that either `self` or `other` has sent.
     pub fn union(&self, other: &Progress) -> Progress {
         let unsent = |it: &Progress| -> Vec<Range<i64>> {
             it.backlog.iter().cloned().chain(std::iter::once(it.position..i64::MAX)).collect()

@@ -1,5 +1,5 @@
-//! The source's side of a route: fetches the next records of each partition and prepares them for
-//! the target.
+//! The source side of a route: fetches the next records of each partition and prepares them for the
+//! target.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,20 +20,21 @@ use crate::client::{
 /// A partition of the source: topic and index.
 pub(super) type Key = (Arc<str>, i32);
 
-/// How long one look for new records takes at most.
+/// Maximum time that one fetch waits for new records.
 pub(super) const IDLE_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a partition rests that cannot be read, while the others go on.
+/// Delay before an unreadable partition is retried. The other partitions continue meanwhile.
 const BLOCKED_FOR: Duration = Duration::from_secs(30);
 
-/// What one transaction carries.
+/// The record batches of one read, from any number of partitions. They are sent in one transaction,
+/// or in several if the link is slow.
 #[derive(Debug, Default)]
 pub(super) struct Load {
     pub lane: Lane,
-    /// More records were waiting than it could take.
+    /// Whether the size limit was reached, so that more records are probably waiting.
     pub is_full: bool,
     pub parts: Vec<LoadPart>,
-    /// Bytes of the batches that go over the link.
+    /// Total size of the batches as they are sent.
     pub bytes: usize,
 }
 
@@ -41,7 +42,7 @@ pub(super) struct Load {
 pub(super) struct LoadPart {
     pub key: Key,
     pub pieces: Vec<Piece>,
-    /// The source position after it.
+    /// The source position after the last batch.
     pub next: i64,
     /// The leader epoch of the batch that ends at `next`, if one does.
     pub epoch: Option<i32>,
@@ -49,7 +50,7 @@ pub(super) struct LoadPart {
 }
 
 impl LoadPart {
-    /// Records and gap markers that have arrived when the target has this source position.
+    /// Counts the records and the gap markers before a source position.
     pub fn arrived(&self, position: i64) -> (u64, u64) {
         let (mut records, mut gaps) = (0, 0);
         for piece in self.pieces.iter().filter(|piece| piece.last < position) {
@@ -75,21 +76,21 @@ pub(super) struct Marker {
     pub thinned: Option<Thinned>,
 }
 
-/// Where a partition is read.
+/// The read state of a source partition.
 #[derive(Clone, Debug)]
 pub(super) struct ReadPartition {
     pub key: Key,
-    /// Behind what was read; the committed position follows when a load has arrived.
+    /// The next offset to read. The committed position catches up when a batch set is committed.
     pub position: i64,
     pub topic_id: TopicId,
-    /// Whether the source compacts the topic, so that holes say nothing.
+    /// Whether the source compacts the topic, so that missing offsets do not indicate loss.
     pub compacted: bool,
     pub refused: Refused,
     pub blocked_until: Option<Instant>,
     pub error: Option<String>,
-    /// The error is the target's.
+    /// Whether `error` comes from the target.
     pub is_refused: bool,
-    /// Found before the first read: an earlier topic of the same name, or a restore.
+    /// A gap to report before the first record, caused by a recreated topic or a restore.
     pub gap: Option<Gap>,
     /// The leader's epoch when the partition was added to the session.
     pub leader_epoch: i32,
@@ -99,7 +100,7 @@ pub(super) struct ReadPartition {
     pub end: i64,
 }
 
-/// How much a load takes, and how long it waits for that.
+/// The size limit of a batch set, and the times to wait for its records.
 #[derive(Clone, Copy)]
 pub(super) struct Pace<'a> {
     /// Bytes of source batches.
@@ -122,21 +123,22 @@ pub(super) struct Reader {
     pub site: Option<Arc<str>>,
     pub is_shared: bool,
     pub pass_through_bytes: usize,
-    /// Says how large a batch may be.
+    /// Provides the batch size limits.
     pub link: Link,
-    /// What stands in front of the topics' names on the target.
+    /// Prefix of the topic names on the target.
     pub prefix: Arc<str>,
-    /// In the order in which they are asked; it goes round, so that no partition starves another.
+    /// In fetch order, which rotates so that no partition starves another.
     pub partitions: Vec<ReadPartition>,
-    /// A topic is no longer the one that was asked for: the session has to look for topics.
+    /// Whether a fetch found a topic deleted or recreated, so that the session must rediscover
+    /// topics.
     pub is_outdated: bool,
-    /// A topic that is not read for now.
+    /// A topic that is temporarily left out of fetches.
     pub held: Option<Arc<str>>,
 }
 
 impl Reader {
-    /// Reads the next load, which is empty if no record came in time. If the future is dropped,
-    /// nothing has been read.
+    /// Reads the next batch set, which is empty if no record came in time. Cancel safe: positions
+    /// move only when it returns.
     pub async fn next_load(&mut self, pace: Pace<'_>) -> Result<Load> {
         let mut open: BTreeMap<Key, Rebatcher> = BTreeMap::new();
         self.take_found_gaps(&mut open);
@@ -154,7 +156,7 @@ impl Reader {
             let company = if deadline.is_some() { left } else { 1 };
             let taken = self.fetch_into(&mut open, left, company, wait).await?;
             read += taken;
-            // Under a steady stream there is always one more record, so that cannot be the test.
+            // Stop by the deadline, because under a steady stream no fetch is ever empty.
             if taken == 0 && deadline.is_none() || deadline.is_some() && wait.is_zero() {
                 break;
             }
@@ -163,11 +165,11 @@ impl Reader {
             let linger = if again { Duration::ZERO } else { pace.linger };
             deadline.get_or_insert(Instant::now() + linger);
         }
-        // A fetch returns whole batches, and so a little less than it may.
+        // A fetch returns only complete batches, so it falls a little short of the limit.
         Ok(Load { is_full: read >= pace.bytes / 4 * 3, ..self.seal(open) })
     }
 
-    /// Makes a load of markers, and moves the positions past their gaps.
+    /// Builds a batch set of gap markers, and moves the positions past their gaps.
     pub fn load_of_markers(&mut self, markers: Vec<Marker>) -> Load {
         let mut open = BTreeMap::new();
         self.take_found_gaps(&mut open);
@@ -182,7 +184,7 @@ impl Reader {
         self.seal(open)
     }
 
-    /// One fetch; returns how many bytes of batches came.
+    /// Fetches once, and returns the number of bytes received.
     async fn fetch_into(
         &mut self,
         open: &mut BTreeMap<Key, Rebatcher>,
@@ -202,7 +204,7 @@ impl Reader {
             partition_max_bytes: bytes as i32,
         };
         let mut read = 0;
-        // By id: a topic that was deleted and created again has other records at these offsets.
+        // Fetch by topic id, because a recreated topic has other records at these offsets.
         let ids = self.partitions.iter().map(|p| (p.key.0.to_string(), p.topic_id)).collect();
         for fetched in self.source.fetch_by_id(&ids, &from, limits).await? {
             read += fetched.records.len();
@@ -238,8 +240,7 @@ impl Reader {
                 self.partitions[index].block("its topic was deleted", Duration::from_millis(500));
                 return Ok(());
             }
-            // Another leader, or a node that starts: asked again at once it would be asked in a
-            // circle.
+            // The leader has moved or is starting. Retrying immediately would spin.
             code if code.is_retriable() => {
                 self.partitions[index].block(code.name(), Duration::from_millis(500));
                 return Ok(());
@@ -288,7 +289,7 @@ impl Reader {
         Ok(())
     }
 
-    /// What stands at the position is gone, or was never there.
+    /// Handles a position outside the source's log: writes a gap marker and resumes inside the log.
     async fn out_of_range(
         &mut self,
         open: &mut BTreeMap<Key, Rebatcher>,
@@ -305,11 +306,11 @@ impl Reader {
         } else if from > end && self.lane == Lane::Backfill {
             rebatcher.gap(&Gap { from, to: limit, reason: Gap::RECREATED.into() });
         } else if from > end && named {
-            // The same topic ends earlier: what is missing here is there, and what comes is new.
+            // The topic was truncated: the target has the lost records, and new ones reuse their
+            // offsets.
             rebatcher.gap_then(&Gap { from: end, to: from, reason: Gap::TRUNCATED.into() }, end);
         } else if from > end {
-            // Nobody can tell a shorter log from another topic without ids: twice is better than
-            // never.
+            // Without topic ids, truncation looks like recreation. Prefer duplicates to loss.
             let gap = Gap { from: start, to: from, reason: Gap::RECREATED.into() };
             rebatcher.gap_then(&gap, start);
         }
@@ -321,7 +322,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Goes back to a position, perhaps after a wait for the reason given.
+    /// Rewinds a partition to `position`. With `wait`, also blocks it for that reason and duration.
     pub fn read_again(
         &mut self,
         key: &Key,
@@ -338,7 +339,7 @@ impl Reader {
         }
     }
 
-    /// Whether every partition is read up to its `end`, unless the target refuses it.
+    /// Whether every partition has been read up to its `end` or is rejected by the target.
     pub fn is_at_end(&self) -> bool {
         self.partitions.iter().all(|p| p.position >= p.end || p.is_stuck())
     }
@@ -391,7 +392,7 @@ impl Reader {
         }
     }
 
-    /// Packs what was read and moves the positions behind it.
+    /// Closes the open batches, and moves the positions past them.
     fn seal(&mut self, open: BTreeMap<Key, Rebatcher>) -> Load {
         let mut load = Load { lane: self.lane, ..Load::default() };
         for (key, mut rebatcher) in open {
@@ -413,8 +414,9 @@ impl Reader {
     }
 }
 
-/// A source that does not give its cleanup policy is believed to compact, which avoids false
-/// alarms. With any other policy, a hole is a loss unless the source confirms earlier compaction.
+/// Whether missing offsets may be due to compaction. A source that does not report its cleanup
+/// policy is assumed to compact, which avoids false alarms. With any other policy, a hole is a loss
+/// unless the source confirms earlier compaction.
 pub(super) async fn may_have_holes(source: &Client, topic: &str) -> bool {
     is_compacted(source, topic).await.unwrap_or(true)
         || was_compacted(source, topic).await.unwrap_or(false)

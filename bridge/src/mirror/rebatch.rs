@@ -1,4 +1,4 @@
-//! Turns the source's batches into those that are sent to the target.
+//! Converts the source's batches into batches for the target.
 //!
 //! Small batches are unpacked, given provenance headers, and repacked into larger zstd batches.
 //! Large compressed batches pass through with only a new batch header, because repacking would cost
@@ -25,24 +25,25 @@ use crate::client::{open_section, record_timestamp};
 use crate::compress::{self, SECTION_BYTES_MAX};
 use crate::runtime::wall_ms;
 
-/// The cluster id that a record was first mirrored from; once for each cluster on its way.
+/// The id of a cluster that the record was mirrored from. Each hop adds one such header.
 pub const HEADER_CLUSTER: &str = "weir.cluster";
 pub const HEADER_TOPIC: &str = "weir.topic";
 pub const HEADER_PARTITION: &str = "weir.partition";
 pub const HEADER_OFFSET: &str = "weir.offset";
-/// The record's own time in milliseconds, where the target would not take it.
+/// The record's original timestamp in milliseconds, if the target would not accept it.
 pub const HEADER_TIMESTAMP: &str = "weir.timestamp";
 
-/// A batch that is unpacked may have this many bytes; a larger one passes through.
+/// Maximum uncompressed size of a batch that is unpacked. A larger one passes through.
 const UNPACKED_BYTES_MAX: usize = 8 << 20;
 
-/// How much less a clock may be ahead than the last one that was refused, to be taken for the same.
+/// A timestamp that is less far ahead than a rejected one, by up to this much, is attributed to the
+/// same wrong clock.
 const AHEAD_SLACK_MS: i64 = 600_000;
 
-/// Kafka's "no timestamp", which every topic takes.
+/// Kafka's "no timestamp", which every topic accepts.
 const NO_TIMESTAMP: i64 = -1;
 
-/// Where the records of one partition come from, and which clusters must not see them again.
+/// The origin of one partition's records, and the clusters that they must not return to.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
     pub cluster: Arc<str>,
@@ -55,43 +56,42 @@ pub(super) struct Origin {
     pub is_shared: bool,
 }
 
-/// How the batches of one partition are made.
+/// The rules for building one partition's batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rules {
     /// Compressed batches of at least this size pass through, if they are no larger than
-    /// `batch_bytes`; 0 is none.
+    /// `batch_bytes`. 0 disables pass-through.
     pub pass_through_bytes: usize,
-    /// A batch is closed when it has so many bytes before compression.
+    /// Uncompressed size at which a batch is closed.
     pub batch_bytes: usize,
-    /// Codecs that the target does not know.
+    /// Codecs that the target does not support.
     pub codecs_refused: Vec<Codec>,
-    /// Whether offsets follow each other without holes: not so where the source compacts.
+    /// Whether offsets are expected to be contiguous. False for compacted topics.
     pub dense: bool,
-    /// What the target did not take as it was.
     pub refused: Refused,
-    /// Records from this offset on are left out.
+    /// Records from this offset on are omitted.
     pub end: i64,
 }
 
-/// What is known to be refused by the target, up to some source offset.
+/// Workarounds for the batches of one partition that the target has rejected, by source offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Refused {
     /// Up to this offset nothing passes through.
     pub unpack_until: i64,
     /// Up to this offset nothing is compressed.
     pub plain_until: i64,
-    /// Up to this offset batches have at most so many records.
+    /// Up to this offset batches have at most `split_records` records.
     pub split_until: i64,
     pub split_records: i32,
-    /// Up to this offset records go without their timestamps, since the target named none of them.
+    /// Up to this offset all timestamps are removed, since the target did not name the bad records.
     pub timeless_until: i64,
-    /// Records that go without their timestamps. The others of their batch keep theirs.
+    /// Records whose timestamps are removed. The others of their batch keep theirs.
     pub timeless: BTreeSet<i64>,
-    /// So far ahead of the clock the target takes no timestamp.
+    /// Timestamps that are at least this far ahead of the clock are removed.
     pub ahead_ms: Option<i64>,
     /// Records that fit the target without provenance headers only.
     pub bare: BTreeSet<i64>,
-    /// Single records that are refused, with the broker's reason. Each becomes a gap.
+    /// Records that the target has rejected for good, with its reason. Each becomes a gap.
     pub records: Vec<(i64, String)>,
 }
 
@@ -103,8 +103,8 @@ impl Refused {
             || self.ahead_ms.is_some_and(is_ahead)
     }
 
-    /// The target does not take some records' timestamps. Those of a clock that is ahead by as much
-    /// go without from now on, or each batch of that device would cross the link twice.
+    /// Notes that the target has rejected the timestamps of `records`. Later timestamps that are as
+    /// far ahead are removed too, or each batch of a device with a wrong clock would be sent twice.
     pub fn refuse_timestamps(&mut self, piece: &Piece, records: impl Iterator<Item = i64>) {
         let before = self.timeless.len();
         self.timeless = self.timeless.split_off(&piece.first);
@@ -119,12 +119,12 @@ impl Refused {
         }
     }
 
-    /// Whether all of it lies before a position.
+    /// Whether no workaround applies from `position` on.
     pub fn is_behind(&self, position: i64) -> bool {
         self.ahead_ms.is_none() && !self.is_pending(position)
     }
 
-    /// Whether records from a position on have been rejected before.
+    /// Whether any record from `position` on has been rejected before.
     pub fn is_pending(&self, position: i64) -> bool {
         let ends = [self.unpack_until, self.plain_until, self.split_until, self.timeless_until];
         ends.iter().any(|end| *end > position)
@@ -133,30 +133,30 @@ impl Refused {
     }
 }
 
-/// A batch for the target, all but the producer's stamp.
+/// A record batch for the target, complete but for the producer id, epoch and sequence.
 #[derive(Clone, Debug)]
 pub(super) struct Piece {
     pub header: Header,
     pub codec: Codec,
     pub section: Bytes,
-    /// Source offsets, both included.
+    /// The first and the last source offset, inclusive.
     pub first: i64,
     pub last: i64,
     pub passed: bool,
-    /// It holds a gap marker and no record.
+    /// Whether it holds a gap marker instead of records.
     pub is_marker: bool,
-    /// The marker is for records that were thinned, not lost.
+    /// Whether the marker is for records that were thinned, not lost.
     pub is_thinned: bool,
 }
 
 impl Piece {
-    /// Bytes that it has as a batch.
+    /// The size of the encoded batch.
     pub fn link_bytes(&self) -> usize {
         HEADER_BYTES + self.section.len()
     }
 }
 
-/// Collects what one transaction carries of one partition.
+/// Builds one partition's batches for a batch set.
 #[derive(Debug)]
 pub(super) struct Rebatcher {
     origin: Origin,
@@ -165,7 +165,7 @@ pub(super) struct Rebatcher {
     /// Source offsets of the records in the builder.
     first: i64,
     last: i64,
-    /// Consecutive records that have come back here, and still need their gap marker.
+    /// Consecutive records that have looped back to this site, and still need their gap marker.
     returned: Option<Gap>,
     pub pieces: Vec<Piece>,
     pub loops: u64,
@@ -188,15 +188,14 @@ impl Rebatcher {
         }
     }
 
-    /// Takes a batch of committed records.
+    /// Adds a source batch of committed records.
     pub fn batch(&mut self, header: &Header, batch: &Bytes) {
         let (base, next) = (header.base_offset.0, header.last_offset().0 + 1);
         if next <= self.position {
             return;
         }
         self.look_for_a_hole(base);
-        // The target wants offsets without holes, as a producer writes them; compaction makes
-        // holes.
+        // A produced batch must have contiguous offsets, which a compacted one may lack.
         let whole = base >= self.position
             && next <= self.rules.end
             && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1;
@@ -210,7 +209,7 @@ impl Rebatcher {
         // In a shared topic, keys without the site's name could replace another site's records.
         let may_pass_whole =
             whole && !plain && base >= self.rules.refused.unpack_until && !self.origin.is_shared;
-        // Memory is saved only while there is another way to send the batch.
+        // Limit the memory for unpacking only if the batch can pass through instead.
         let bytes_max =
             if may_pass_whole && !is_named { UNPACKED_BYTES_MAX } else { SECTION_BYTES_MAX };
         let next = next.min(self.rules.end);
@@ -227,12 +226,12 @@ impl Rebatcher {
         self.position = next;
     }
 
-    /// Stops taking holes for damage, because the topic is or was compacted.
+    /// Stops reporting missing offsets as damage, because the topic is or was compacted.
     pub fn allow_holes(&mut self) {
         self.rules.dense = false;
     }
 
-    /// Takes offsets that hold nothing for a reader: transaction markers, aborted records.
+    /// Skips a batch that consumers do not see: a transaction marker or aborted records.
     pub fn skip(&mut self, header: &Header) {
         self.look_for_a_hole(header.base_offset.0.min(self.rules.end));
         self.position = self.position.max((header.last_offset().0 + 1).min(self.rules.end));
@@ -244,12 +243,12 @@ impl Rebatcher {
         }
     }
 
-    /// Writes a marker where records are missing, and goes on behind them.
+    /// Writes a marker for missing records, and continues after them.
     pub fn gap(&mut self, gap: &Gap) {
         self.gap_then(gap, gap.to);
     }
 
-    /// Writes a marker, and goes on at a position that need not be the end of its gap. That
+    /// Writes a marker, and continues at `position`, which need not be the end of the gap. That
     /// position is committed if a transaction ends with the marker.
     pub fn gap_then(&mut self, gap: &Gap, position: i64) {
         self.close();
@@ -280,12 +279,12 @@ impl Rebatcher {
         });
     }
 
-    /// Bytes that are collected and not yet packed.
+    /// Size of the batch that is being built.
     pub fn open_bytes(&self) -> usize {
         if self.builder.is_empty() { 0 } else { self.builder.len() }
     }
 
-    /// Packs what is left.
+    /// Finishes and compresses the batch that is being built, and writes any pending loop marker.
     pub fn close(&mut self) {
         if let Some(gap) = self.returned.take() {
             self.push_marker(&gap, None, gap.to);
@@ -340,8 +339,8 @@ impl Rebatcher {
         });
     }
 
-    /// Takes the records from the position on, each with its provenance. Nothing is taken on an
-    /// error.
+    /// Copies a batch's records from the position on, adding provenance headers. Copies nothing on
+    /// an error.
     fn unpack(&mut self, header: &Header, batch: &Bytes, bytes_max: usize) -> Result<(), String> {
         let section = open_section(header, batch, bytes_max).map_err(|e| e.context)?;
         let count = header.records_count;
@@ -411,7 +410,7 @@ impl Rebatcher {
         self.origin.push(&mut self.builder, (timestamp, record), &headers);
     }
 
-    /// Leaves out a record that claims to have come back, and names it in a gap marker.
+    /// Omits a record whose headers show that it has looped back, and covers it with a gap marker.
     fn mark_returned(&mut self, offset: i64) {
         self.loops += 1;
         match &mut self.returned {
@@ -432,7 +431,7 @@ impl Rebatcher {
     }
 }
 
-/// Whether a record is left out, or replaced by a gap marker, to break a loop.
+/// Whether a record is omitted, or replaced by a gap marker, to break a loop.
 pub(super) fn is_loop(record: &Record<'_>, origin: &Origin) -> bool {
     loops::judge(record, origin) != Verdict::Send
 }

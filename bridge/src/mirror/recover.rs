@@ -19,19 +19,19 @@ use crate::client::{
 use super::gap::{GAP, Gap, is_marker_key};
 use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 
-/// How far back from its end a partition is searched: so many steps of so many offsets.
+/// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;
 const STEP_OFFSETS: i64 = 1_000;
 pub(super) const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
 
-/// How long other sites' open transactions are waited for, which hide the records after them.
+/// Maximum wait for other sites' open transactions, which hide the records after them.
 const STABLE_WITHIN: Duration = Duration::from_secs(30);
 
 /// A topic at the target, and a partition of it.
 type Partition<'a> = (&'a str, i32);
 
-/// The source position behind the last record on the target that tells of this origin, from an
-/// offset there on.
+/// Returns the source position after the last target record with this origin, searching the
+/// target's offsets from `from` on.
 pub(super) async fn last_mirrored(
     target: &Client,
     at: Partition<'_>,
@@ -70,7 +70,7 @@ pub(super) async fn last_mirrored_within(
     search(target, at, origin, within.start.max(stable.start)..end).await
 }
 
-/// From the log start offset to the last stable offset.
+/// Returns the range from the log start offset to the last stable offset.
 async fn offsets(target: &Client, (topic, partition): Partition<'_>) -> Result<Range<i64>> {
     let ask = |at| (topic.to_string(), partition, at);
     let found = target.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
@@ -102,8 +102,9 @@ async fn search(
     Ok(None)
 }
 
-/// How far a source topic was mirrored before it was deleted and created again, by the target's
-/// records from an offset on. The search is bounded, so the result may be too low, never too high.
+/// Returns the position that a source topic had reached before it was recreated, according to the
+/// target's records from `from` on. The search is bounded, so the result may be too low, never too
+/// high.
 pub(super) async fn before_recreation(
     target: &Client,
     at: Partition<'_>,
@@ -112,7 +113,7 @@ pub(super) async fn before_recreation(
 ) -> Result<Option<i64>> {
     let range = offsets(target, at).await?;
     if from < range.start {
-        // The marker may be gone, and the records after it are another topic's.
+        // Retention may have deleted the marker, and the records after it are another topic's.
         return Ok(None);
     }
     let (mut found, mut is_over) = (None, false);
@@ -158,9 +159,9 @@ async fn scan(
     Ok(())
 }
 
-/// The source position behind a record, if it is one of this origin.
+/// Returns the source position after a record, if the record has this origin.
 fn told(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
-    // The last of each name is the newest: records may have come a longer way.
+    // Use the last header of each name, because every hop appends its own.
     let header = |name: &str| {
         let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
         std::str::from_utf8(found.1.as_deref()?).ok()
@@ -169,7 +170,7 @@ fn told(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
         && header(HEADER_TOPIC)? == &*origin.topic
         && header(HEADER_PARTITION)?.parse() == Ok(origin.partition);
     let offset: i64 = header(HEADER_OFFSET)?.parse().ok()?;
-    // A gap marker stands for all offsets of its gap: whoever is behind it finds its end again.
+    // Resume at the start of a marker's gap, from where the reader finds its end again.
     let marker = is_marker_key(record.key.as_deref()) && header(GAP).is_some();
     if marker && header(GAP) == Some(Gap::THINNED) {
         // Thinned records are still at the source, so their end would not be found again.

@@ -14,8 +14,8 @@ use crate::compress::{SECTION_BYTES_MAX, decompress};
 pub(super) struct Refusal {
     pub piece: Piece,
     pub error: Error,
-    /// The records that the target names, by source offset, each with its reason. Empty when the
-    /// batch as a whole is too large, say, or when an old broker names none.
+    /// The records that the target names, by source offset, each with its reason. Empty if the
+    /// error concerns the entire batch, such as its size, or if an old broker names none.
     pub records: Vec<(i64, String)>,
 }
 
@@ -29,7 +29,7 @@ impl Refusal {
     }
 }
 
-/// Azure Event Hubs answers a compressed batch with UNSUPPORTED_FOR_MESSAGE_FORMAT (the README of
+/// Azure Event Hubs rejects a compressed batch with UNSUPPORTED_FOR_MESSAGE_FORMAT (the README of
 /// Azure/azure-event-hubs-for-kafka, "Compression / Message Format Version issue").
 pub(super) fn concerns_codec(error: &Error) -> bool {
     let codes =
@@ -41,13 +41,13 @@ pub(super) fn concerns_size(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
 }
 
-/// Where each record of a batch stands at the source. Nothing when that cannot be told of all.
+/// Returns the source offset of each record in a batch, or nothing if any of them is unknown.
 fn source_offsets(piece: &Piece) -> Vec<i64> {
     let count = piece.header.records_count;
     if i64::from(count) == piece.last - piece.first + 1 {
         return (piece.first..=piece.last).collect();
     }
-    // Compaction and records that do not go round leave holes; the records know their offsets.
+    // Compaction and loop prevention leave holes, so read the offsets from the headers.
     let section = decompress(piece.codec, &piece.section, SECTION_BYTES_MAX).unwrap_or_default();
     let offsets = batch::records(&section, count).map(|record| {
         let headers = record.ok()?.headers;
@@ -58,14 +58,14 @@ fn source_offsets(piece: &Piece) -> Vec<i64> {
 }
 
 impl Running {
-    /// The target's rejections for one partition.
+    /// Returns the workarounds for one partition.
     pub fn refused(&self, lane: Lane, key: &Key) -> Refused {
         self.refused.get(&(lane, key.clone())).cloned().unwrap_or_default()
     }
 
-    /// Remembers what the target will not take, so that it comes in another shape next time:
-    /// unpacked, then uncompressed, then in smaller batches, then without what the mirror adds,
-    /// and a single record at last as a gap.
+    /// Chooses the next workaround for a rejected batch. In order: unpack it, send it uncompressed,
+    /// split it, drop the provenance headers, and finally replace a single record with a gap
+    /// marker.
     pub fn refuse(&mut self, key: (Lane, Key), refusal: Refusal) {
         let Refusal { piece, error, records } = refusal;
         log::warn!("mirror {}: {error}", self.settings.name);
@@ -76,7 +76,7 @@ impl Running {
             let reason = |message| format!("refused by the target: {message}");
             refused.records.extend(records.into_iter().map(|(at, why)| (at, reason(why))));
         } else if concerns_codec(&error) {
-            // The writer has told the reader; the same records come with another codec.
+            // The writer has disabled the codec, so the records are resent with another one.
         } else if piece.passed {
             refused.unpack_until = refused.unpack_until.max(until);
         } else if error.code() == Some(ErrorCode::INVALID_TIMESTAMP)
@@ -87,15 +87,14 @@ impl Running {
             refused.plain_until = refused.plain_until.max(until);
         } else if piece.header.records_count > 1 {
             let half = piece.header.records_count / 2;
-            // Never larger again before all of it has arrived, or two pieces would undo each
-            // other's.
+            // Only ever shrink, or the rejections of two batches would undo each other.
             refused.split_records = match refused.split_records {
                 0 => half,
                 before => before.min(half),
             };
             refused.split_until = refused.split_until.max(until);
         } else if concerns_size(&error) && refused.bare.insert(piece.first) {
-            // As large as the target takes them: what the mirror adds is too much.
+            // The record may fit without the provenance headers.
         } else {
             let (name, at) = (&self.settings.name, piece.first);
             log::warn!("mirror {name}: skipped the record at source offset {at}: {error}");

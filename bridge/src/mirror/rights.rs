@@ -7,13 +7,13 @@ use super::progress::Lane;
 use super::settings::{Direction, Order, Partitioning, Route};
 use super::status::RouteStatus;
 
-/// One resource, and what has to be allowed there.
+/// A resource, and the operations that must be allowed on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Right {
-    /// As the option of `kafka-acls` names it: `transactional-id`, `group` or `topic`.
+    /// The resource type as `kafka-acls` spells it: `transactional-id`, `group` or `topic`.
     pub resource: &'static str,
     pub name: String,
-    /// Whether `name` is the beginning of names.
+    /// Whether `name` is a prefix rather than a literal name.
     pub is_prefix: bool,
     pub operations: &'static [&'static str],
     pub why: &'static str,
@@ -24,10 +24,10 @@ const TOPIC: &[&str] = &["Create", "Describe", "DescribeConfigs", "Alter", "Read
 /// Kafka requires Read on a topic from a group that commits offsets for it.
 const SHARED_TOPIC: &[&str] = &["Create", "Describe", "DescribeConfigs", "Read", "Write"];
 
-/// Everything that a route needs, and nothing else.
+/// Returns the minimal ACLs for a running route.
 ///
-/// Transactional id and group are prefixes: a route whose card was copied takes an identity of its
-/// own, which begins like the old one.
+/// The transactional id and the group are prefixes, because a route on a copied card appends a
+/// suffix to its identity.
 pub fn rights(route: &RouteStatus) -> Vec<Right> {
     if route.direction == Direction::Down {
         return rights_to_read(&route.topics);
@@ -38,7 +38,7 @@ pub fn rights(route: &RouteStatus) -> Vec<Right> {
             topics: route.topics.clone(),
             prefix: route.prefix.clone(),
             partition: Partitioning::Site,
-            // The status does not tell the order, and a backlog may be left from an earlier one.
+            // The status does not include the order, and a backlog may remain from an earlier one.
             order: Order::LiveFirst,
             ..Route::default()
         }));
@@ -177,7 +177,7 @@ fn names(pattern: &str) -> Vec<(String, bool)> {
     found.map(|(name, is_prefix)| (name.replace(ESCAPED_DOT, "."), is_prefix)).collect()
 }
 
-/// The beginnings of all names that match a pattern.
+/// Returns the literal prefix of each alternative in a pattern.
 fn alternatives(pattern: &str) -> Vec<(String, bool)> {
     match pattern.contains('(') {
         true => vec![beginning(pattern)],
@@ -185,12 +185,12 @@ fn alternatives(pattern: &str) -> Vec<(String, bool)> {
     }
 }
 
-/// The text that all names begin with that match a pattern; whether more may follow. `*` is every
-/// name.
+/// Returns the literal prefix of all names that match a pattern, and whether more text may follow
+/// it. `*` means every name.
 fn beginning(pattern: &str) -> (String, bool) {
     const SPECIAL: &[char] = &['.', '*', '+', '?', '(', ')', '[', ']', '{', '}', '^', '$', '\\'];
     let plain = pattern.find(SPECIAL).map(|at| {
-        // What may be missing does not belong to the beginning.
+        // An optional character is not part of the prefix.
         let is_optional = pattern[at..].starts_with(['*', '?', '{']);
         let end = pattern[..at].char_indices().last().map_or(0, |(last, _)| last);
         &pattern[..if is_optional { end } else { at }]

@@ -11,8 +11,8 @@
 //! unknown, it resumes at the position that the site has saved: that may repeat records, but skips
 //! none.
 //!
-//! After `weir restore` the records before the fork are still sent under the old identity. Its
-//! positions then say that they have arrived, in case the same backup is restored once more.
+//! After `weir restore`, the records before the fork are still sent under the old identity. Its
+//! positions then show that they have arrived, in case the same backup is restored once more.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use super::session::Ended;
 use super::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
 use crate::client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 
-/// How the source's history differs from the one that the target has.
+/// The differences between the source's history and the one that was mirrored to the target.
 #[derive(Debug, Default)]
 pub(super) struct Rollback {
     topics: Vec<Topic>,
@@ -51,11 +51,11 @@ struct Fork {
     site_partition: Option<SitePartition>,
 }
 
-/// A position at the target, and what the source's log says about its epoch.
+/// A position committed on the target, checked against the source's leader epochs.
 struct Found {
     position: Position,
     epoch_end: Option<EpochEnd>,
-    /// The source has not reached the position's epoch yet.
+    /// Whether the position's epoch is newer than the source's current one.
     is_from_the_future: bool,
 }
 
@@ -117,7 +117,7 @@ impl Rollback {
         Ok(Some(Rollback { topics, forks, restore_epoch }))
     }
 
-    /// Whether records from before a restore still have to be sent under the old identity.
+    /// Whether records from before a restore must still be sent under the old identity.
     pub fn has_backlog(&self) -> bool {
         let is_unsent = |fork: &Fork| fork.progress.oldest_unsent() < fork.offset;
         self.restore_epoch.is_some() && self.forks.values().any(is_unsent)
@@ -128,7 +128,7 @@ impl Rollback {
         self.forks.get(key).map_or(0, |fork| fork.offset.max(fork.progress.position))
     }
 
-    /// Saves where each partition resumes, and gives the route a new identity.
+    /// Saves each partition's resume position, and gives the route a new identity.
     pub async fn resume(self, route: &mut Running) {
         for topic in &self.topics {
             let forks = topic.partitions.iter().filter_map(|partition| {
@@ -137,7 +137,7 @@ impl Rollback {
             });
             let mut record = match route.store.topic(&topic.name) {
                 Some(saved) if !is_another(saved.source_id, topic.id) => saved,
-                // Nothing was sent of a topic that was created again: its own marker is still due.
+                // Nothing has been sent of this recreated topic, so its own marker is still due.
                 Some(_) if forks.clone().all(|(_, fork)| fork.progress.position == 0) => continue,
                 _ => TopicRecord { source_id: topic.id, ..TopicRecord::default() },
             };
@@ -172,7 +172,7 @@ impl Rollback {
 }
 
 impl Fork {
-    /// `shared`: up to where the histories are known to be the same, if anything is known.
+    /// `shared` is the offset up to which the histories are known to be the same, if any.
     fn new(
         shared: Option<i64>,
         (mut place, mut progress): (PartitionProgress, Progress),
@@ -188,7 +188,7 @@ impl Fork {
             place.target_next = place.target_next.max(position.target_next);
         }
         if let Some(end) = own_end.filter(|_| shared == Some(i64::MAX)) {
-            // An unclean election can take back even what this site has saved as confirmed.
+            // An unclean election can truncate even records that this site has saved as confirmed.
             progress.truncate(end.offset);
         }
         let site_partition = found.and_then(|it| it.position.shared);
@@ -253,8 +253,8 @@ pub(super) async fn saved_end(
     Ok(end_of(route, topic, partition, epoch).await?.map(|end| end.offset))
 }
 
-/// Where an epoch ends at the source. `None` if the source cannot tell: a partition without a
-/// leader must not stop the others for long.
+/// Returns the end of a leader epoch at the source. `None` if the source does not support the
+/// request, or if the partition has no leader, which must not block the others for long.
 async fn end_of(
     route: &Running,
     topic: &Topic,

@@ -1,17 +1,17 @@
-//! A route: its sessions one after another, the pauses between them, errors and counters.
+//! An upward route: runs one session after another, and waits in between.
 //!
 //! ```text
 //! state         event                              next
 //! any           the source's topics are known      connecting, or paused as it was before
 //! connecting    positions are read back            streaming
 //! streaming     paused                             paused
-//! any           the target fails                   backing off, longer if it refuses the login
+//! any           the target fails                   backing off, longer if it rejects the login
 //! any           the source fails                   connecting
-//! backing off   the wait is over, or resumed       connecting
+//! backing off   the backoff ends, or resumed       connecting
 //! paused        resumed                            connecting
 //! any           a monthly budget is used up        over budget
 //! over budget   a new month starts                 connecting
-//! connecting    another gateway is to run it       standby
+//! connecting    another gateway is the first       standby
 //! standby       this gateway is the first          streaming
 //! ```
 
@@ -39,27 +39,26 @@ use super::writer::Writer;
 use super::{Shared, Stopping, login, target};
 use crate::client::{Client, Cluster, EARLIEST, Error, ErrorKind, LATEST, Topic};
 
-/// The source is this gateway or near it: looked for often while it comes up, and never waited for
-/// for minutes.
+/// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);
 const SOURCE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How often a gateway that is not the first of its site looks whether it is.
+/// Interval at which a standby gateway checks whether it has become the first of its site.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
-/// How often a paused route looks whether another gateway of the site was told to resume it.
+/// Interval at which a paused route checks whether it was resumed through another gateway.
 const PAUSED_WAIT: Duration = Duration::from_secs(10);
 
-/// How often the site's own records are tried before a route goes on without them.
+/// Failed reads of the route's saved state after which the route continues without it.
 const STORE_ATTEMPTS: u32 = 6;
 
-/// How long a partition without a leader is waited for when a route notes where it begins.
+/// Time after startup for which a route waits for partitions that have no leader.
 const LEADERS_WITHIN: Duration = Duration::from_secs(30);
 
-/// The first load: small, because nobody knows yet how slow the link is.
+/// Size of the first batch set. It is small because the link's speed is still unknown.
 const FIRST_LOAD_BYTES: usize = 64 << 10;
 
-/// Rates are taken over at least this time.
+/// Minimum period over which rates are averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(2);
 
 pub(super) struct Running {
@@ -74,21 +73,21 @@ pub(super) struct Running {
     pub turns: Turns,
     pub turn: usize,
     pub stopping: Stopping,
-    /// What the next load may have, by how quick the link has been.
+    /// Size limit of the next batch set, which follows the speed of the link.
     pub load_bytes: usize,
     pub link: Link,
     pub refused: BTreeMap<(Lane, Key), Refused>,
     /// The source's cluster id.
     pub cluster: String,
-    /// The records from before a restore have been sent, as far as the target takes them.
+    /// Whether the records from before a restore have been sent, as far as the target accepts them.
     pub is_drained: bool,
-    /// No earlier release has run this route.
+    /// Whether no earlier release has run this route.
     pub is_new: bool,
-    /// What this process marks its positions at the target with, once it is saved.
+    /// The token that marks this process's positions on the target, once it is saved.
     pub token: Option<u64>,
     /// The site's name in the identity of a route that has not saved a token yet.
     pub proposed_site: Option<String>,
-    /// Whether the source has answered since it last failed.
+    /// Whether the source has responded since it last failed.
     source_seen: bool,
     store_failures: u32,
     started: Instant,
@@ -131,7 +130,8 @@ impl Running {
         }
     }
 
-    /// Runs for ever; dropping it at any place is safe, since the target knows what has arrived.
+    /// Runs the route forever. Cancel safe, because the target's committed positions are
+    /// authoritative.
     pub async fn run(mut self) {
         let backlog = self.backlog.clone();
         let sessions = async {
@@ -148,7 +148,7 @@ impl Running {
     }
 
     async fn session(&mut self) -> Ended {
-        // Whoever resumed the route while its pause was being saved.
+        // The route may have been resumed while its pause was being saved.
         if let Some(paused) = self.handle.asked() {
             self.save_paused(paused).await;
         }
@@ -187,7 +187,7 @@ impl Running {
                 }
                 self.handle.update(|status| {
                     status.state = State::Standby;
-                    // The gateway that runs the route tells what waits.
+                    // Only the gateway that runs the route reports its backlog.
                     status.partitions.clear();
                     status.sum_up();
                 });
@@ -198,13 +198,13 @@ impl Running {
         }
     }
 
-    /// Learns what there is to be sent, from the source's side alone: the link may be down for
-    /// days.
+    /// Loads the saved state and measures the backlog. Uses only the source, because the link may
+    /// be down for days.
     async fn open(&mut self) -> Result<(), Ended> {
         let cluster = self.source.cluster(None).await.map_err(Ended::Source)?;
         self.source_seen = true;
         if let Some(paused) = self.handle.asked() {
-            // Also while another gateway runs the route: it will read this.
+            // Save it on a standby gateway too: the gateway that runs the route reads it.
             self.save_paused(paused).await;
         }
         if !cluster.is_first(&self.source.settings().bootstrap) {
@@ -234,7 +234,7 @@ impl Running {
         Ok(())
     }
 
-    /// Notes the restores of the site that the route has not heard of.
+    /// Records the site's restores that the route has not seen yet.
     async fn note_restore(&mut self, cluster: &Cluster) -> Result<(), Ended> {
         let Some(gateway) = cluster.brokers.keys().next() else { return Ok(()) };
         let mut epochs = match self.source.restore_epochs(*gateway).await {
@@ -252,13 +252,13 @@ impl Running {
         Ok(())
     }
 
-    /// Whether partitions without a leader are still waited for.
+    /// Whether the route still waits for partitions that have no leader.
     pub fn is_starting(&self) -> bool {
         self.started.elapsed() < LEADERS_WITHIN
     }
 
-    /// Notes where the topics begin that are older than the route. All that come later are carried
-    /// from offset 0, also when the link is down from their first record to their last.
+    /// Records the start offsets of topics that predate the route's patterns. Later topics are
+    /// mirrored from offset 0, even if the link is down for their entire lifetime.
     async fn note(&mut self, topics: &[Topic]) -> Result<(), Ended> {
         let mut record = self.store.route().unwrap_or_default();
         if record.patterns == self.settings.topics {
@@ -269,7 +269,7 @@ impl Running {
         let topics: Vec<Topic> = topics.iter().filter(is_new).cloned().collect();
         let at = if self.settings.start == StartAt::Latest { LATEST } else { EARLIEST };
         let mut found = offsets(&self.source, &topics, at).await;
-        // Rows that are left out would keep an existing backlog from being thinned.
+        // Always mirror the table from its start, or an existing backlog could not be thinned.
         let table = self.settings.thin.as_ref().map(|thin| &thin.table);
         if let Some(table) = topics.iter().find(|topic| Some(&topic.name) == table) {
             found.extend(offsets(&self.source, std::slice::from_ref(table), EARLIEST).await);
@@ -299,7 +299,7 @@ impl Running {
         Ok(())
     }
 
-    /// Saves what changed; false when that failed, and it is tried again later.
+    /// Saves the route's unsaved state. Returns false on failure; the next call tries again.
     pub async fn save(&self) -> bool {
         let saved = self.account.save_with(async |usage| self.store.save_with(usage).await).await;
         if let Err(error) = &saved {
@@ -319,8 +319,8 @@ impl Running {
         }
     }
 
-    /// Takes in what has arrived of a load: the target's positions tell. `took` is how long it took
-    /// to send all of it; `None` if that failed on the way.
+    /// Updates the store and the status from the writer's positions after a batch set was sent.
+    /// `took` is the time that sending took, or `None` if it failed part way.
     pub fn arrived(&mut self, load: &Load, writer: &Writer, took: Option<Duration>) {
         if took.is_some() {
             self.backoff.reset();
@@ -369,7 +369,7 @@ impl Running {
         });
     }
 
-    /// Brings the rates up to date.
+    /// Updates the rates in the status.
     pub fn measure(&mut self) {
         let (since, records, bytes) = self.measured;
         let seconds = since.elapsed().as_secs_f64();
@@ -385,8 +385,8 @@ impl Running {
         self.measured = now;
     }
 
-    /// Not a failure of the link, and none at all while the source has not been there yet: the node
-    /// in this process starts at the same moment.
+    /// Waits after an error of the source. It does not count as a link failure, and is not reported
+    /// until the source has responded once, because the local node starts at the same time.
     async fn source_failed(&mut self, error: Error) {
         let mut wait = SOURCE_WAIT;
         if self.source_seen {
@@ -403,8 +403,8 @@ impl Running {
         if error.kind == ErrorKind::TimedOut {
             self.load_bytes = (self.load_bytes / 4).max(TRANSACTION_BYTES_MIN);
         }
-        // The coordinator has ended the transaction or forgotten the producer: the link itself is
-        // good.
+        // The coordinator has ended the transaction or expired the producer, so the link itself
+        // works.
         let forgotten = matches!(
             error.code(),
             Some(

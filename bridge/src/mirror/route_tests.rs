@@ -15,7 +15,7 @@ use super::{Handle, Route, StartAt, State};
 use crate::centre::Centre;
 use crate::client::{Acks, Bootstrap, CommittedOffset, OwnedRecord};
 
-/// A gateway's process: it ends at once, as at a power cut, when it is dropped.
+/// A gateway's process. Dropping it ends it immediately, like a power cut.
 pub(super) struct Process {
     pub handle: Handle,
     stop: async_channel::Sender<()>,
@@ -54,7 +54,7 @@ impl Process {
         Process { handle, stop, kill: Some(kill), thread: Some(thread) }
     }
 
-    /// Ends as a gateway does that is told to.
+    /// Shuts down gracefully.
     pub fn stop(mut self) {
         self.stop.close();
         self.thread.take().unwrap().join().unwrap();
@@ -68,13 +68,13 @@ impl Process {
         );
     }
 
-    /// Makes the route look for topics at once.
+    /// Makes the route discover topics immediately.
     pub fn look(&self) {
         self.wait("the route", |_| true);
         self.handle.pause("r").unwrap();
         self.wait("the pause", |route| route.state == State::Paused);
         self.handle.resume("r").unwrap();
-        // It is saved by then, so that a power cut does not take it back.
+        // The resume is saved by then, so a power cut does not undo it.
         self.wait("the route to go on", |route| route.state != State::Paused);
     }
 }
@@ -106,7 +106,7 @@ pub(super) fn produce(source: &Centre, topic: &str, tag: &str, numbers: std::ops
     smol::block_on(source.client().produce(topic, 0, batch, Acks::All)).unwrap();
 }
 
-/// What has arrived in a topic of the target, also what retention has taken there since.
+/// The records that have arrived in a target topic, even if retention has deleted them since.
 #[derive(Default)]
 struct Arrived {
     next: i64,
@@ -120,8 +120,8 @@ impl Arrived {
         self.next = self.records.last().map_or(self.next, |record| record.offset + 1);
     }
 
-    /// The first number of a tag that has not arrived. Each number before it stands here once and
-    /// in order, or a marker says what took it.
+    /// Returns the first number of a tag that has not arrived. Each earlier number must appear once
+    /// and in order, or be covered by a gap marker.
     fn check(&self, tag: &str) -> Result<i64, String> {
         let (mut expected, mut has_begun) = (0, false);
         for record in &self.records {
@@ -134,7 +134,7 @@ impl Arrived {
                 if value.contains(Gap::TRIMMED) && number("from") == expected {
                     expected = number("to");
                 } else if value.contains(Gap::RECREATED) && !has_begun {
-                    // What was trimmed before belongs to an earlier topic.
+                    // Earlier trim markers belong to an earlier topic.
                     expected = 0;
                 }
                 continue;
@@ -149,7 +149,7 @@ impl Arrived {
     }
 }
 
-/// A random life of a gateway, a link and two clusters.
+/// Runs a random sequence of events on a gateway, a link and two clusters.
 fn live(seed: u64) {
     let (source, target) = (Centre::named("site", 1), Centre::named("centre", 1));
     let mut rng = Rng::new(seed);
@@ -175,7 +175,7 @@ fn live(seed: u64) {
                 is_up = true;
             }
             3 if !is_up => {
-                // A week without a link, and perhaps a retention of less.
+                // A week without a link, possibly with a shorter retention at the source.
                 arrived.read(&target);
                 target.forget_positions();
                 target.forget_producers();
@@ -208,7 +208,7 @@ fn live(seed: u64) {
     };
     let said = || format!("{:#?}", process.handle.snapshot());
     wait(&format!("{end} records, NoSilentGap: {life}"), has_come, said);
-    // Nothing comes once more when the route starts again.
+    // A restart must not resend anything.
     let process = restarted(process, &source, &target);
     process.wait("the next start", |route| route.state == State::Streaming);
     std::thread::sleep(Duration::from_millis(300));

@@ -17,21 +17,21 @@ use super::turns::YIELD_MAX;
 use super::writer::{Outcome, Writer};
 use crate::client::{Error, ErrorKind, TransactionalId};
 
-/// How often positions that do not move are committed again. Kafka forgets them after seven days.
+/// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 
-/// A load that takes less may be followed by a larger one; one that takes more is followed by a
-/// smaller.
+/// The next batch set grows after one that took less than `QUICK`, and shrinks after one that took
+/// more than `SLOW`.
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(8);
 
 /// Why a session ended.
 pub(super) enum Ended {
-    /// The topics of either side are other ones now, or the route has a new identity.
+    /// A topic was recreated or the route's identity has changed. Start a new session immediately.
     Again,
     Paused,
     OverBudget,
-    /// Another gateway of the site is to run the route.
+    /// Another gateway of the site runs the route.
     NotFirst,
     Source(Error),
     Target(Error),
@@ -43,26 +43,26 @@ pub(super) struct Session<'a> {
     pub backfilling: Backfilling,
     pub thinning: Thinning,
     pub writer: Writer,
-    /// What the group had committed, until a partition takes it.
+    /// The group's committed positions. Each is removed when its partition is added.
     pub committed: Positions,
     pub topics_failed: BTreeMap<String, String>,
-    /// What marks the positions as those of this process.
+    /// The token that marks positions as those of this process.
     pub token: Option<u64>,
-    /// While the records from before a restore are sent under the old identity.
+    /// Set while the records from before a restore are sent under the old identity.
     pub rollback: Option<Rollback>,
     pub discover_due: Instant,
     pub refresh_due: Instant,
     pub sent_at: Instant,
-    /// How long the last load took to send.
+    /// Time that the last batch set took to send.
     took: Duration,
-    /// `None` when the target's topics are in doubt.
+    /// Time of the last check of the target's topics. `None` forces a check.
     pub target_checked: Option<Instant>,
-    /// The next records have waited already, so their load does not linger.
+    /// Whether the next records have already waited, so that their batch set skips the linger.
     pub is_late: bool,
 }
 
 impl<'a> Session<'a> {
-    /// Connects to both sides, fences and reads back.
+    /// Connects to the target, fences the previous producer, and reads the committed positions.
     pub async fn start(route: &'a mut Running) -> Result<Session<'a>, Ended> {
         let target = route.target.clone();
         let target_cluster = target.cluster(Some(&[])).await.map_err(Ended::Target)?.cluster_id;
@@ -167,7 +167,7 @@ impl<'a> Session<'a> {
             if self.route.store.is_due() {
                 self.route.save().await;
             }
-            // A live lane that is behind keeps the link.
+            // A lagging live lane keeps the link.
             let lane =
                 if load.lane == Lane::Live && !load.is_full { Lane::Backfill } else { Lane::Live };
             let ahead = match load.parts.is_empty() && !all {
@@ -184,7 +184,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Reads the next load, from the preferred lane if that has one.
+    /// Reads the next batch set, from the preferred lane if that has records.
     async fn read(&mut self, preferred: Lane) -> Result<Load, Ended> {
         if let Some(markers) = Box::pin(self.thin()).await {
             return Ok(markers);
@@ -212,12 +212,12 @@ impl<'a> Session<'a> {
     fn linger(&mut self) -> Duration {
         match std::mem::take(&mut self.is_late) {
             true => Duration::ZERO,
-            // Records that came during the last transaction have waited for that long.
+            // Records that came during the last transaction have already waited for that long.
             false => self.route.account.linger().saturating_sub(self.took),
         }
     }
 
-    /// Sends a load. Returns the next one if that could be read meanwhile.
+    /// Sends a batch set. Returns the next one if it was read ahead meanwhile.
     async fn send(&mut self, load: Load, all: bool) -> Result<Option<Load>, Ended> {
         self.note_lost_rows(&load).await;
         let thins_next = self.note_load(load.is_full);
@@ -246,7 +246,8 @@ impl<'a> Session<'a> {
         let committed = committed.ok_or(Ended::OverBudget)?;
         (self.sent_at, self.took) = (Instant::now(), start.elapsed());
         self.is_late |= load.is_full && self.took >= QUICK;
-        // Records that pass through do not say where they come from: only this does.
+        // Pass-through records have no origin headers, so only the saved position shows their
+        // progress.
         let passed = load.parts.iter().flat_map(|part| &part.pieces).any(|piece| piece.passed);
         if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&load, it, all)) || passed {
             self.route.save().await;
@@ -263,7 +264,7 @@ impl<'a> Session<'a> {
         Ok(ahead)
     }
 
-    /// Whether both lanes have read everything, apart from what the target rejects.
+    /// Whether both lanes have read everything, apart from partitions that the target rejects.
     fn is_at_end(&self) -> bool {
         let backfill = &self.backfilling.reader;
         let is_stuck = !backfill.partitions.is_empty() && backfill.is_stuck();
@@ -276,8 +277,8 @@ impl<'a> Session<'a> {
         is_due && !self.writer.written.is_empty() && self.rollback.is_none()
     }
 
-    /// Notes the leader epochs of the partitions whose positions were committed with a load.
-    /// Returns whether that has to be saved.
+    /// Records the leader epochs of the partitions whose positions were committed with a batch set.
+    /// Returns whether the store must be saved.
     fn confirm_epochs(&self, load: &Load, outcomes: &[Outcome], all: bool) -> bool {
         let arrived = load.parts.iter().zip(outcomes);
         let arrived = arrived.filter(|(_, outcome)| matches!(outcome, Outcome::Committed));
@@ -293,7 +294,8 @@ impl<'a> Session<'a> {
         is_news
     }
 
-    /// Reads a part again that did not arrive: what was read behind it meanwhile cannot go first.
+    /// Rewinds a partition whose records were not committed, and discards its read-ahead to keep
+    /// the order.
     fn settle(&mut self, (lane, key): (Lane, Key), outcome: Outcome, ahead: Option<&mut Load>) {
         let wait = match outcome {
             Outcome::Committed => return,
@@ -329,7 +331,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Waits for more important routes; false when the route was paused.
+    /// Waits while routes with a higher priority use the link. Returns false if the route was
+    /// paused.
     async fn turn(&mut self, load: &Load) -> bool {
         let (route, start) = (&mut *self.route, Instant::now());
         route.turns.set_waiting(route.turn, !load.parts.is_empty() || self.writer.has_backlog());
@@ -350,7 +353,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Shows what the target and the source refuse; [`super::backlog`] shows the rest.
+    /// Publishes the errors of topics and partitions in the status. [`super::backlog`] publishes
+    /// the lag.
     fn publish(&mut self) {
         self.route.measure();
         let mut refused = self.topics_failed.clone();
@@ -380,7 +384,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// What the next load may have after one that took so long.
+/// Returns the size limit of the next batch set, given the duration of the last one.
 pub(super) fn next_load_bytes(bytes: usize, took: Duration, max: usize) -> usize {
     if took < QUICK {
         (bytes * 2).min(max)

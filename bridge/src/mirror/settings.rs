@@ -1,4 +1,4 @@
-//! The settings of a `[[mirror]]` section, checked.
+//! The settings of a `[[mirror]]` section, and their validation.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::client::{Proxy, Sasl};
 use crate::reserved::{FLEET_STATUS, SCHEMAS, is_reserved};
 use crate::tls::client::ClientTls;
 
-/// One route: some topics of this site to one other cluster, or the other way round.
+/// A route mirrors some topics of this site to one other cluster, or the other way round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// Part of the transactional id and of the group that holds the positions.
@@ -17,10 +17,10 @@ pub struct Route {
     pub direction: Direction,
     /// `host:port` of some brokers of the other cluster.
     pub bootstrap: Vec<String>,
-    /// Regular expressions over whole topic names, as in MirrorMaker 2. Internal topics (`__…`)
-    /// never match.
+    /// Regular expressions that must match an entire topic name, as in MirrorMaker 2. Internal
+    /// topics (`__…`) never match.
     pub topics: Vec<String>,
-    /// Put in front of the topic's name on the target. Empty keeps the names.
+    /// Prefix of the topic names on the target. Empty keeps the names.
     pub prefix: String,
     /// `fleet.name`, if the site has one.
     pub site: Option<String>,
@@ -44,32 +44,35 @@ pub struct Route {
     pub start: StartAt,
     /// `false` for a target without transactions: records may then arrive twice after a failure.
     pub transactional: bool,
-    /// How long a transaction waits for more records; `None` leaves that to [`Route::linger`].
+    /// Time that a transaction waits for more records. `None` uses the default of
+    /// [`Route::linger`].
     pub linger_ms: Option<u64>,
-    /// The most that one transaction carries, in bytes of records before compression.
+    /// Maximum size of a transaction, in bytes of records before compression.
     pub transaction_bytes: usize,
     /// The largest request that the target accepts; 0 if that is not known.
     pub request_bytes_max: usize,
-    /// Compressed batches of at least this size go through as they came, without provenance
-    /// headers. Needs a prefix: without one, headers are all that stops a loop. 0 lets none
-    /// through, and neither does a named site.
+    /// Compressed batches of at least this size are forwarded unchanged, without provenance
+    /// headers. This requires a prefix, because without one only the headers stop a loop. A value
+    /// of 0 or a site name disables it.
     pub pass_through_bytes: usize,
-    /// Replicas of topics that are created on the target; -1 is the target's own default.
+    /// Replication factor of topics that are created on the target; -1 is the target's default.
     pub replication_factor: i16,
-    /// How long the other cluster may be silent on a request before the link counts as hung.
+    /// Time without a response from the other cluster after which the link counts as hung.
     pub request_timeout_ms: u64,
-    /// How the other cluster's brokers are verified; `None` turns TLS off.
+    /// The TLS settings for the other cluster's brokers; `None` turns TLS off.
     pub tls: Option<ClientTls>,
     pub sasl: Option<Sasl>,
     pub proxy: Option<Proxy>,
 }
 
-/// When the rows of a table replace a backlog. A record over either limit is skipped.
+/// The limits at which the rows of a table replace a backlog. A record over either limit is
+/// skipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Thin {
     /// The name of a windowed table, and of its topic.
     pub table: String,
-    /// How much of the newest backlog is sent, in bytes as the gateway stores them.
+    /// Size of the newest part of the backlog that is still sent, in bytes as the gateway stores
+    /// them.
     pub after_bytes: Option<u64>,
     pub older_than: Option<Duration>,
 }
@@ -108,7 +111,7 @@ pub enum Order {
     LiveFirst,
 }
 
-/// How the partition of a record at the target is chosen.
+/// The way in which a record's partition at the target is chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Partitioning {
     /// The partition with the same number as at the source.
@@ -118,7 +121,7 @@ pub enum Partitioning {
     Site,
 }
 
-/// Where a partition starts that was never mirrored.
+/// The start position of a partition that has never been mirrored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartAt {
     #[default]
@@ -145,10 +148,10 @@ const MONTH_BYTES_MIN: u64 = 64 << 10;
 /// A smaller backlog costs less than the marker that would replace it.
 const THIN_BYTES_MIN: u64 = 1 << 10;
 
-/// The least transaction: smaller ones cost more round trips than they carry.
+/// Minimum transaction size. Below it, round trips outweigh the payload.
 pub(crate) const TRANSACTION_BYTES_MIN: usize = 16 << 10;
 
-/// The largest transaction: what is fetched ahead and in flight is twice this, for each route.
+/// Maximum transaction size. Each route holds twice this: one in flight, and one read ahead.
 const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 
 impl Default for Uplink {
@@ -193,7 +196,7 @@ impl Default for Route {
 }
 
 impl Route {
-    /// How long a transaction waits for more records.
+    /// The time that a transaction waits for more records.
     pub fn linger(&self) -> Duration {
         match (self.linger_ms, self.link) {
             (Some(ms), _) => Duration::from_millis(ms),
@@ -208,7 +211,7 @@ impl Route {
         self.site.as_deref().filter(|_| self.partition == Partitioning::Site)
     }
 
-    /// What is wrong with the section, as a sentence that names the key.
+    /// Validates the settings. The error message names the offending key.
     pub fn check(&self) -> Result<(), String> {
         let name = &self.name;
         let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
@@ -302,7 +305,7 @@ impl Route {
         Err(why.into())
     }
 
-    /// The patterns, compiled; an error names the one that is no regular expression.
+    /// Compiles the topic patterns. The error message names an invalid one.
     pub fn filter(&self) -> Result<TopicFilter, String> {
         if self.topics.is_empty() {
             return Err(format!("mirror {}: topics must name at least one pattern", self.name));

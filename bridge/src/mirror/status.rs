@@ -25,54 +25,54 @@ pub struct RouteStatus {
     pub direction: Direction,
     /// Bootstrap addresses of the target.
     pub target: Vec<String>,
-    /// The target's cluster id, once it was heard.
+    /// The target's cluster id, once it has responded.
     pub target_cluster: Option<String>,
     /// The transactional id, which is also the group that holds the positions.
     pub transactional_id: String,
     pub priority: i32,
-    /// What the route is for, as its section says.
+    /// The topic patterns, as configured.
     pub topics: Vec<String>,
     pub prefix: String,
     /// Whether the route has `partition = "site"`.
     pub shared: bool,
     pub transactional: bool,
-    /// Whom the target knows the route as, if it logs in by name.
+    /// The route's user name at the target, if it logs in by name.
     pub username: Option<String>,
     pub partitions: Vec<PartitionStatus>,
-    /// Since the start of the process.
+    /// Records mirrored since startup.
     pub records: u64,
-    /// Bytes of batches as they went over the link, since the start.
+    /// Bytes of record batches transferred since startup.
     pub bytes: u64,
     pub transactions: u64,
-    /// Gap markers written since the start.
+    /// Gap markers written since startup.
     pub gaps: u64,
-    /// Source offsets that were skipped because the target has a table's rows for them, since the
-    /// start. Transaction markers among them count too.
+    /// Source offsets skipped since startup because the target has a table's rows for them. This
+    /// includes transaction markers.
     pub thinned: u64,
     /// Why a backlog cannot be thinned at the moment.
     pub thin_error: Option<String>,
-    /// Records left out because they come from the target or from here.
+    /// Records skipped to break a loop, because they come from the target or from this site.
     pub loops: u64,
-    /// Times that the link had to be set up again after an error.
+    /// Number of times that the route has backed off after an error.
     pub failures: u64,
-    /// Over the last seconds.
+    /// Averaged over the last few seconds.
     pub records_per_second: f64,
     pub bytes_per_second: f64,
     /// The sum over the partitions.
     pub lag: i64,
-    /// About how many bytes the source has of what waits.
+    /// Estimated size of the unsent records at the source.
     pub bytes_waiting: u64,
-    /// The age of the oldest record that waits, by its timestamp.
+    /// Age of the oldest unsent record, by its timestamp.
     pub oldest_waiting_ms: Option<u64>,
     /// The part of `lag` that new records have overtaken, and that goes to the backfill topics.
     pub backfill_lag: i64,
-    /// About how long until unsent records are deleted if the route sends nothing. `None` if that
-    /// is not in sight.
+    /// Estimated time until unsent records are deleted if the route sends nothing. `None` if no
+    /// loss is expected.
     pub loss_in_seconds: Option<u64>,
     pub month: MonthStatus,
-    /// Records of a downward route that were dropped for their age, since the start.
+    /// Records that a downward route has dropped for their age since startup.
     pub expired: u64,
-    /// Topics that the target does not take at this moment. The others go on.
+    /// Topics that the target currently rejects. The others are still mirrored.
     pub refused: Vec<RefusedTopic>,
     /// Routes that send some of the same topics to the same target: their records are sent twice.
     pub overlaps: Vec<String>,
@@ -102,7 +102,7 @@ pub enum State {
     #[default]
     Connecting,
     Streaming,
-    /// The next attempt comes after `retry_ms`, or at once when resumed.
+    /// The next attempt follows after `retry_ms`, or immediately if the route is resumed.
     BackingOff {
         reason: String,
         retry_ms: u64,
@@ -120,9 +120,9 @@ pub struct PartitionStatus {
     pub topic: String,
     pub partition: i32,
     pub target_topic: String,
-    /// The next source offset to be mirrored, as the target has it committed.
+    /// The next source offset to mirror, as committed on the target.
     pub source_position: i64,
-    /// The source's last stable offset when it was last heard.
+    /// The source's last stable offset, as last reported.
     pub source_end: i64,
     pub lag: i64,
     /// The part of `lag` before `source_position`, which goes to the backfill topic.
@@ -136,7 +136,7 @@ pub struct PartitionStatus {
 }
 
 impl RouteStatus {
-    /// Brings the route's sums up to date with its partitions.
+    /// Recomputes the route's totals from its partitions.
     pub(crate) fn sum_up(&mut self) {
         self.lag = self.partitions.iter().map(|row| row.lag).sum();
         self.backfill_lag = self.partitions.iter().map(|row| row.backfill_lag).sum();
@@ -147,7 +147,7 @@ impl RouteStatus {
 }
 
 impl PartitionStatus {
-    /// The target has the partition up to here.
+    /// Updates the position and the lag from the progress that the target has confirmed.
     pub(super) fn moved(&mut self, progress: &Progress, target_offset: i64) {
         (self.source_position, self.target_offset) = (progress.position, target_offset);
         self.source_end = self.source_end.max(progress.position);
@@ -170,12 +170,12 @@ struct Shared {
 #[derive(Debug)]
 struct Control {
     paused: bool,
-    /// Somebody asked for a pause or its end, and it is not saved yet.
+    /// Whether a pause or resume was requested on this gateway and has not been saved yet.
     is_asked: bool,
     /// Whether this gateway runs the route.
     is_ours: bool,
     meter: Option<Meter>,
-    /// Holds one message when something changed: wakes the route from a wait.
+    /// Wakes the route from a wait after a pause or resume. Holds at most one message.
     wake: (async_channel::Sender<()>, async_channel::Receiver<()>),
 }
 
@@ -199,12 +199,12 @@ impl Handle {
         shared.controls[shared.routes.iter().position(|r| r.name == route)?].meter.clone()
     }
 
-    /// Stops a route after its transaction; its position stays.
+    /// Pauses a route after its current transaction. The route keeps its position.
     pub fn pause(&self, route: &str) -> Result<(), UnknownRoute> {
         self.set_paused(route, true)
     }
 
-    /// Lets a paused route go on, and ends the wait of one that backs off.
+    /// Resumes a paused route, or ends the wait of one that is backing off.
     pub fn resume(&self, route: &str) -> Result<(), UnknownRoute> {
         self.set_paused(route, false)
     }
@@ -218,7 +218,7 @@ impl Handle {
         Ok(())
     }
 
-    /// Makes room for a route; its index is what the other functions take.
+    /// Adds a route, and returns the handle through which it reports.
     pub(crate) fn register(&self, status: RouteStatus) -> RouteHandle {
         let mut shared = self.lock();
         let wake = async_channel::bounded(1);
@@ -242,13 +242,12 @@ impl Handle {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        // A panic elsewhere while the lock was held leaves plain numbers behind, which are still
-        // readable.
+        // The state is plain values, which stay valid after a panic.
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
 
-/// One route's own row.
+/// One route's access to its status and its pause state.
 #[derive(Clone, Debug)]
 pub(crate) struct RouteHandle {
     handle: Handle,
@@ -264,13 +263,13 @@ impl RouteHandle {
         self.handle.lock().controls[self.index].paused
     }
 
-    /// A pause or its end that somebody asked for here and that is not saved yet.
+    /// The pause state that was requested on this gateway, if it has not been saved yet.
     pub fn asked(&self) -> Option<bool> {
         let control = &self.handle.lock().controls[self.index];
         control.is_asked.then_some(control.paused)
     }
 
-    /// What the site has saved is this; whoever asked otherwise meanwhile is heard next.
+    /// Applies the saved pause state, unless a request for the opposite is still unsaved.
     pub fn saved(&self, paused: bool) {
         let control = &mut self.handle.lock().controls[self.index];
         if control.paused == paused {

@@ -17,7 +17,7 @@
 //! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic
 //! is replicated, so the next gateway to run the route has the same state.
 //!
-//! Why not the offsets of a local consumer group: those expire too, and cannot hold the paused
+//! The offsets of a local consumer group would not do: they expire too, and cannot hold the paused
 //! state or the route's identity.
 //!
 //! Confirmed positions are saved at the first transaction after a pause, then every
@@ -44,29 +44,28 @@ use super::thin::Floor;
 use crate::client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
 use crate::runtime::wall_ms;
 
-/// Where it is kept.
 pub(crate) const TOPIC: &str = "__mirrors";
 
 const VERSION: u8 = 1;
 
-/// How often confirmed positions are saved while records flow.
+/// Interval between saves of the confirmed positions while records flow.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Records that are written in one batch at most.
+/// Maximum number of records per batch.
 const BATCH_RECORDS: usize = 1_000;
 
-/// Processes whose tokens are remembered. A target holds those of the newest few, since each
-/// session commits all positions once.
+/// Number of process tokens that are kept. The target has only the newest few, since each session
+/// commits all positions once.
 const TOKENS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RouteRecord {
-    /// Stands behind the route's name at the target since another gateway was found to use the
-    /// same one; empty before.
+    /// Appended to the route's identity after another gateway was found to use the same one. Empty
+    /// until then.
     pub suffix: String,
-    /// What processes of this site have marked their positions at the target with.
+    /// The tokens with which this site's processes have marked their positions on the target.
     pub tokens: Vec<u64>,
-    /// The route's patterns of topics when it last ran.
+    /// The route's topic patterns when it last ran.
     pub patterns: Vec<String>,
     #[serde(skip)]
     pub history: RouteHistory,
@@ -92,7 +91,7 @@ impl RouteRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RouteHistory {
     pub last_restore: i32,
-    /// The restores for which the route has not taken a new identity yet, the oldest first.
+    /// The restores for which the route has not changed its identity yet, oldest first.
     pub pending_restores: Vec<i32>,
 }
 
@@ -111,16 +110,16 @@ pub(super) struct TopicHistory {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TopicRecord {
     pub source_id: TopicId,
-    /// Of the target's topic; none before the first contact.
+    /// The target topic's id; `TopicId::NONE` before the first contact.
     pub target_id: TopicId,
-    /// The topic is older than the route's first record here: an earlier release may have mirrored
-    /// some of it.
+    /// Whether the topic predates the route's saved state, so that an earlier release may have
+    /// mirrored some of it.
     pub is_older: bool,
-    /// By partition. What is missing starts at offset 0.
+    /// By partition. A missing partition starts at offset 0.
     pub places: Vec<PartitionProgress>,
     #[serde(skip)]
     pub history: TopicHistory,
-    /// By partition, for those that new records have overtaken.
+    /// By partition. Only partitions whose backlog was overtaken have an entry.
     #[serde(skip)]
     pub backfills: BTreeMap<i32, Backfill>,
     #[serde(skip)]
@@ -158,7 +157,7 @@ impl TopicRecord {
     }
 }
 
-/// How far the target has a partition.
+/// The progress of a partition, as confirmed by the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PartitionProgress {
     /// The next source offset to be sent.
@@ -187,26 +186,27 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    /// Whether the topic was read. Before that nothing is saved: it might be older.
+    /// Whether the topic has been read. Nothing is saved before that, as it could overwrite newer
+    /// state.
     is_read: bool,
-    /// The next offset to be read of it.
+    /// The next offset to read.
     offset: i64,
     route: Option<RouteRecord>,
     is_paused: bool,
     topics: BTreeMap<String, TopicRecord>,
-    /// Topics whose record here is newer than the saved one, and whether the route's is.
+    /// Topics whose record has changed since it was saved.
     unsaved: BTreeSet<String>,
     is_route_unsaved: bool,
     saved_at: Option<Instant>,
 }
 
 impl RouteStore {
-    /// The client must not be used for fetches that wait: they hold up what comes behind them.
+    /// `client` must not be used for long-polling fetches, which block later requests.
     pub fn new(client: Client, route: &str) -> RouteStore {
         RouteStore(Rc::new(Inner { client, route: route.to_string(), state: RefCell::default() }))
     }
 
-    /// Reads what was written since the last time; creates the topic where it is missing.
+    /// Reads the records written since the last call. Creates the topic if it is missing.
     pub async fn refresh(&self) -> Result<()> {
         let client = &self.0.client;
         if let Err(error) = client.topic(TOPIC).await {
@@ -223,7 +223,7 @@ impl RouteStore {
         Ok(())
     }
 
-    /// Forgets what is in memory, saved or not: another gateway runs the route.
+    /// Discards the state in memory, saved or not, because another gateway runs the route.
     pub fn clear(&self) {
         *self.0.state.borrow_mut() = State::default();
     }
@@ -240,7 +240,7 @@ impl RouteStore {
         self.0.state.borrow().topics.get(name).cloned()
     }
 
-    /// How far the target has a partition of the topic with this id.
+    /// The confirmed position of a partition of the topic with this id.
     pub fn place(&self, topic: &str, id: TopicId, partition: i32) -> PartitionProgress {
         let state = self.0.state.borrow();
         let topic = state.topics.get(topic).filter(|topic| !is_another(topic.source_id, id));
@@ -268,8 +268,9 @@ impl RouteStore {
         }
     }
 
-    /// The route holds its identity at the target in this leader epoch of a partition, and any
-    /// marker that was due has arrived if `is_marked`. Returns whether that is news.
+    /// Records that the route holds its identity at the target in this leader epoch of a partition,
+    /// and, if `is_marked`, that any pending gap marker has arrived. Returns whether that changed
+    /// the record.
     pub fn confirm_epoch(&self, (topic, partition): &Key, epoch: i32, is_marked: bool) -> bool {
         let mut state = self.0.state.borrow_mut();
         let Some(record) = state.topics.get_mut(&**topic) else { return false };
@@ -285,7 +286,7 @@ impl RouteStore {
         is_news
     }
 
-    /// The target has confirmed a partition up to a position.
+    /// Records a position that the target has committed.
     pub fn confirm(&self, (topic, partition): &Key, position: &Position) {
         let mut state = self.0.state.borrow_mut();
         let Some(record) = state.topics.get_mut(&**topic) else { return };
@@ -299,7 +300,7 @@ impl RouteStore {
         state.is_read && (!state.unsaved.is_empty() || state.is_route_unsaved)
     }
 
-    /// Whether something waits to be saved and it is time to.
+    /// Whether there are unsaved changes and [`SAVE_INTERVAL`] has passed.
     pub fn is_due(&self) -> bool {
         let saved_at = self.0.state.borrow().saved_at;
         self.has_unsaved() && saved_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL)
@@ -313,7 +314,7 @@ impl RouteStore {
         (state.route, state.is_route_unsaved) = (Some(record), true);
     }
 
-    /// Writes what changed; it is tried again with the next call when that fails.
+    /// Writes the changed records. After a failure, the next call tries again.
     pub async fn save(&self) -> Result<()> {
         self.save_with(None).await
     }
@@ -375,7 +376,7 @@ impl RouteStore {
         }
         let value = record.value.as_deref();
         let mut state = self.0.state.borrow_mut();
-        // What was confirmed since the last save is newer than what was saved.
+        // Unsaved changes are newer than any record in the topic.
         let is_newer = |unsaved: bool| state.is_read && unsaved;
         match (kind, topic) {
             (Some("paused"), None) => state.is_paused = value.is_some(),
@@ -429,12 +430,12 @@ fn decode_topic(value: &[u8]) -> Option<TopicRecord> {
     Some(TopicRecord { history, backfills, placement, ..record })
 }
 
-/// Decodes a record, and returns the bytes after it. `None` for what a later release wrote.
+/// Decodes a record, and returns the bytes after it. `None` for the format of a later release.
 fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<(T, &[u8])> {
     postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Takes the next optional part, which the records of an earlier release may lack.
+/// Decodes the next optional part, which the records of an earlier release may lack.
 fn part<T: DeserializeOwned + Default>(bytes: &mut &[u8]) -> T {
     let (part, rest) = postcard::take_from_bytes(bytes).unwrap_or_default();
     *bytes = rest;

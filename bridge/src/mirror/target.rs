@@ -13,7 +13,8 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// after 240 seconds of silence.
 const IDLE_MAX_METERED: Duration = Duration::from_secs(230);
 
-/// A route keeps its client, and with it its OAuth token and its TLS sessions.
+/// Creates the client. A route keeps it across sessions, and with it the OAuth token and the TLS
+/// sessions.
 pub(crate) fn client(route: &Route, meter: Meter) -> Client {
     let request_timeout = Duration::from_millis(route.request_timeout_ms);
     let bootstrap = Bootstrap::Tcp(route.bootstrap.clone());
@@ -25,7 +26,7 @@ pub(crate) fn client(route: &Route, meter: Meter) -> Client {
             LinkKind::Unmetered => IDLE_MAX,
             LinkKind::Metered => IDLE_MAX_METERED,
         },
-        // A broker that no longer leads a partition says so.
+        // A broker that no longer leads a partition returns an error, which refreshes the metadata.
         metadata_age_max: Duration::MAX,
         meter: Some(meter),
         tls: route.tls.clone(),

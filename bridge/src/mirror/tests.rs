@@ -35,8 +35,8 @@ fn rebatcher(change: impl FnOnce(&mut Rules)) -> Rebatcher {
     Rebatcher::new(origin, rules, 100)
 }
 
-/// A batch as it stands in the source at an offset: records of 50 bytes, with the cluster ids that
-/// they have been mirrored from.
+/// Builds a source batch at an offset. Its records have 50 bytes, and a `weir.cluster` header for
+/// each id in `from`.
 fn source(at: i64, values: &[&str], codec: Codec, from: &[&str]) -> (Header, Bytes) {
     let mut builder = Builder::new();
     for value in values {
@@ -63,7 +63,7 @@ fn gaps(rebatcher: &Rebatcher) -> usize {
     rebatcher.pieces.iter().filter(|piece| piece.is_marker).count()
 }
 
-/// Every piece as the target's readers see it.
+/// The records of every batch, as the target's consumers see them.
 fn arrived(rebatcher: &mut Rebatcher) -> Vec<Vec<OwnedRecord>> {
     rebatcher.close();
     let decode = |piece: &super::rebatch::Piece| {
@@ -85,7 +85,7 @@ fn values(records: &[OwnedRecord]) -> Vec<String> {
     records.iter().map(|r| String::from_utf8(r.value.clone().unwrap().to_vec()).unwrap()).collect()
 }
 
-/// What does not compress.
+/// Incompressible text.
 fn noise(len: usize) -> String {
     let mut rng = weir_core::rng::Rng::new(len as u64);
     (0..len).map(|_| char::from(b'!' + rng.below(90) as u8)).collect()
@@ -249,7 +249,7 @@ fn a_clock_that_is_ahead_costs_no_other_record_its_time() {
     refused.refuse_timestamps(&first.pieces[0], [101].into_iter());
     let mut rebatcher = rebatcher(|rules| rules.refused = refused);
     take(&mut rebatcher, batch(100));
-    // The next batch of the same device comes right at once.
+    // The device's next batch is corrected without another rejection.
     take(&mut rebatcher, batch(103));
     let times: Vec<_> = arrived(&mut rebatcher)[0].iter().map(|r| r.timestamp).collect();
     assert_eq!(times, [now, -1, now + 1, now, -1, now + 1]);

@@ -3,44 +3,45 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// Routes with less priority than one that has something to send keep this share of the bytes, so
-/// that they never stand still.
+/// Share of the bytes that a route keeps while one with a higher priority has records to send, so
+/// that it never starves.
 const SHARE_MIN: f64 = 0.1;
 
-/// How fast what was sent is forgotten: half of it after this time.
+/// Half-life of the count of recently sent bytes.
 const HALF_LIFE: Duration = Duration::from_secs(5);
 
-/// How long a route without a backlog gives way to others at most.
+/// Maximum time that a route without a backlog yields to others.
 pub(super) const YIELD_MAX: Duration = Duration::from_secs(1);
 
-/// The turns of all routes of a mirror.
+/// The link's scheduler, shared by all routes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns(Arc<Mutex<Vec<Share>>>);
 
 #[derive(Debug)]
 struct Share {
     priority: i32,
-    /// Has something to send at this moment.
+    /// Whether the route has records to send.
     waiting: bool,
-    /// Bytes sent lately, and when that was last made smaller.
+    /// Bytes sent recently, with exponential decay up to `decayed`.
     sent: f64,
     decayed: Instant,
 }
 
 impl Turns {
-    /// Adds a route and gives its number.
+    /// Adds a route, and returns its index.
     pub fn register(&self, priority: i32) -> usize {
         let mut shares = self.lock();
         shares.push(Share { priority, waiting: false, sent: 0.0, decayed: Instant::now() });
         shares.len() - 1
     }
 
-    /// Says whether a route has something to send.
+    /// Sets whether a route has records to send.
     pub fn set_waiting(&self, route: usize, waiting: bool) {
         self.lock()[route].waiting = waiting;
     }
 
-    /// Whether it is the route's turn: nobody more important waits, or it had less than its share.
+    /// Whether a route may send: no route with a higher priority is waiting, or this one has had
+    /// less than its minimum share.
     pub fn may_send(&self, route: usize, now: Instant) -> bool {
         let mut shares = self.lock();
         for share in shares.iter_mut() {
@@ -60,7 +61,7 @@ impl Turns {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Share>> {
-        // Plain numbers, readable whatever happened to who held the lock.
+        // The state is plain numbers, which stay valid after a panic.
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }

@@ -48,8 +48,8 @@ fn key(topic: &str) -> Key {
     (topic.into(), 0)
 }
 
-/// The records from the writer's position up to an offset, so many in a batch; each value is the
-/// offset, filled up to some bytes.
+/// The records from the writer's position up to `to`, in batches of `per_batch`. Each value is the
+/// record's offset, padded to `bytes`.
 fn part(writer: &Writer, topic: &str, to: i64, per_batch: usize, bytes: usize) -> LoadPart {
     let offsets: Vec<i64> = (writer.written[&key(topic)].position.progress.position..to).collect();
     let pieces = offsets.chunks(per_batch).map(|offsets| {
@@ -78,7 +78,7 @@ fn load(parts: Vec<LoadPart>) -> Load {
     Load { parts, ..Load::default() }
 }
 
-/// What came of each part, in a word.
+/// Commits the parts, and describes the outcome of each.
 async fn commit(writer: &mut Writer, parts: Vec<LoadPart>) -> Vec<String> {
     let outcomes = writer.commit(&load(parts), false).await.unwrap();
     let word = |outcome| match outcome {
@@ -93,7 +93,7 @@ fn numbers(range: std::ops::Range<i64>) -> Vec<String> {
     range.map(|n| n.to_string()).collect()
 }
 
-/// Two topics, one of which the centre does not take for a while.
+/// Two topics, one of which the centre rejects for a while.
 fn one_topic_waits(forbid: fn(&Centre), allow: fn(&Centre), code: ErrorCode, old: bool) {
     let centre = Centre::start(1);
     if old {
@@ -158,7 +158,7 @@ fn records_that_the_target_names_are_named_by_their_source_offsets() {
     });
 }
 
-/// 400 KB over a link that takes two seconds for it, with a time-out of half a second.
+/// 400 KB over a link that needs two seconds for it, with a timeout of half a second.
 #[test]
 fn a_load_crosses_a_slow_link_in_pieces_and_once() {
     let centre = Centre::start(1);

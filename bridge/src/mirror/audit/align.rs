@@ -6,7 +6,7 @@
 //!
 //! The scan gives up soon after the last match, since the rest of the chunk may belong to other
 //! producers. That rest starts the next chunk. Only a chunk without any match makes the scan run to
-//! the end of the log, which finds the place where the mirror continued after a jump.
+//! the end of the log, which finds the offset at which the mirror continued after a jump.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +18,10 @@ use super::entry::{Content, Entry, Kind};
 const CHUNK_ENTRIES_MIN: usize = 64;
 const CHUNK_ENTRIES_MAX: usize = 16_384;
 
-/// How many records in a row the scan may pass without a match.
+/// Maximum number of consecutive records that the scan passes without a match.
 const MISSES_MAX: usize = 256;
 
-/// How a record at the centre relates to the gateway's log.
+/// The relation of a record at the centre to the gateway's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Match {
     /// A copy of the record at `offset`. No record that must be mirrored lies in `first..offset`.
@@ -53,7 +53,8 @@ struct Unmatched {
 }
 
 impl<'a, 'b> Aligner<'a, 'b> {
-    /// Reads from where `target` is. The records there come from `source_offset` or later.
+    /// Reads from the current position of `target`, whose records come from `source_offset` or
+    /// later.
     pub fn new(source: &'b mut Cursor<'a>, target: &'b mut Cursor<'a>, source_offset: i64) -> Self {
         Aligner {
             source,
@@ -157,8 +158,8 @@ impl<'a, 'b> Aligner<'a, 'b> {
 }
 
 impl Unmatched {
-    /// Takes the first copy after the latest match, or else one that has arrived out of order.
-    /// Without a timestamp, equal content is too weak a reason for the latter.
+    /// Removes the first copy after the latest match, or else one that has arrived out of order.
+    /// The latter requires a timestamp, because equal content alone is too weak as evidence.
     fn take(&mut self, original: &Content) -> Option<usize> {
         let hash = original.hash();
         let first = |timestamp, from| {

@@ -23,11 +23,11 @@ const FETCH_BYTES_MAX: i32 = 256 << 10;
 /// A batch with more records than this is decoded in several steps.
 const ENTRIES_MAX: usize = 16_384;
 
-/// How long to wait for open transactions that hide committed records behind them.
+/// Maximum wait for open transactions, which hide the committed records after them.
 const STABLE_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How many fetches in a row may return nothing although the partition has more.
+/// Maximum number of consecutive fetches that return nothing although the partition has more.
 const EMPTY_FETCHES_MAX: u32 = 50;
 
 pub(super) struct Cursor<'a> {
@@ -39,7 +39,7 @@ pub(super) struct Cursor<'a> {
     pub offsets: Range<i64>,
     /// Whether any offset that was read so far has been removed.
     pub has_holes: bool,
-    /// Whether any record that was read so far was carried by another mirror.
+    /// Whether any record that was read so far had passed through another mirror.
     pub has_relayed: bool,
     /// No record from this offset on has been returned since the last seek.
     position: i64,

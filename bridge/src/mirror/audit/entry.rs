@@ -1,5 +1,5 @@
-//! A record reduced to what a comparison needs: its offset, hashes of its fields, and the origin
-//! that its headers claim.
+//! A record reduced to the parts that a comparison needs: its offset, hashes of its fields, and the
+//! origin that its headers claim.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -25,7 +25,7 @@ pub(super) struct Entry {
     pub has_key: bool,
     /// Whether offsets just before this one were removed, as compaction does.
     pub follows_hole: bool,
-    /// Whether its headers say that some other mirror has carried it.
+    /// Whether its headers show that it has passed through another mirror.
     pub is_relayed: bool,
 }
 
@@ -186,7 +186,7 @@ impl Decoder {
     }
 }
 
-/// Leaves out the names of sites, which the mirror adds or renames if the site has a name.
+/// Omits the site headers, which the mirror adds or renames if the site has a name.
 fn compared_headers<'a>(record: &Record<'a>) -> Vec<(&'a str, Option<&'a [u8]>)> {
     let is_site = |name: &str| name == HEADER_SITE || name == HEADER_ORIGINAL_SITE;
     record.headers.iter().filter(|(name, _)| !is_site(name)).collect()

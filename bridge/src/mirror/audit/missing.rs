@@ -1,7 +1,7 @@
-//! Counts the records that have no copy at the centre, and those that compaction would keep.
+//! Counts the records that have no copy at the centre, and how many of them compaction would keep.
 //!
 //! Each replica compacts a topic at its own pace, and a restore undoes compaction. So this gateway
-//! may have a record that was already gone where and when the mirror read the topic.
+//! may have a record that was already removed from the replica that the mirror read.
 
 use std::collections::HashMap;
 
@@ -24,7 +24,7 @@ pub(super) struct Missing {
     all: Tally,
     /// Records that no newer one has superseded so far, by the hash of their key.
     undecided: HashMap<u64, Entry>,
-    /// Records for whose keys there was no room.
+    /// Records whose keys exceeded [`KEYS_MAX`].
     untracked: Tally,
 }
 
@@ -65,7 +65,7 @@ impl Missing {
         }
     }
 
-    /// Whether later records can still change what compaction would keep.
+    /// Whether later records can still supersede a missing one.
     pub fn is_undecided(&self) -> bool {
         !self.undecided.is_empty()
     }
@@ -74,7 +74,7 @@ impl Missing {
         self.all.clone()
     }
 
-    /// Leaves out superseded records and those without a key.
+    /// Omits superseded records and those without a key.
     pub fn kept_by_compaction(mut self) -> Tally {
         self.undecided.values().for_each(|record| self.untracked.add(record));
         self.untracked

@@ -3,18 +3,19 @@
 //! ```text
 //! sides       the clients of both clusters, and how far each partition has been mirrored
 //! cursor      reads a partition as entries: offsets and hashes instead of records
-//! search      finds a place at the centre by bisection
+//! search      finds an offset at the centre by bisection
 //! align       pairs the centre's records with the gateway's
 //! verify      names the first difference in a partition
-//! missing     tells missing records from those that compaction may have removed
+//! missing     separates missing records from ones that compaction may have removed
 //! translate   finds a group's next record on the other side
 //! ```
 //!
 //! Nothing here touches a running mirror. The position is read first, then the end of the target
 //! and then the end of the source, so each covers what the one before refers to.
 //!
-//! Why records are compared instead of checksums that the mirror commits: a checksum proves what
-//! was sent, not what the centre has now, and it does not survive retention or compaction.
+//! Records are compared directly, and not by checksums that the mirror commits. A checksum proves
+//! only that a record was sent, not that the centre still has it, and it does not survive retention
+//! or compaction.
 
 mod align;
 mod checkpoint;
@@ -45,7 +46,7 @@ use sides::Sides;
 /// An error is a message for the operator.
 pub type Result<T> = std::result::Result<T, String>;
 
-/// The mirror to work on, and the ways to its two clusters.
+/// The mirror to work on, and the means to connect to its two clusters.
 pub struct Access {
     pub route: Route,
     pub gateway: Bootstrap,
@@ -58,7 +59,7 @@ pub struct Access {
 pub struct Verify {
     /// Topics on the gateway. If empty, all topics of the mirror.
     pub topics: Vec<String>,
-    /// Timestamps in milliseconds. Each stands for the first offset that reaches it.
+    /// Timestamps in milliseconds. Each selects the first offset that reaches it.
     pub since: Option<i64>,
     pub until: Option<i64>,
 }
@@ -79,7 +80,7 @@ pub struct Move {
 pub struct Watch(Arc<Mutex<Progress>>);
 
 /// Compares the committed records on both sides, up to the mirror's committed position. Hashing
-/// takes the caller's thread.
+/// runs on the calling thread.
 pub async fn verify(access: Access, request: &Verify, watch: Watch) -> Result<Verification> {
     let sides = Sides::connect(access, watch.clone()).await?;
     let mirrored = sides.partitions(&request.topics).await?;

@@ -111,7 +111,7 @@ pub struct OffsetPair {
     pub metadata: String,
 }
 
-/// How far a running operation has come.
+/// The progress of a running operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {

@@ -1,4 +1,4 @@
-//! Finds a place at the centre from which to read, without reading what lies before it.
+//! Finds an offset at the centre from which to read, without reading the records before it.
 //!
 //! The search steps back from the end in growing steps, since groups and time limits are usually
 //! near the end, and then bisects. Each probe is checked against the gateway's log, because
@@ -9,10 +9,10 @@ use super::Result;
 use super::cursor::Cursor;
 use super::entry::{Entry, Kind};
 
-/// How many offsets a probe reads at most, to get past the records of other producers.
+/// Maximum number of offsets that a probe reads to get past the records of other producers.
 const PROBE_OFFSETS: i64 = 256;
 
-/// How many of the gateway's records are searched for one that has no origin headers.
+/// Maximum number of the gateway's records that are searched for one without origin headers.
 const LOOKUP_OFFSETS: i64 = 4_096;
 
 /// The goal of a search: a record before both of these offsets.

@@ -17,7 +17,7 @@ pub(super) struct Translated {
     pub notes: Vec<String>,
 }
 
-/// The place in a topic at the centre between the records that a group has read and the rest.
+/// The point in a topic at the centre between the records that a group has read and the rest.
 #[derive(Default)]
 struct Boundary {
     /// The source offset of the last record that it has read.

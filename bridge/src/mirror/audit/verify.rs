@@ -24,8 +24,8 @@ const GAPS_LISTED_MAX: usize = 100;
 /// their twins, at about 50 bytes each.
 const STRAYS_MAX: usize = 32_768;
 
-/// Unmatched records that are kept as the possibly changed copies of missing ones: for one place
-/// where records are missing, and in all.
+/// Limits on the unmatched records that are kept as possibly changed copies of missing ones: per
+/// run of missing records, and in total.
 const NEIGHBOURS_MAX: usize = 64;
 const SUSPECTS_MAX: usize = 4_096;
 
@@ -244,7 +244,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Notes that whatever the centre has removed so far came from before this source offset.
+    /// Notes that all records that the centre has removed so far came from before this source
+    /// offset.
     fn end_removal(&mut self, pass: &mut Pass, offset: i64) {
         if std::mem::take(&mut pass.has_removed) {
             self.removed_until = self.removed_until.max(offset);
@@ -313,7 +314,7 @@ impl<'a> Comparison<'a> {
         Ok(missing)
     }
 
-    /// `source` must be where the sweep has left it.
+    /// `source` must still be at the position where the sweep ended.
     async fn report_missing(
         &mut self,
         sides: &Sides,
@@ -358,7 +359,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// A record has changed if an unmatched one in its place names it, or differs in one field.
+    /// A record has changed if an unmatched one at its position names it, or differs in one field.
     fn missing_or_changed(&self, record: &Entry) -> Difference {
         let changed = self.suspects.iter().filter_map(|(lane, suspect)| {
             let fields = record.content.changes(&suspect.content);

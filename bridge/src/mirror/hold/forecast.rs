@@ -1,8 +1,8 @@
 //! Forecasts when a route will lose unsent records, and warns the operator before it does.
 //!
-//! The forecast divides the room that is left for the backlog by the rate at which it has grown. A
-//! route that keeps up has none, because its backlog grows only until the next transaction. Nor has
-//! a route whose backlog is shrinking.
+//! The forecast divides the space left for the backlog by the backlog's growth rate. A route that
+//! keeps up has no forecast, because its backlog grows only until the next transaction. Nor has a
+//! route whose backlog is shrinking.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use weir_core::log::Outlook;
 use crate::mirror::settings::Route;
 use crate::mirror::status::State;
 
-/// A route is behind once a record has waited this much longer than the route lingers. It covers a
-/// slow transaction, and the age of the positions on a gateway that stands by.
+/// A route is lagging once a record has waited this much longer than the route's linger. The margin
+/// covers a slow transaction, and the age of the positions on a standby gateway.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The longest period over which the rate is averaged, and the interval between its samples.
@@ -33,7 +33,7 @@ pub(super) struct Forecast {
     usual_wait: Duration,
     /// `Outlook::kept_bytes` over time, oldest first.
     samples: VecDeque<(Instant, u64)>,
-    /// How many of [`WARNINGS`] were passed since the route fell behind.
+    /// Number of [`WARNINGS`] thresholds passed since the route began to lag.
     warned: usize,
 }
 
@@ -47,7 +47,7 @@ impl Forecast {
         !self.samples.is_empty()
     }
 
-    /// Returns the time until unsent records are deleted, if that is in sight.
+    /// Returns the time until unsent records are deleted, or `None` if no loss is expected.
     pub fn update(&mut self, at: Instant, outlook: &Outlook, state: &State) -> Option<Duration> {
         let is_stopped =
             matches!(state, State::BackingOff { .. } | State::Paused | State::OverBudget);

@@ -20,7 +20,7 @@ const PARTITION_BYTES: usize = 50;
 const LIST_ALL_WITHIN: Duration = Duration::from_secs(3_600);
 
 impl Session<'_> {
-    /// Updates the topics and their leaders. No fetch may be in flight, because a broker answers
+    /// Updates the topics and their leaders. No fetch may be in flight, because a broker handles
     /// the requests of a connection in order.
     pub async fn discover(&mut self) -> Result<(), Ended> {
         let cluster = self.list().await?;
@@ -52,7 +52,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Requests all topics only if a pattern needs that, and the less often the more there are.
+    /// Requests all topics only if a pattern needs that, and less often on a centre with many
+    /// topics.
     async fn list(&mut self) -> Result<Cluster, Ended> {
         let patterns = &self.inbound.route.topics;
         let exact = |it: &String| literal(it).filter(|_| !it.replace("\\.", "").contains('.'));

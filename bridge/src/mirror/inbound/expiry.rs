@@ -3,9 +3,9 @@
 //! A record's lifetime counts from its timestamp at the centre. Its copy carries the lifetime in
 //! `mqtt.expiry`, which downlinks count from the copy's timestamp.
 //!
-//! Kafka does not tell its clients the time, so the gateway's clock has to be used. But a board
+//! Kafka does not tell its clients the time, so the gateway's clock must be used. But a board
 //! without a battery starts with the time of its last shutdown, which makes old commands look
-//! fresh. The newest waiting record shows that, and then its timestamp stands in for the clock.
+//! fresh. The newest waiting record reveals that, and its timestamp then replaces the clock.
 
 use std::time::Duration;
 

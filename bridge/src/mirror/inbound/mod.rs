@@ -52,11 +52,11 @@ use writer::Writer;
 
 const BACKOFF_MAX: Duration = Duration::from_secs(25);
 
-/// How often a gateway asks whether it has become the first, and whether a pause has ended.
+/// Intervals for checking whether this gateway has become the first, and whether a pause has ended.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 const PAUSED_WAIT: Duration = Duration::from_secs(5);
 
-/// How often the local node is tried while it starts.
+/// Retry interval while the local node starts.
 const STARTING_WAIT: Duration = Duration::from_millis(200);
 
 /// The size of the first fetch, and of the first after a timeout.
@@ -65,7 +65,7 @@ const FETCH_BYTES_MIN: usize = 16 << 10;
 /// With a rate limit, a response takes at most about this long.
 const FETCH_SECONDS: u64 = 2;
 
-/// How often the centre is asked while nothing happens.
+/// The polling intervals of an idle route.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
     /// The longest time that a broker holds a fetch. Metadata is requested after every second one.
@@ -111,7 +111,7 @@ pub(super) struct Inbound {
     store: RouteStore,
     handle: RouteHandle,
     account: Account,
-    /// The cluster id of this site; empty until the local node has answered.
+    /// The cluster id of this site; empty until the local node has responded.
     site: String,
     backoff: Backoff,
     /// The size of the next fetch, which follows the speed of the link.

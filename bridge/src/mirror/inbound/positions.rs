@@ -6,8 +6,8 @@
 //! topic <route> <topic>   Progress: the centre's topic id, the next offset of each partition
 //! ```
 //!
-//! Why not the offsets of a local group: they expire, and then a quiet topic would be copied again.
-//! Why not `__mirrors`: a transaction that a crash left open would hold up the upward routes.
+//! The offsets of a local group would expire, and a quiet topic would then be copied again. In
+//! `__mirrors`, a transaction that a crash left open would block the upward routes.
 
 use std::collections::BTreeMap;
 
@@ -35,11 +35,11 @@ pub(super) struct Progress {
     pub id: TopicId,
     /// By partition. A missing partition starts at offset 0.
     pub offsets: Vec<i64>,
-    /// Whether the topic is left out because an upward route of this site writes it.
+    /// Whether the topic is skipped because an upward route of this site writes it.
     pub is_own: bool,
 }
 
-/// All that a route has stored, or the changes that one transaction makes to it.
+/// A route's stored state, or the changes that one transaction makes to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
     pub subscription: Option<Subscription>,
@@ -59,7 +59,7 @@ impl Progress {
 }
 
 impl Positions {
-    /// Reads everything that was committed. The route's earlier producers must have been fenced.
+    /// Reads the committed state. The route's earlier producers must have been fenced.
     pub async fn read(local: &Client, route: &str) -> Result<Positions> {
         let topic = NewTopic {
             name: TOPIC.into(),

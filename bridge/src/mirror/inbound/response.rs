@@ -1,4 +1,4 @@
-//! Stores one fetch response in one local transaction, and reports what was left out.
+//! Stores one fetch response in one local transaction, and reports the records that were skipped.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::client::{
 use crate::compress::SECTION_BYTES_MAX;
 use crate::runtime::wall_ms;
 
-/// How long after connecting a clock that is evidently behind is given to be set. NTP usually
-/// reaches its servers at the same time as the route reaches the centre.
+/// Time after connecting for which the route waits for a clock that is evidently behind to be set.
+/// NTP usually reaches its servers at the same time as the route reaches the centre.
 const CLOCK_SET_WITHIN: Duration = Duration::from_secs(20);
 const CLOCK_POLL: Duration = Duration::from_millis(500);
 
@@ -211,7 +211,7 @@ impl Session<'_> {
         self.inbound.route.expire_after.is_some() || Batches::new(fetched).flatten().any(has_expiry)
     }
 
-    /// The highest timestamp in a response, or at the end of the backlog behind it. That end is
+    /// The highest timestamp in a response, or at the end of the backlog after it. That end is
     /// fetched once for each backlog.
     async fn newest_timestamp(&mut self, fetched: &Fetched) -> Result<i64, Error> {
         let (next, newest) = extent(fetched);

@@ -16,7 +16,7 @@ use super::{Ended, FETCH_BYTES_MIN, Inbound};
 use crate::client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
 use crate::mirror::status::{PartitionStatus, RefusedTopic, State};
 
-/// How often the site is asked whether this gateway should still run the route.
+/// Interval between checks that this gateway should still run the route.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// No fetch is sent for the last part of a round.
@@ -25,7 +25,7 @@ const ROUND_MIN: Duration = Duration::from_millis(200);
 /// The first delay for a partition that fails. It doubles with each failure.
 const BLOCKED_FIRST: Duration = Duration::from_millis(500);
 
-/// A fetch that is answered this quickly may be larger next time.
+/// After a fetch that completes within this time, the next one may be larger.
 const QUICK: Duration = Duration::from_secs(2);
 
 /// A partition at the centre: topic and index.
@@ -126,7 +126,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Leaves a partition out of the fetches for a while. `is_outdated` requests new metadata.
+    /// Excludes a partition from fetches for a while. `is_outdated` requests new metadata.
     pub fn block(&mut self, key: Key, reason: String, is_outdated: bool) {
         let before = self.blocked.get(&key);
         let delay = before.map_or(BLOCKED_FIRST, |it| it.delay * 2);

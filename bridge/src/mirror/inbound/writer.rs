@@ -14,7 +14,7 @@ use crate::client::{
 use crate::mirror::settings::Route;
 use crate::runtime::wall_ms;
 
-/// How long a transaction that a crash left open can hold up consumers, if nothing fences it.
+/// Maximum time that a transaction left open by a crash blocks consumers, if nothing fences it.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 const REPEAT_FOR: Duration = Duration::from_secs(5);

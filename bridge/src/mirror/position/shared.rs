@@ -14,9 +14,9 @@
 //! date from before `partition = "site"`. The checksum detects parts from different commits, which
 //! only a route without transactions can leave behind.
 //!
-//! Why the offset is a source position: an earlier release takes an offset with unknown metadata
-//! for one, so it skips no record after a downgrade. No offset could satisfy a lag monitor, since
-//! other sites write to the same partition.
+//! The offset is a source position because an earlier release interprets any offset with unknown
+//! metadata as one, and so skips no record after a downgrade. No offset could satisfy a lag
+//! monitor, since other sites write to the same partition.
 
 use base64ct::{Base64UrlUnpadded, Encoding};
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,8 @@ use crate::ingest::murmur::murmur2;
 use crate::mirror::placement::SitePartition;
 use crate::mirror::progress::Progress;
 
-/// Common to all versions, so that a later one is never taken for an offset that was set by hand.
+/// Common to all versions, so that a later one is never mistaken for an offset that was set by
+/// hand.
 const FAMILY: &str = "ws";
 const MAGIC: &str = "ws1:";
 const CONTINUED: char = ',';
@@ -43,7 +44,7 @@ const TOPIC_BYTES: usize = 128;
 const PARTITION_BYTES: usize = 26;
 const RANGE_BYTES: usize = 14;
 
-/// Source partitions for each partition of the shared topic. Leaves room for 23 backlog ranges.
+/// Maximum source partitions per partition of the shared topic. Leaves space for 23 backlog ranges.
 pub(in crate::mirror) const SOURCE_PARTITIONS_MAX: usize = 100;
 
 #[derive(Serialize, Deserialize)]
@@ -65,7 +66,8 @@ struct Entry {
 /// The source topic's id, and the token of the process that committed the position.
 type Author = ([u8; 16], Option<[u8; 8]>);
 
-/// Whether the positions of so many source partitions and backlog ranges can be committed.
+/// Whether the positions of `partitions` source partitions with `ranges` backlog ranges fit the
+/// commit metadata.
 pub(in crate::mirror) fn fits(partitions: usize, ranges: usize, target_partitions: usize) -> bool {
     let bytes = TOPIC_BYTES + partitions * PARTITION_BYTES + ranges * RANGE_BYTES;
     bytes <= target_partitions * (PART_CHARS_MAX / 4 * 3)

@@ -39,7 +39,7 @@ const VISITS_MAX: usize = 3;
 pub(super) enum Verdict {
     Send,
     Skip,
-    /// A gap marker takes its place.
+    /// Replace the record with a gap marker.
     Mark,
 }
 

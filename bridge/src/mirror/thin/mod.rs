@@ -14,12 +14,12 @@
 //!
 //! A plan lives only in its session. After any failure, the next session plans again from the
 //! target's positions, which are either before a marker or after it. A plan is made when a session
-//! starts and while its loads are full, so a route that keeps up never thins, whatever the clocks
-//! say.
+//! starts and while its batch sets are full, so a route that keeps up never thins, regardless of
+//! the clocks.
 //!
-//! Why the rows are not sent only in place of skipped records: that needs a map from raw offsets to
-//! rows, which out-of-order records and hopping windows make inexact, and the centre would have a
-//! table with holes.
+//! Sending rows only in place of skipped records would need a map from raw offsets to rows, which
+//! out-of-order records and hopping windows make inexact. It would also leave the centre with a
+//! table that has holes.
 //!
 //! The lack of that map has one cost. When rows themselves are lost, nothing tells which raw
 //! records they covered. So no record that exists at that time is ever skipped ([`Floor`]).
@@ -37,17 +37,19 @@ use crate::client::{Batch, Batches, Client, FetchFrom, FetchLimits, Result, deco
 use crate::query::Coverages;
 use plan::{Plan, Skip};
 
-/// How often a route plans while it is behind, or while its table cannot be used.
+/// Interval between plans while the route lags, or while its table cannot be used.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often a route that keeps up checks its table, so that a problem is known before an outage.
+/// Interval at which a route that keeps up checks its table, so that a problem is found before an
+/// outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// How long the raw topic is held back while no row leaves, as behind a hanging transaction.
+/// Maximum time that the raw topic is held back while no row is sent, as happens after a hanging
+/// transaction.
 const ROWS_WITHIN: Duration = Duration::from_secs(60);
 
-/// How many offsets before the end of a skip are searched for its last record. Transaction markers
-/// and aborted records may lie in between.
+/// Number of offsets before the end of a skip that are searched for its last record. Transaction
+/// markers and aborted records may lie in between.
 const LAST_RECORD_OFFSETS: i64 = 16;
 
 /// The state of thinning in one session.
@@ -56,10 +58,10 @@ pub(super) struct Thinning {
     coverages: Coverages,
     plan: Option<Plan>,
     planned_at: Option<Instant>,
-    /// Whether the last load was full.
+    /// Whether the last batch set was full.
     is_behind: bool,
     has_problem: bool,
-    /// The target rejected a marker, so the rest of the session sends everything.
+    /// Whether the target has rejected a marker, so that the rest of the session sends everything.
     is_refused: bool,
 }
 
@@ -75,15 +77,15 @@ impl Thinning {
 }
 
 impl Session<'_> {
-    /// Notes whether the last load was full. Returns whether [`Session::thin`] has work to
-    /// do before the next load is read.
+    /// Notes whether the last batch set was full. Returns whether [`Session::thin`] has work to do
+    /// before the next one is read.
     pub fn note_load(&mut self, is_full: bool) -> bool {
         self.thinning.is_behind = is_full;
         self.may_thin() && (self.thinning.plan.is_some() || self.thinning.is_due())
     }
 
-    /// Takes the next step, and returns a load of markers if some are due. No load may be on its
-    /// way. Whatever goes wrong here, the raw records are sent.
+    /// Advances the plan, and returns a batch set of markers if any are due. No batch set may be in
+    /// flight. After any error here, the raw records are sent.
     pub async fn thin(&mut self) -> Option<Load> {
         self.reader.held = None;
         if !self.may_thin() {
@@ -99,7 +101,7 @@ impl Session<'_> {
         }
     }
 
-    /// Call it before a load is sent: the site must know of lost rows before their gap marker
+    /// Call this before a batch set is sent: the loss of rows must be saved before their gap marker
     /// moves the table's position past them.
     pub async fn note_lost_rows(&mut self, load: &Load) {
         let Some(thin) = &self.route.settings.thin else { return };
@@ -148,7 +150,8 @@ impl Session<'_> {
             self.reader.held = plan.skips.first().map(|skip| skip.key.0.clone());
             self.is_late = true;
         } else {
-            // A skip stays in the plan until it has arrived, as its marker may have to go again.
+            // A skip stays in the plan until it is committed, because its marker may need
+            // resending.
             plan.skips.retain(|skip| self.position(&skip.key) < skip.offsets.end);
             for skip in &plan.skips {
                 let found = self.markers(skip, &plan.target_table).await;
@@ -219,7 +222,7 @@ impl Session<'_> {
         }
     }
 
-    /// Shows why the table cannot be used, and logs it when that changes.
+    /// Publishes the reason why the table cannot be used, and logs it when it changes.
     fn report(&mut self, problem: Option<String>) {
         self.thinning.has_problem = problem.is_some();
         let table = self.route.settings.thin.as_ref().map_or("", |thin| &thin.table);

@@ -1,4 +1,4 @@
-//! Decides which offsets a route skips: those that are over its limits and that the table covers.
+//! Decides which offsets a route skips: those beyond its limits that the table covers.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -20,7 +20,7 @@ pub(super) struct Plan {
     pub target_table: String,
     /// The offsets up to which the target must have the table's partitions.
     pub row_ends: Vec<(Key, i64)>,
-    /// How many of those offsets the target lacks, and when that number last fell.
+    /// Number of those offsets that the target lacks. It last fell at `moved_at`.
     pub rows_left: i64,
     pub moved_at: Instant,
 }
@@ -36,7 +36,7 @@ pub(super) struct Skip {
 pub(in crate::mirror) struct Floor {
     /// The table that the route has watched for lost rows. Empty if there is none.
     pub table: String,
-    /// Rows were lost, and `offsets` is yet to be raised.
+    /// Whether rows were lost and `offsets` is yet to be raised.
     is_outdated: bool,
     input_id: TopicId,
     /// By partition of the input: its end when rows were last found missing.
@@ -186,7 +186,7 @@ impl Session<'_> {
     }
 }
 
-/// For each partition, the offset before which records are over a limit or already deleted. All
+/// For each partition, the offset before which records exceed a limit or are already deleted. All
 /// partitions keep the same share of their backlog.
 fn cuts(waiting: &[Waiting], bytes_max: Option<u64>) -> Vec<i64> {
     let count = |it: &Waiting| (it.log.end - it.position.max(it.log.start)).max(0) as f64;

@@ -27,7 +27,7 @@ pub(super) const MONTH_MS_MAX: u64 = 31 * 86_400_000;
 /// The start of 2026. Boards without a battery start at an earlier date.
 const CLOCK_SET_S: i64 = 1_767_225_600;
 
-/// The longest jump, in months, that is taken for time spent switched off.
+/// The longest jump, in months, that is accepted as time spent switched off.
 const OFF_MONTHS_MAX: i32 = 12;
 
 /// A forecast extrapolates from at least this much time.
@@ -42,10 +42,10 @@ pub(super) struct Calendar {
     month: Option<i32>,
     /// The earliest month that it can really be. It is less than `month` after a jump.
     floor: Option<i32>,
-    /// The month that the clock showed last in a jump that is not believed.
+    /// The month that the clock last showed during an implausible jump.
     doubted: Option<i32>,
     running_ms: u64,
-    /// When counting started, in seconds since 1970; 0 if that is not known.
+    /// Time at which counting started, in seconds since 1970; 0 if unknown.
     started_s: i64,
 }
 
@@ -119,7 +119,7 @@ impl Calendar {
             self.floor = floor;
             return Some(Change::Jump);
         }
-        // One month back is left alone: that is a clock that was set back across midnight.
+        // Ignore one month back, which is a clock that was set back across midnight.
         if shown < month - 1 && Some(shown) >= self.floor {
             let is_undone = Some(shown) == self.floor;
             (self.month, self.floor, self.doubted) = (Some(shown), Some(shown), Some(month));

@@ -22,8 +22,8 @@ const TRANSACTION_BYTES: u64 = 3 << 10;
 /// Kept free for closing the connections.
 const CLOSE_BYTES: u64 = 512;
 
-/// The routes of a named site leave this much for the fleet report that says that the budget is
-/// spent. It covers a new connection.
+/// The routes of a named site leave this much for the fleet report that announces the spent budget.
+/// It covers a new connection.
 pub(crate) const LAST_REPORT_BYTES: u64 = 12 << 10;
 
 /// A reservation is this fraction of the budget, within the bounds below. That limits both the
@@ -32,7 +32,7 @@ const RESERVATIONS: u64 = 2_000;
 const RESERVE_BYTES_MIN: u64 = 2 << 10;
 const RESERVE_BYTES_MAX: u64 = 4 << 20;
 
-/// A load is at most this fraction of the budget, because a crash counts all of it.
+/// A transfer is at most this fraction of the budget, because a crash counts all of it.
 const LOADS_MIN: u64 = 250;
 const LOAD_BYTES_SMALL: u64 = 16 << 10;
 const LOAD_BYTES_MIN: u64 = 1 << 10;
@@ -40,7 +40,7 @@ const LOAD_BYTES_MIN: u64 = 1 << 10;
 /// Smaller batches compress badly.
 const BATCH_BYTES_MIN: u64 = 4 << 10;
 
-/// How often running time is saved while the end of the month may depend on it.
+/// Interval between saves of the running time while the end of the month may depend on it.
 const RUNNING_SAVE_MS: u64 = 15 * 60_000;
 
 pub(super) struct Ledger {
@@ -68,7 +68,7 @@ struct Count {
     bytes: u64,
     /// The count before the clock jumped ahead, in case it comes back.
     before_jump: u64,
-    /// The limits under which a load did not fit. The route stays stopped while they apply.
+    /// The limits under which a transfer did not fit. The route stays stopped while they apply.
     stopped_by: Option<Limits>,
 }
 
@@ -80,7 +80,7 @@ struct Entry {
     spare: u64,
     /// The count that a restart would find.
     saved: u64,
-    /// The count that the route will have reached after its load in flight.
+    /// The count that the route will have reached after its transfer in flight.
     claimed: u64,
     is_connected: bool,
 }
@@ -96,9 +96,9 @@ pub(super) enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Send,
-    /// The load may be sent once a snapshot has been saved.
+    /// The transfer may start once a snapshot has been saved.
     SaveFirst,
-    /// The load fits only if other routes use less than they have claimed.
+    /// The transfer fits only if other routes use less than they have claimed.
     Wait,
     Stop,
 }
@@ -109,7 +109,7 @@ pub(super) struct Snapshot {
     generation: u64,
 }
 
-/// Estimates the traffic for a load. Packet headers, acknowledgements and TLS add about 6 %.
+/// Estimates the traffic for a payload. Packet headers, acknowledgements and TLS add about 6 %.
 pub(super) fn cost(load_bytes: u64) -> u64 {
     load_bytes.saturating_add(load_bytes / 12 + TRANSACTION_BYTES)
 }
@@ -188,8 +188,8 @@ impl Ledger {
         count.bytes = count.bytes.saturating_add(bytes);
     }
 
-    /// Decides on traffic of about `cost` bytes. Unless it has to wait or stop, the route claims
-    /// them until [`Ledger::release`].
+    /// Decides on traffic of about `cost` bytes. Unless it must wait or stop, the route claims them
+    /// until [`Ledger::release`].
     pub fn admit(&mut self, route: usize, cost: u64) -> Verdict {
         let (used, limits) = (self.used(route), self.routes[route].limits);
         let needed = cost.saturating_add(self.routes[route].spare);
@@ -215,7 +215,7 @@ impl Ledger {
         self.routes[route].is_connected = is_connected;
     }
 
-    /// The size for the next load. It leaves room for a resend.
+    /// Size limit of the next transfer. It leaves enough budget for a resend.
     pub fn room(&self, route: usize) -> u64 {
         let limits = self.routes[route].limits;
         let Some(budget) = limits.smallest() else { return u64::MAX };
@@ -316,7 +316,7 @@ impl Ledger {
         MonthStatus { bytes, forecast_bytes, budget_bytes }
     }
 
-    /// Half of a reservation is the margin for traffic that no load has claimed.
+    /// Half of a reservation is the margin for traffic that no transfer has claimed.
     fn needs_reservation(&self, entry: &Entry) -> bool {
         let expected = self.record.count(&entry.name).bytes.max(entry.claimed);
         let margin = if entry.is_connected { entry.reserve() / 2 } else { 0 };

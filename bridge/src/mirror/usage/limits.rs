@@ -47,7 +47,7 @@ impl Limits {
         left(self.own, used.route).min(left(self.shared, used.all))
     }
 
-    /// Whether a budget is so far used that the route should batch.
+    /// Whether a budget is nearly used up, so that the route should linger longer.
     pub fn is_short(&self, used: Used) -> bool {
         let is_short = |budget: Option<u64>, used| budget.is_some_and(|it| used >= saving_from(it));
         is_short(self.own, used.route) || is_short(self.uplink, used.all)

@@ -9,16 +9,16 @@
 //! ```
 //!
 //! A route gives [`Account::meter`] to its clients and runs each session inside [`Account::run`].
-//! It sizes loads by [`Account::room`], and calls [`Account::admit`] before each one.
+//! It sizes each transfer by [`Account::room`], and calls [`Account::admit`] before it.
 //!
-//! Why bytes are reserved: a count that is saved after sending loses its tail in every crash, so a
-//! gateway in a crash loop would never reach its budget. The saved count is therefore slightly
-//! ahead of the real one, and only a clean stop makes it exact.
+//! Bytes are reserved in advance, because a count that is saved after sending loses its tail in
+//! every crash, so a gateway in a crash loop would never reach its budget. The saved count is
+//! therefore slightly ahead of the real one, and only a clean stop makes it exact.
 //!
-//! Why a route keeps sending when the count cannot be saved: the usual cause is a full or worn-out
+//! A route keeps sending when the count cannot be saved. The usual cause is a full or worn-out
 //! card, which is when its records most need to leave. The count in memory still limits the route.
 //!
-//! Why all routes share one record: a route that is renamed or removed has still used the SIM.
+//! All routes share one record, because a route that is renamed or removed has still used the SIM.
 
 mod calendar;
 mod ledger;
@@ -42,16 +42,16 @@ use super::status::State;
 use crate::client::{Meter, Result};
 use ledger::{Stage, Verdict};
 
-/// The least that it costs to open a session.
+/// Minimum traffic for opening a session.
 const CONNECT_BYTES: u64 = 8 << 10;
 
-/// How often a stopped route checks for a pause, a failover or a new month.
+/// Interval at which a stopped route checks for a pause, a failover or a new month.
 const STOPPED_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a route asks again while other routes' loads claim the rest of a budget.
+/// Retry interval while other routes' transfers claim the rest of a budget.
 const CONTENDED_WAIT: Duration = Duration::from_millis(100);
 
-/// How often a silent session is checked. A busy one is checked whenever it wakes.
+/// Interval at which an idle session's budget is checked. A busy one is checked whenever it wakes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One route's share of [`Usage`]. Cheap to clone.
@@ -74,8 +74,8 @@ impl Account {
         self.usage.route(self.index).meter.clone()
     }
 
-    /// Runs a session while the budget lasts. Returns `None` if the route is over its budget: the
-    /// session was then never started, or has been dropped. Call [`Account::wait`] next.
+    /// Runs a session while the budget lasts. Returns `None` if the route has exhausted its budget:
+    /// the session was then never started, or has been dropped. Call [`Account::wait`] next.
     pub fn run<T>(&self, session: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
         // Every wrapper holds a copy of its future, and a session's would overflow the stack.
         let session = Box::pin(session);
@@ -91,7 +91,7 @@ impl Account {
     }
 
     /// Runs a part of a session, and returns `None` if the budget ends it. The session can then
-    /// record how far that part came, provided that it does not wait for anything.
+    /// record that part's progress, provided that it does not await anything.
     pub fn until_stopped<T>(
         &self,
         work: impl Future<Output = T>,
@@ -110,13 +110,13 @@ impl Account {
         })
     }
 
-    /// Reserves the budget for a load of `bytes`, in either direction. If the load does not fit,
-    /// this keeps waiting, and [`Account::run`] ends the session.
+    /// Reserves the budget for a transfer of `bytes`, in either direction. If it does not fit, this
+    /// keeps waiting, and [`Account::run`] ends the session.
     pub async fn admit(&self, bytes: usize) -> Permit {
         self.claim(ledger::cost(bytes as u64)).await
     }
 
-    /// The most bytes that the next load should have; `usize::MAX` without a budget.
+    /// Size limit of the next transfer; `usize::MAX` without a budget.
     pub fn room(&self) -> usize {
         if !self.usage.route(self.index).has_budget {
             return usize::MAX;
@@ -124,8 +124,8 @@ impl Account {
         usize::try_from(self.usage.update().room(self.index)).unwrap_or(usize::MAX)
     }
 
-    /// How long a load waits for more records. From 80 % of a budget on, a route that is not urgent
-    /// waits as long as a metered one.
+    /// The time that a batch set waits for more records. From 80 % of a budget on, a route that is
+    /// not urgent waits as long as a metered one.
     pub fn linger(&self) -> Duration {
         let route = self.usage.route(self.index);
         match route.has_budget && self.usage.update().stage(self.index) != Stage::Normal {

@@ -19,16 +19,16 @@ use crate::runtime::wall_ms;
 
 const KEY: &str = "usage";
 
-/// How often the status is updated and reservations are renewed.
+/// Interval for updating the status and renewing the reservations.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often a standby gateway reads the counts, for its status.
+/// Interval at which a standby gateway reads the counts, for its status.
 const STANDBY_READ_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long routes send without reservations after a save has failed.
+/// Time for which routes send without reservations after a save has failed.
 const SAVE_RETRY: Duration = Duration::from_secs(30);
 
-/// How often the saved counts are requested before a session starts without them.
+/// Attempts to read the saved counts before a session starts without them.
 const LOAD_ATTEMPTS: u32 = 10;
 
 /// The traffic of all routes. Cheap to clone; clones share it.
@@ -62,7 +62,7 @@ pub(super) struct Metered {
 }
 
 impl Usage {
-    /// `client` connects to this site, and must not be used for fetches that wait. `routes` are
+    /// `client` connects to this site, and must not be used for long-polling fetches. `routes` are
     /// registered with `handle` in the same order, now or later.
     pub fn new(client: Client, routes: &[Route], handle: &Handle) -> Usage {
         let ledger = Ledger::new(routes, RandomState::new().hash_one(SystemTime::now()));

@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// Asks for `estimate` bytes and then uses `bytes`. Returns whether that was allowed.
+    /// Requests `estimate` bytes and then uses `bytes`. Returns whether that was allowed.
     fn transfer(&mut self, route: usize, estimate: u64, bytes: u64) -> bool {
         self.ledger.set_connected(route, true);
         let verdict = self.ledger.admit(route, estimate);
@@ -122,7 +122,7 @@ fn budgets_hold_within_one_percent_over_100_months_with_restarts() {
                 world.tick(now_s, if is_first { 0 } else { 3_600_000 });
                 for route in 0..3 {
                     let before: u64 = world.modem.iter().sum();
-                    // A failed attempt to connect, then a load that may have to be sent again.
+                    // A failed attempt to connect, then a transfer that may need resending.
                     if rng.percent(5) {
                         world.transfer(route, CONNECT_BYTES, rng.below(CONNECT_BYTES));
                     }

@@ -12,8 +12,9 @@
 //! a general error     the link, the producer or the group failed    a new session
 //! ```
 //!
-//! In every case, [`Writer::written`] reports where reading resumes for each partition. On a slow
-//! link the data is split over several transactions, so that an interruption loses little work.
+//! In every case, [`Writer::written`] reports the position at which reading resumes for each
+//! partition. On a slow link the data is split over several transactions, so that an interruption
+//! loses little work.
 
 mod positions;
 mod send;
@@ -39,7 +40,7 @@ use crate::client::{
     Client, Error, ErrorKind, PartitionError, Result, Transaction, TransactionalId,
 };
 
-/// A partition as the target has it.
+/// The state of a source partition on the target.
 #[derive(Clone, Debug)]
 pub(super) struct Written {
     /// The topic of the live lane, under whose name the position is committed.
@@ -55,20 +56,21 @@ impl Written {
     }
 }
 
-/// The outcome of one partition's part of a load.
+/// The outcome of one partition's part of a batch set.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Committed,
     Refused(Refusal),
-    /// The target does not take the partition at the moment.
+    /// The partition is temporarily unavailable on the target.
     Later {
         error: Error,
         wait: Duration,
     },
 }
 
-/// How long a load is held up by a partition whose leader moves or whose replicas are away. One
-/// that has failed before gets only the time that the previous transaction needs to complete.
+/// Time for which a produce request is retried while a partition's leader moves or its replicas are
+/// offline. A partition that has failed before gets only the time that the previous transaction
+/// needs to complete.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_FAILING: Duration = Duration::from_millis(200);
 
@@ -79,18 +81,18 @@ pub(super) struct Writer {
     /// The group that holds the positions.
     group: String,
     pub written: BTreeMap<Key, Written>,
-    /// What the group has committed.
+    /// The positions that the group has committed.
     stored: Positions,
     pub format: Format,
-    /// The transaction timeout that the target was asked for.
+    /// The transaction timeout that the producer was initialized with.
     timeout: Duration,
     /// By source topic: the offsets that the open transaction has written in a shared topic.
     appended: Vec<(Arc<str>, Range<i64>)>,
-    /// The lane of the load that is being sent.
+    /// The lane of the batch set that is being sent.
     lane: Lane,
-    /// The target's offsets behind what this session has sent.
+    /// The target's offsets after the last records that this session has sent.
     ends: BTreeMap<(Lane, Key), i64>,
-    /// Partitions that the target did not take the last time.
+    /// Partitions whose last attempt failed.
     failing: BTreeMap<(Lane, Key), Backoff>,
     /// By partition: a record on which the target closed the connection, and how often it did.
     closed_on: BTreeMap<Key, (i64, u32)>,
@@ -100,7 +102,7 @@ pub(super) struct Writer {
     pub store: Option<RouteStore>,
 }
 
-/// Why the part of a partition did not arrive.
+/// The reason why a partition's records were not committed.
 #[derive(Debug)]
 enum Reason {
     Batch { topic: String, refusal: Refusal },
@@ -110,8 +112,8 @@ enum Reason {
 type Reasons = BTreeMap<Key, Reason>;
 
 impl Writer {
-    /// Fences the route's previous owner, then reads the positions back: in this order, so that
-    /// nobody moves them afterwards.
+    /// Fences the route's previous producer, and then reads the committed positions. In this order,
+    /// no other producer can move them afterwards.
     pub async fn start(
         target: Client,
         transactional: Option<&TransactionalId>,
@@ -143,9 +145,9 @@ impl Writer {
         Ok((writer, committed))
     }
 
-    /// Sends a load and tells what came of each part, in their order. With `all`, every position is
-    /// committed again, also those that did not move: a target forgets offsets that are never
-    /// renewed. After an error the session has to start over.
+    /// Sends a batch set, and returns the outcome of each part in order. With `all`, unchanged
+    /// positions are committed too, because a target expires offsets that are never renewed. After
+    /// an error, the session must restart.
     pub async fn commit(&mut self, load: &Load, all: bool) -> Result<Vec<Outcome>> {
         self.lane = load.lane;
         self.check_shared_topics(load).await?;
@@ -199,7 +201,7 @@ impl Writer {
         self.failing.contains_key(&(self.lane, key.clone()))
     }
 
-    /// A transaction that took too long shows as a producer whose epoch is no longer good.
+    /// Detects a transaction timeout, which the coordinator reports as an outdated producer epoch.
     fn learn(&self, error: &Error, bytes: usize) {
         let outdated = [
             ErrorCode::INVALID_PRODUCER_EPOCH,
@@ -211,8 +213,8 @@ impl Writer {
         }
     }
 
-    /// The next batches are made as the target takes them. A topic that found one too large is
-    /// asked for its limit; if it does not say, half of that batch is tried.
+    /// Adapts later batches to a rejection of their codec or size. For the size, uses the topic's
+    /// limit, or half of the rejected batch if the target does not report one.
     async fn learn_batch(&self, reason: &Reason) {
         let Reason::Batch { topic, refusal } = reason else { return };
         let bytes = refusal.piece.link_bytes();
@@ -230,7 +232,7 @@ impl Writer {
         }
     }
 
-    /// A topic's `max.message.bytes`; `None` if the target does not tell it.
+    /// A topic's `max.message.bytes`; `None` if the target does not report it.
     async fn message_bytes_max(&self, topic: &str) -> Result<Option<usize>> {
         match self.target.topic_config(topic, "max.message.bytes").await {
             Err(error) if error.is_retriable() => Err(error),
@@ -252,8 +254,8 @@ impl Writer {
         }
     }
 
-    /// One transaction with some parts, and with the positions of other partitions as they are.
-    /// Returns whether it was committed: then all but the refused parts have arrived.
+    /// Runs one transaction with the slices and the unchanged positions of `renewed`. Returns
+    /// whether it was committed, in which case all parts but the rejected ones have arrived.
     async fn attempt(
         &mut self,
         slices: &mut [Slice<'_>],
@@ -296,7 +298,7 @@ impl Writer {
             self.blame(uncommitted, refused);
         }
         match &self.transaction {
-            // The outcome of every batch is known: the producer can go on as it is.
+            // The outcome of every batch is known, so the producer needs no new epoch.
             Some(transaction) if known => transaction.end(false).await?,
             _ => self.renew().await?,
         }
@@ -317,7 +319,7 @@ impl Writer {
         }
     }
 
-    /// Ends an open transaction, so that readers of the target need not wait for its time-out.
+    /// Aborts an open transaction, so that the target's consumers need not wait for its timeout.
     pub async fn abort(&self) {
         if let Some(transaction) = &self.transaction
             && let Err(error) = transaction.end(false).await
@@ -332,7 +334,7 @@ impl Writer {
         if transaction.renew().await? {
             return Ok(());
         }
-        // A target from before Kafka 2.5 cannot tell, but the positions can.
+        // A target older than Kafka 2.5 cannot report a takeover, but moved positions reveal one.
         let committed = self.target.committed(&self.group, None, true).await?;
         for ((topic, partition), theirs) in decode_all(&committed) {
             let moved = self.written.iter().any(|(key, written)| {

@@ -9,8 +9,9 @@ use crate::client::{CommittedOffset, Error, ErrorKind, Result};
 use crate::mirror::position::{Position, Positions, shared};
 use crate::mirror::reader::{Key, Load};
 
-/// How far the saved range of unconfirmed offsets reaches beyond the last record. A site on a quiet
-/// partition saves it rarely, and a search reads at most this many records in vain.
+/// Number of offsets by which the saved range of unconfirmed offsets extends beyond the last
+/// record. A site on a quiet partition saves it rarely, and a search reads at most this many
+/// records in vain.
 const UNCONFIRMED_AHEAD: i64 = 4_096;
 
 impl Writer {
@@ -57,8 +58,8 @@ impl Writer {
         offsets
     }
 
-    /// Fails if the target has lost the positions of a shared topic in a load, as it does when the
-    /// topic is recreated. The offsets of the records cannot show that: other sites may already
+    /// Fails if the target has lost the positions of a shared topic in a batch set, as it does when
+    /// the topic is recreated. The offsets of the records cannot show that: other sites may already
     /// have filled the new partition beyond this site's last record.
     pub(super) async fn check_shared_topics(&self, load: &Load) -> Result<()> {
         let written = load.parts.iter().filter_map(|part| self.written.get(&part.key));
@@ -81,8 +82,8 @@ impl Writer {
         Err(Error::new(ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_ID), context))
     }
 
-    /// Saves where the open transaction's records are in shared topics, unless the site knows that
-    /// already. Call it before the commit, whose response may be lost.
+    /// Saves the offsets of the open transaction's records in shared topics, unless the saved range
+    /// covers them. Call it before the commit, whose response may be lost.
     pub(super) async fn save_unconfirmed(&mut self) {
         let (Some(store), mut is_news) = (&self.store, false) else { return };
         for (topic, offsets) in std::mem::take(&mut self.appended) {
@@ -93,7 +94,7 @@ impl Writer {
             }
             *range = offsets.start..offsets.end.saturating_add(UNCONFIRMED_AHEAD);
             store.set_topic(&topic, record);
-            // The old range may hold earlier transactions of the same load.
+            // The old range may hold earlier transactions of the same batch set.
             for (key, written) in self.written.range((topic.clone(), 0)..(topic, i32::MAX)) {
                 store.confirm(key, &written.position);
             }

@@ -1,4 +1,4 @@
-//! Sends the batches of one transaction, in requests of a size that the link and the target take.
+//! Sends the batches of one transaction, in requests that are sized for the link and the target.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,18 +20,18 @@ use crate::mirror::refusal::{Refusal, concerns_codec};
 const SUSPECT_BYTES_MIN: usize = 16 << 10;
 
 /// Azure Event Hubs closes the connection on a larger request, without a response (Microsoft,
-/// "Recommended configurations for Apache Kafka clients"). Less the room for the request's header.
+/// "Recommended configurations for Apache Kafka clients"). 1 KiB is left for the request's header.
 const EVENT_HUBS_BYTES_MAX: usize = 1_046_528 - 1_024;
 
-/// How often the connection has to close on one record before its size is taken for the cause.
+/// Number of times that the connection must close on one record before its size is blamed.
 const CLOSES_MIN: u32 = 3;
 
-/// A piece, by its part and its index there.
+/// A batch, identified by its part and its index there.
 type Sent<'a> = (&'a LoadPart, usize);
 
 impl Writer {
     /// Sends the slices. `next` gets the positions to commit, and the failures are returned. If the
-    /// transaction takes too long, the slices are shortened to what was sent.
+    /// transaction takes too long, the slices are shortened to the batches that were sent.
     pub(super) async fn produce(
         &mut self,
         all: &mut [Slice<'_>],
@@ -85,7 +85,7 @@ impl Writer {
         Ok(failed)
     }
 
-    /// Takes at most one piece for each partition of the target, within the size of a request.
+    /// Selects at most one batch for each target partition, within the size limit of a request.
     fn next_request<'a>(&self, slices: &mut [Slice<'a>], failed: &mut Reasons) -> Vec<Sent<'a>> {
         let (mut sent, mut bytes, bytes_max) = (Vec::new(), 0, self.link.request_bytes());
         for slice in slices {
@@ -104,7 +104,7 @@ impl Writer {
             if is_shared && sent.iter().any(|(part, _): &Sent<'_>| part.key.0 == key.0) {
                 continue;
             }
-            // A record that may be given up next goes alone, so that no other can be the cause.
+            // Send a record that may be skipped next on its own, so that no other can be the cause.
             let is_suspect = piece.header.records_count == 1 && self.is_failing(key);
             if sent.is_empty() || !is_suspect && bytes + piece.link_bytes() <= bytes_max {
                 sent.push((slice.part, slice.from));
@@ -127,7 +127,7 @@ impl Writer {
         let end = produced.base_offset + i64::from(part.pieces[at].header.records_count);
         let before = self.ends.insert((self.lane, part.key.clone()), end).unwrap_or(0);
         if (0..before).contains(&produced.base_offset) {
-            // The next session finds out by the topic's id, and sends what the topic lacks.
+            // The next session detects this by the topic's id, and resends the missing records.
             let topic = self.topic(&part.key);
             let context = format!("topic {topic} was deleted and created again at the target");
             return Err(Error::new(ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_ID), context));
@@ -145,7 +145,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends some pieces at once. An error concerns the link.
+    /// Sends batches concurrently, and returns the result of each. The outer error means that the
+    /// link has failed.
     async fn send(
         &mut self,
         pieces: &[Sent<'_>],
@@ -167,8 +168,9 @@ impl Writer {
             Some(transaction) => transaction.produce(&batches, times).await,
             None => self.target.produce_many(None, &batches, times).await,
         };
-        // A broker of several that is silent is its partitions' trouble, and silence of all is the
-        // link's. After a broken connection, the coordinator will tell which it is.
+        // If only some brokers do not respond, only their partitions fail; if none responds, the
+        // link has failed. After a broken connection, the next request to the coordinator shows
+        // which.
         let silent = answers.iter().all(|a| a.as_ref().is_err_and(|e| e.code().is_none()));
         let errors = || answers.iter().filter_map(|answer| answer.as_ref().err());
         let hangs = errors().find(|error| error.kind == ErrorKind::TimedOut);
@@ -194,10 +196,10 @@ impl Writer {
         Ok(answers)
     }
 
-    /// Whether a connection may have been closed for the size of its request: its broker answers a
-    /// small one. Later requests are then smaller.
+    /// Whether a connection may have been closed for the size of its request, because its broker
+    /// still responds to a small one. Later requests are then smaller.
     ///
-    /// A bad link looks the same, so a single record is given up only on more evidence: it fails
+    /// A bad link looks the same, so a single record is skipped only on more evidence: it fails
     /// repeatedly, and it exceeds the topic's limit or, if that is unknown, that of Event Hubs.
     async fn was_too_large(&mut self, lost: &[Sent<'_>]) -> Result<bool> {
         let bytes: usize = lost.iter().map(|(part, at)| part.pieces[*at].link_bytes()).sum();
@@ -228,9 +230,10 @@ impl Writer {
     }
 }
 
-/// Tells what is wrong with the batch or its partition from what is wrong with the producer.
+/// Classifies a produce error as the batch's or the partition's. An error of the producer is
+/// returned as `Err`.
 fn failure(error: Error, topic: String, piece: &Piece) -> Result<Reason> {
-    // The target wants another message format, which is no fault of these records.
+    // The target requires another message format, which is no fault of these records.
     if concerns_codec(&error) && piece.codec == Codec::None {
         return Ok(Reason::Partition(error));
     }

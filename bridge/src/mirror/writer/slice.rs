@@ -1,9 +1,9 @@
-//! Divides a load into transactions of a size that the link can carry.
+//! Divides a batch set into transactions that are sized for the link.
 
 use crate::mirror::reader::LoadPart;
 use crate::mirror::rebatch::Piece;
 
-/// The pieces of a part that one transaction carries.
+/// The range of a part's batches that belongs to one transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slice<'a> {
     pub part: &'a LoadPart,
@@ -16,8 +16,8 @@ impl<'a> Slice<'a> {
         Slice { part, from: 0, to: 0 }
     }
 
-    /// Takes the next pieces of all parts in turns, as many as one transaction may carry and at
-    /// least one; gives their bytes.
+    /// Extends the slices round-robin up to `bytes_max`, by at least one batch. Returns the bytes
+    /// added.
     pub fn fill(slices: &mut [Slice<'_>], bytes_max: usize) -> usize {
         let mut bytes = 0;
         loop {
@@ -35,12 +35,13 @@ impl<'a> Slice<'a> {
         }
     }
 
-    /// Whether it is in the next transaction: a part without pieces only moves its position.
+    /// Whether the slice is in the next transaction. A part without batches only moves its
+    /// position.
     pub fn goes(&self) -> bool {
         self.from < self.to || self.part.pieces.is_empty()
     }
 
-    /// Goes on behind what has arrived; true at the end of the part.
+    /// Moves past the committed batches. Returns true at the end of the part.
     pub fn is_done(&mut self) -> bool {
         self.from = self.to;
         self.to == self.part.pieces.len()
@@ -48,7 +49,7 @@ impl<'a> Slice<'a> {
 }
 
 impl LoadPart {
-    /// The source position when the piece at an index has arrived.
+    /// The source position after the batch at an index.
     pub(super) fn position_behind(&self, at: usize) -> i64 {
         if at + 1 == self.pieces.len() { self.next } else { self.pieces[at].last + 1 }
     }
