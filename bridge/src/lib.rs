@@ -27,14 +27,13 @@ pub mod text;
 pub mod tls;
 
 pub use filter::filter_is_valid;
-pub use ingest::murmur::partition_of_key;
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use weir_core::log::Outlook;
-use weir_core::node::Holds;
+use weir_core::holds::Holds;
+use weir_core::holds::Outlook;
 use weir_core::types::NodeId;
 use weir_core::wire::Frame;
 

@@ -10,6 +10,9 @@ pub use weir_core::types::SCHEMAS;
 /// The topic that sites report to. It is not reserved, but holds no readings.
 pub const FLEET_STATUS: &str = "weir.fleet.status";
 
+/// The topic in which downward routes commit their positions, together with the records they copy.
+pub const DOWNWARD_POSITIONS: &str = "__mirrors_down";
+
 /// Set once, before MQTT and the mirrors start.
 static HAS_REGISTRY: AtomicBool = AtomicBool::new(false);
 

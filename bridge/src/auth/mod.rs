@@ -10,8 +10,10 @@ pub mod pending;
 mod salt;
 mod secret;
 mod token;
+mod user;
 
 pub use salt::{nonce, random_salt, salted};
+pub use user::User;
 
 use crate::runtime;
 use async_channel::{Receiver, Sender};

@@ -1,7 +1,10 @@
 //! Creates and deletes topics, and adds partitions.
 
 use weir_core::error::ErrorCode;
-use weir_core::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use weir_core::wire::configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig,
+};
 use weir_core::wire::topics::{
     CreatableTopic, CreatableTopicConfig, CreatePartitionsRequest, CreatePartitionsTopic,
     CreateTopicsRequest, DeleteTopicsRequest,
@@ -28,6 +31,29 @@ const TIMEOUT_MS: i32 = 30_000;
 const RESOURCE_TOPIC: i8 = 2;
 
 impl Client {
+    /// Sets one config of a topic, and leaves the others as they are.
+    pub async fn set_config(&self, topic: &str, name: &str, value: String) -> Result<()> {
+        /// Kafka's `OpType.SET`.
+        const SET: i8 = 0;
+        let config = IncrementalAlterableConfig {
+            name: name.into(),
+            config_operation: SET,
+            value: Some(value),
+        };
+        let request = IncrementalAlterConfigsRequest {
+            resources: vec![IncrementalAlterConfigsResource {
+                resource_type: RESOURCE_TOPIC,
+                resource_name: topic.into(),
+                configs: vec![config],
+            }],
+            validate_only: false,
+        };
+        let response = self.request(Broker::Controller, &request).await?;
+        let mut results = response.responses.iter();
+        results
+            .try_for_each(|it| Error::check(it.error_code, || format!("setting {name} of {topic}")))
+    }
+
     /// Creates a topic; that it exists already is `TOPIC_ALREADY_EXISTS`.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<()> {
         let configs = topic.configs.iter().map(|(name, value)| CreatableTopicConfig {

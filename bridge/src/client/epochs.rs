@@ -1,6 +1,6 @@
 //! Queries about a log's history: where leader epochs end, and whether the site was restored.
 
-use weir_core::metadata::{RESTORE_POINT, restore_epochs};
+use weir_core::restore::{RESTORE_POINT, restore_epochs};
 use weir_core::wire::offsets::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };

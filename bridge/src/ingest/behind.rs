@@ -11,7 +11,8 @@
 //! A record with the same key as a waiting record is queued behind it.
 
 use super::partition::Partition;
-use super::{Ingest, PartitionHandle, REQUEST_BYTES, Record, Ticket, TopicNumber, murmur};
+use super::{Ingest, PartitionHandle, REQUEST_BYTES, Record, Ticket, TopicNumber};
+use crate::client::murmur2;
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 use weir_core::batch::{self, Builder, HEADER_BYTES, Header};
@@ -69,7 +70,7 @@ impl Ingest {
         key: &[u8],
     ) -> Option<(PartitionHandle, u64)> {
         let last = self.behind.waiting.back()?;
-        let key = (place.index(), murmur::murmur2(key));
+        let key = (place.index(), murmur2(key));
         self.behind.keys.contains_key(&key).then_some(last.first)
     }
 
@@ -82,8 +83,7 @@ impl Ingest {
     ) {
         let mut builder = Builder::new();
         builder.push(record.timestamp, Some(record.key), record.value, record.headers);
-        let (number, key, batch) =
-            (place.index(), murmur::murmur2(record.key), builder.build(None));
+        let (number, key, batch) = (place.index(), murmur2(record.key), builder.build(None));
         *self.behind.keys.entry((number, key)).or_default() += 1;
         self.holds(number, |held| held + batch.len());
         self.behind.waiting.push_back(Waiting { number, key, first, batch, ticket });

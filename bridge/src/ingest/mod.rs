@@ -10,7 +10,6 @@
 
 mod behind;
 mod brokers;
-pub(crate) mod murmur;
 mod opening;
 mod pace;
 mod partition;
@@ -23,6 +22,7 @@ mod sealed;
 mod size_limit;
 pub(crate) mod topics;
 
+use crate::client::partition_of_key;
 use crate::client::without_size;
 use crate::slab::Key;
 use behind::Behind;
@@ -180,7 +180,7 @@ impl Ingest {
     /// Maps a key to a partition of an open topic.
     pub fn place(&self, topic: TopicNumber, key: &[u8]) -> PartitionHandle {
         let partitions = &self.topics[topic.0].partitions;
-        let index = murmur::partition_of_key(key, partitions.len() as u32);
+        let index = partition_of_key(key, partitions.len() as u32);
         PartitionHandle::new(partitions[index as usize])
     }
 

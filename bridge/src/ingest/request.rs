@@ -6,7 +6,7 @@
 use super::sealed::{HEADROOM, Sealed};
 use super::{Ingest, PRODUCE_VERSION};
 use bytes::Bytes;
-use weir_core::node::MQTT_CLIENT_ID;
+use weir_core::client_ids::MQTT_CLIENT_ID;
 use weir_core::wire::ApiKey;
 
 /// Time that a leader waits for its followers before it responds. Responses arrive in order, so one

@@ -7,10 +7,7 @@ use std::time::Duration;
 use weir_core::error::ErrorCode;
 use weir_core::limits::MESSAGE_BYTES_MAX;
 use weir_core::types::NodeId;
-use weir_core::wire::configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResource, IncrementalAlterableConfig,
-};
+use weir_core::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -71,7 +68,7 @@ async fn open_once(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
     if let Kind::Expiring { retention_ms } = wanted.kind
         && client.topic_config(&wanted.name, RETENTION_MS).await? != Some(retention_ms.to_string())
     {
-        set_config(client, &wanted.name, RETENTION_MS, retention_ms.to_string()).await?;
+        client.set_config(&wanted.name, RETENTION_MS, retention_ms.to_string()).await?;
     }
     let policy = client.topic_config(&wanted.name, "cleanup.policy").await?;
     let mut batch_bytes_max = None;
@@ -125,7 +122,7 @@ async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<()
     if chosen.is_some() || bytes > MESSAGE_BYTES_MAX as usize {
         return Ok(());
     }
-    set_config(client, name, MAX_MESSAGE_BYTES, MESSAGE_BYTES_MAX.to_string()).await?;
+    client.set_config(name, MAX_MESSAGE_BYTES, MESSAGE_BYTES_MAX.to_string()).await?;
     log::info!(
         "mqtt: to fit a message of {bytes} bytes, {MAX_MESSAGE_BYTES} of topic {name} was raised \
          to {MESSAGE_BYTES_MAX}"
@@ -158,29 +155,6 @@ pub(crate) async fn leaders(
 fn expiring(retention_ms: i64) -> [(&'static str, String); 3] {
     let (policy, bytes) = (("cleanup.policy", "delete".into()), ("retention.bytes", "-1".into()));
     [policy, bytes, (RETENTION_MS, retention_ms.to_string())]
-}
-
-pub(crate) async fn set_config(
-    client: &Client,
-    topic: &str,
-    name: &str,
-    value: String,
-) -> Result<(), Error> {
-    /// Kafka's `OpType.SET`.
-    const SET: i8 = 0;
-    let config =
-        IncrementalAlterableConfig { name: name.into(), config_operation: SET, value: Some(value) };
-    let request = IncrementalAlterConfigsRequest {
-        resources: vec![IncrementalAlterConfigsResource {
-            resource_type: RESOURCE_TOPIC,
-            resource_name: topic.into(),
-            configs: vec![config],
-        }],
-        validate_only: false,
-    };
-    let response = client.request(Broker::Controller, &request).await?;
-    let mut answers = response.responses.iter();
-    answers.try_for_each(|it| Error::check(it.error_code, || format!("setting {name} of {topic}")))
 }
 
 async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use weir_core::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use weir_core::wire::log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
 
-use super::settings::{Route, TopicFilter};
+use super::settings::Route;
 use super::status::RouteHandle;
 use super::store::RouteStore;
+use crate::client::TopicFilter;
 use crate::client::{
     Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
     Topic,

@@ -10,15 +10,16 @@ mod forecast;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_core::node::MIRROR_CLIENT_ID;
+use weir_core::client_ids::MIRROR_CLIENT_ID;
 
-use weir_core::node::{Holds, RouteHolds};
+use weir_core::holds::{Holds, RouteHolds};
 use weir_core::types::Offset;
 
-use super::settings::{Direction, Route, TopicFilter};
+use super::settings::{Direction, Route};
 use super::status::{RouteHandle, State};
 use super::store::RouteStore;
 use crate::LocalNode;
+use crate::client::TopicFilter;
 use crate::client::{Bootstrap, Client, Result, Settings, Topic};
 use forecast::Forecast;
 

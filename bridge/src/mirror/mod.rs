@@ -90,16 +90,13 @@ mod writer_tests;
 
 pub use gap::GAP;
 pub use hold::initial_holds;
-pub(crate) use inbound::DOWNWARD_POSITIONS;
-pub use inbound::{DownlinksStarting, check_downward};
+pub use inbound::check_downward;
 pub use rebatch::site::{HEADER_SITE, original_key};
 pub use rebatch::{
     HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC,
 };
 pub use rights::{Right, rights, site_rights, site_rights_warning};
-pub use settings::{
-    Direction, LinkKind, Order, Partitioning, Route, StartAt, Thin, TopicFilter, Uplink,
-};
+pub use settings::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink};
 pub use status::{
     Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
 };
@@ -110,12 +107,12 @@ pub(crate) use usage::{LAST_REPORT_BYTES, month_left};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use weir_core::node::MIRROR_CLIENT_ID;
+use weir_core::client_ids::MIRROR_CLIENT_ID;
 
 use async_channel::Receiver;
 use futures_lite::FutureExt;
 
-use crate::client::{Bootstrap, Client, Settings, join_all};
+use crate::client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, join_all};
 use backlog::Backlog;
 use inbound::{Inbound, Upward};
 use route::Running;
@@ -128,6 +125,14 @@ use usage::{Account, Usage};
 /// aborted by the next start, or by the target after a minute.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
+/// The mirror's connections to other features of the gateway.
+pub struct Gateway {
+    /// Holds back downward routes while MQTT downlinks start.
+    pub downlinks: DownlinkGate,
+    /// Creates the lookup with which one session thins a backlog.
+    pub coverages: fn() -> Box<dyn CoverageLookup>,
+}
+
 /// Runs every route until `stop` receives a message or is closed. Fails with a message for the
 /// operator if a route's settings are invalid.
 ///
@@ -135,6 +140,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 pub async fn run(
     routes: Vec<Route>,
     source: Bootstrap,
+    gateway: Gateway,
     handle: Handle,
     stop: Receiver<()>,
 ) -> Result<(), String> {
@@ -164,7 +170,9 @@ pub async fn run(
         if settings.direction == Direction::Down {
             let (account, upward) =
                 (usage.account(index), Upward::new(settings, &routes, statuses));
-            let parts = inbound::Parts { local: client(), store, handle, account, upward };
+            let downlinks = gateway.downlinks.clone();
+            let parts =
+                inbound::Parts { local: client(), store, handle, account, upward, downlinks };
             downward.push(Inbound::new(settings.clone(), filter, parts));
             continue;
         }
@@ -175,6 +183,7 @@ pub async fn run(
             account: usage.account(index),
             turns: turns.clone(),
             stopping: stopping.clone(),
+            coverages: gateway.coverages,
         };
         let settings = inbound::recognisable(settings, &routes);
         // Each part gets its own connection, because a long-polling fetch blocks later requests.
@@ -263,4 +272,5 @@ struct Shared {
     account: Account,
     turns: Turns,
     stopping: Stopping,
+    coverages: fn() -> Box<dyn CoverageLookup>,
 }

@@ -20,7 +20,7 @@ use super::reader::Key;
 use super::session::{Ended, Session};
 use super::store::{TopicRecord, is_another};
 use crate::client::{Error, ErrorKind, LATEST, Topic};
-use crate::ingest::murmur::{murmur2, partition_of_key};
+use crate::client::{murmur2, partition_of_key};
 
 /// The partitions of a shared topic that a site creates: about 30 sites each in a fleet of 1,000.
 pub(super) const SHARED_PARTITIONS: usize = 32;

@@ -30,14 +30,15 @@ use super::progress::Lane;
 use super::reader::{Key, Load};
 use super::rebatch::Refused;
 use super::session::{Ended, Session, next_load_bytes};
-use super::settings::{Route, StartAt, TRANSACTION_BYTES_MIN, TopicFilter};
+use super::settings::{Route, TRANSACTION_BYTES_MIN};
 use super::status::{RouteHandle, State};
 use super::store::{PartitionProgress, RouteStore, TopicRecord};
 use super::turns::Turns;
 use super::usage::Account;
 use super::writer::Writer;
 use super::{Shared, Stopping, login, target};
-use crate::client::{Client, Cluster, EARLIEST, Error, ErrorKind, LATEST, Topic};
+use crate::client::{Client, Cluster, CoverageLookup, EARLIEST, Error, ErrorKind, LATEST, Topic};
+use crate::client::{StartAt, TopicFilter};
 
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);
@@ -73,6 +74,7 @@ pub(super) struct Running {
     pub turns: Turns,
     pub turn: usize,
     pub stopping: Stopping,
+    pub coverages: fn() -> Box<dyn CoverageLookup>,
     /// Size limit of the next batch set, which follows the speed of the link.
     pub load_bytes: usize,
     pub link: Link,
@@ -98,7 +100,7 @@ pub(super) struct Running {
 
 impl Running {
     pub fn new(settings: Route, filter: TopicFilter, source: Client, shared: Shared) -> Running {
-        let Shared { store, backlog, handle, account, turns, stopping } = shared;
+        let Shared { store, backlog, handle, account, turns, stopping, coverages } = shared;
         let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |t| t.as_nanos() as u64);
         let turn = turns.register(settings.priority);
         Running {
@@ -110,6 +112,7 @@ impl Running {
             turns,
             turn,
             stopping,
+            coverages,
             target: target::client(&settings, account.meter()),
             account,
             load_bytes: FIRST_LOAD_BYTES.min(settings.transaction_bytes),

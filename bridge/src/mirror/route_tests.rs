@@ -11,9 +11,11 @@ use weir_core::batch::Builder;
 use weir_core::rng::Rng;
 
 use super::gap::{GAP, Gap};
-use super::{Handle, Route, StartAt, State};
+use super::{Handle, Route, State};
 use crate::centre::Centre;
+use crate::client::StartAt;
 use crate::client::{Acks, Bootstrap, CommittedOffset, OwnedRecord};
+use crate::client::{Client, CoverageLookup, DownlinkGate, PendingCoverage};
 
 /// A gateway's process. Dropping it ends it immediately, like a power cut.
 pub(super) struct Process {
@@ -44,7 +46,9 @@ impl Process {
             (async_channel::bounded(1), async_channel::bounded::<()>(1));
         let shared = handle.clone();
         let thread = std::thread::spawn(move || {
-            let run = super::run(vec![route], source, shared, stopped);
+            let coverages = || Box::new(NoQueries) as Box<dyn CoverageLookup>;
+            let gateway = super::Gateway { downlinks: DownlinkGate::default(), coverages };
+            let run = super::run(vec![route], source, gateway, shared, stopped);
             let killed = async {
                 let _ = killed.recv().await;
                 Ok(())
@@ -219,6 +223,14 @@ fn live(seed: u64) {
 fn restarted(process: Process, source: &Centre, target: &Centre) -> Process {
     drop(process);
     Process::start(source, target, StartAt::Earliest)
+}
+
+struct NoQueries;
+
+impl CoverageLookup for NoQueries {
+    fn get<'a>(&'a self, _: &'a Client, name: &'a str) -> PendingCoverage<'a> {
+        Box::pin(async move { Ok(Err(format!("there is no query named {name}"))) })
+    }
 }
 
 #[test]

@@ -107,9 +107,9 @@ impl<'a> Session<'a> {
             held: None,
         };
         Ok(Session {
+            thinning: Thinning::new((route.coverages)()),
             route,
             backfilling: Backfilling::new(&reader),
-            thinning: Thinning::default(),
             reader,
             writer,
             committed,

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use regex_lite::Regex;
-
 use super::rights::literal;
 use crate::client::{Proxy, Sasl};
-use crate::reserved::{FLEET_STATUS, SCHEMAS, is_reserved};
+use crate::client::{StartAt, TopicFilter};
+use crate::reserved::is_reserved;
 use crate::tls::client::ClientTls;
 
 /// A route mirrors some topics of this site to one other cluster, or the other way round.
@@ -120,18 +119,6 @@ pub enum Partitioning {
     /// One partition for the whole site, in a topic that many sites share.
     Site,
 }
-
-/// The start position of a partition that has never been mirrored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StartAt {
-    #[default]
-    Earliest,
-    Latest,
-}
-
-/// The topics of a route, compiled.
-#[derive(Clone, Debug, Default)]
-pub struct TopicFilter(Vec<Regex>);
 
 const LINGER: Duration = Duration::from_millis(500);
 /// A transaction costs the centre the same whatever its size, and a fleet has many sites.
@@ -311,29 +298,6 @@ impl Route {
             return Err(format!("mirror {}: topics must name at least one pattern", self.name));
         }
         TopicFilter::new(&self.topics).map_err(|e| format!("mirror {}: topics {e}", self.name))
-    }
-}
-
-impl TopicFilter {
-    /// An error names the pattern that is no regular expression.
-    pub fn new(patterns: &[String]) -> Result<TopicFilter, String> {
-        let compile = |pattern: &String| {
-            Regex::new(&format!("^(?:{pattern})$"))
-                .map_err(|e| format!("{pattern:?} is not a valid regular expression: {e}"))
-        };
-        patterns.iter().map(compile).collect::<Result<_, _>>().map(TopicFilter)
-    }
-
-    /// Whether a topic is mirrored. Internal topics never are: they mean something to their own
-    /// cluster only. The registry's topic holds every user's schemas, so it must be named exactly.
-    pub fn matches(&self, topic: &str) -> bool {
-        if is_reserved(topic) {
-            let exact = format!("^(?:{SCHEMAS})$");
-            return topic == SCHEMAS && self.0.iter().any(|pattern| pattern.as_str() == exact);
-        }
-        // The reports of a fleet are not readings, so a wildcard does not select them.
-        let is_named = |pattern: &Regex| pattern.as_str().replace('\\', "").contains(topic);
-        self.0.iter().any(|it| it.is_match(topic) && (topic != FLEET_STATUS || is_named(it)))
     }
 }
 

@@ -14,8 +14,8 @@
 
 use super::packet::Publish;
 use super::rules::Subject;
+use crate::client::murmur2;
 use crate::headers;
-use crate::ingest::murmur::murmur2;
 use crate::schema::{Latest, Registry, Version};
 use std::time::{Duration, Instant};
 

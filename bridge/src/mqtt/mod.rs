@@ -50,8 +50,8 @@ pub use wiring::Wiring;
 use crate::LocalNode;
 use crate::auth::Authority;
 use crate::client::{Bootstrap, Client, ErrorKind, Settings as ClientSettings};
+use crate::client::{DownlinkGate, DownlinksStarting};
 use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
-use crate::mirror::DownlinksStarting;
 use crate::runtime;
 use crate::schema::{self, Registry};
 use crate::tls::Acceptor;
@@ -75,7 +75,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
-use weir_core::node::MQTT_CLIENT_ID;
+use weir_core::client_ids::MQTT_CLIENT_ID;
 
 /// How long a stop waits for what was taken to become durable, and for the clients to be told.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
@@ -146,6 +146,7 @@ impl Mqtt {
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,
         registry: Option<Registry>,
+        downlinks: &DownlinkGate,
     ) -> Result<Mqtt, StartError> {
         settings.check().map_err(StartError)?;
         let rules = Rules::new(settings).map_err(StartError)?;
@@ -186,7 +187,7 @@ impl Mqtt {
             reactor: Reactor::new()
                 .map_err(|error| StartError(format!("cannot wait for MQTT sockets: {error}")))?,
         };
-        let starting = (!settings.downlink.is_empty()).then(DownlinksStarting::announce);
+        let starting = (!settings.downlink.is_empty()).then(|| downlinks.close());
         let thread = std::thread::Builder::new()
             .name("weir-mqtt".into())
             .stack_size(schema::STACK_BYTES)
@@ -248,7 +249,7 @@ impl Mqtt {
     }
 
     /// The clients and retained messages, as a user may see and change them.
-    pub fn devices(&self, user: crate::query::User) -> Devices {
+    pub fn devices(&self, user: crate::auth::User) -> Devices {
         Devices::new(self.looks.clone(), user)
     }
 

@@ -8,14 +8,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use weir_core::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
 
+use crate::auth::User;
 use crate::schema::rest;
-
-/// The client that runs a statement. `host` is its address as ACLs see it.
-#[derive(Clone, Debug)]
-pub struct User {
-    pub principal: Principal,
-    pub host: String,
-}
 
 /// A user as the catalog stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

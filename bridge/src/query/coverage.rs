@@ -1,31 +1,11 @@
 //! Tells a mirror which records a windowed table has summarised, so that it can thin a backlog.
 
-use std::ops::Range;
-
-use weir_core::types::TopicId;
-
 use super::catalog::{DEFINITIONS, Definition, PROGRESS, Position, Progress};
 use super::engine::last_due;
 use super::sql::ast::Shape;
 use super::status::QueryState;
 use super::store::{Followed, Reach};
-use crate::client::{self, Client};
-
-/// How far the final results of a windowed table cover its input, as of its last commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Coverage {
-    pub input: String,
-    pub input_id: TopicId,
-    /// The topic of the results.
-    pub output: String,
-    /// The window size. A result's timestamp is the start of its window.
-    pub size_ms: i64,
-    /// Whether records are assigned to windows by their own timestamps, and not by a field.
-    pub uses_record_time: bool,
-    /// For each input partition, the offsets that the query has read without a gap and whose
-    /// windows have all been committed to `output`.
-    pub covered: Vec<Range<i64>>,
-}
+use crate::client::{self, Client, Coverage, CoverageLookup, PendingCoverage};
 
 /// Follows the catalog, so that each request reads only what is new.
 pub struct Coverages {
@@ -39,14 +19,14 @@ impl Default for Coverages {
     }
 }
 
+impl CoverageLookup for Coverages {
+    fn get<'a>(&'a self, client: &'a Client, name: &'a str) -> PendingCoverage<'a> {
+        Box::pin(self.read(client, name))
+    }
+}
+
 impl Coverages {
-    /// Returns the coverage of a table over one stream with tumbling or hopping windows and
-    /// `EMIT FINAL`. The inner error is a sentence that says why `name` is not such a table.
-    pub async fn get(
-        &self,
-        client: &Client,
-        name: &str,
-    ) -> client::Result<Result<Coverage, String>> {
+    async fn read(&self, client: &Client, name: &str) -> client::Result<Result<Coverage, String>> {
         let definitions = self.definitions.read(client, Reach::Visible).await?;
         let definition = definitions.get(name).and_then(Option::as_deref);
         let Some((definition, query)) = definition.and_then(|it| Some((it, it.query.as_ref()?)))

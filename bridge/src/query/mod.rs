@@ -36,9 +36,8 @@ mod store;
 mod tests;
 mod value;
 
-pub use access::User;
 pub use condition::Condition;
-pub use coverage::{Coverage, Coverages};
+pub use coverage::Coverages;
 pub use error::{Error, ErrorKind, Position, Result};
 pub use format::Record;
 pub use limits::STATEMENT_BYTES_MAX;
@@ -54,7 +53,7 @@ use async_channel::{Receiver, Sender};
 use futures_lite::FutureExt;
 
 use crate::LocalNode;
-use crate::auth::Authority;
+use crate::auth::{Authority, User};
 use crate::runtime::{lock, sleep};
 use crate::schema::{Registry, STACK_BYTES};
 use shared::Shared;

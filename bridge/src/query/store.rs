@@ -16,7 +16,6 @@ use crate::client::{
     self, Broker, Client, ErrorKind, FetchFrom, FetchLimits, NewTopic, OwnedRecord, ProduceTimes,
     ToPartition, Transaction, TransactionalId,
 };
-use crate::ingest::topics::set_config;
 use crate::runtime::{lock, sleep, wall_ms};
 
 /// The timeout of a change's transaction, after which readers no longer wait for it.
@@ -201,7 +200,7 @@ pub async fn prepare(client: &Client) -> client::Result<()> {
     }
     for (name, wanted) in CONFIGS {
         if client.topic_config(TOPIC, name).await?.as_deref() != Some(wanted) {
-            set_config(client, TOPIC, name, wanted.into()).await?;
+            client.set_config(TOPIC, name, wanted.into()).await?;
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 use crate::LocalNode;
 use crate::auth::Authority;
-use crate::mirror::TopicFilter;
+use crate::client::TopicFilter;
 use crate::runtime::{self, lock};
 use crate::schema::{Registry, STACK_BYTES};
 use positions::Positions;

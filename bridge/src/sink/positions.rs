@@ -13,8 +13,8 @@ use weir_core::types::{Offset, TopicId};
 use weir_core::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use super::settings::Settings;
+use crate::client::StartAt;
 use crate::client::{Broker, Client, CommittedOffset, EARLIEST, LATEST, Result, Topic, join_all};
-use crate::mirror::StartAt;
 use crate::runtime;
 
 /// Offsets expire seven days after their commit, so unchanged ones are committed again this often.

@@ -7,8 +7,8 @@ use http::{HeaderName, HeaderValue};
 use super::secret::{Redactor, SecretText};
 use super::template::{Format, Precision, Template};
 use crate::client::{Proxy, Secret};
+use crate::client::{StartAt, TopicFilter};
 use crate::http::Url;
-use crate::mirror::{StartAt, TopicFilter};
 use crate::tls::client::ClientTls;
 
 const REJECTED: &str = ".rejected";

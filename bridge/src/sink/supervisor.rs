@@ -5,11 +5,11 @@
 //! for a moment, records are repeated but none is skipped.
 
 use std::time::Duration;
-use weir_core::node::SINK_CLIENT_ID;
+use weir_core::client_ids::SINK_CLIENT_ID;
 
 use futures_lite::future;
+use weir_core::holds::{Holds, RouteHolds};
 use weir_core::limits::SINK_PRIORITY;
-use weir_core::node::{Holds, RouteHolds};
 
 use super::sender::Sender;
 use super::{Context, Settings, Sink, SinkState, endpoint};

@@ -31,8 +31,8 @@ pub use policy::{Cleanup, Compaction, Hold, Policy, Rank, Retention, RetentionCl
 pub use stats::*;
 pub use store::copy::SlotUse;
 pub use store::writer::moves::MOVE_BYTES_MAX;
-pub use upkeep::outlook::Outlook;
 
+use crate::holds::Outlook;
 use crate::types::{LeaderEpoch, Offset, OpId, PartitionNumber, Time, WallTime};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;

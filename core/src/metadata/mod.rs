@@ -24,7 +24,7 @@ pub use plan::{
     Change, ConfigOperation, CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults, check_name,
 };
 pub use record::{LEVEL_FIRST, Record};
-pub use restore::{RESTORE_POINT, RestorePoint, epoch_by_clock, restore_epochs};
+pub use restore::{RestorePoint, epoch_by_clock};
 
 use crate::auth::Access;
 use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};

@@ -9,14 +9,11 @@
 //! that cannot be raised while a gateway of the site is still missing.
 
 use super::{Image, Record};
+use crate::restore::{RESTORE_POINT, restore_epochs};
 use crate::types::{NodeId, WallTime};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-
-/// The broker config that holds the restore point, as `PRODUCER_ID,EPOCH,EPOCH,...`: the first
-/// leader epoch after each restore, the latest last.
-pub const RESTORE_POINT: &str = "weir.restore.point";
 
 /// The jump in leader epochs at a restore: as far as [`epoch_by_clock`] moves in 48 days, in case
 /// the restored gateway's clock is slow. The epoch range allows about 500 jumps.
@@ -92,11 +89,6 @@ impl Image {
         let values = self.brokers().filter_map(|broker| broker.configs.get(RESTORE_POINT));
         values.map(String::as_str).max_by_key(|value| RestorePoint::parse(value))
     }
-}
-
-/// The first leader epoch after each restore in a value of [`RESTORE_POINT`], the oldest first.
-pub fn restore_epochs(value: &str) -> impl Iterator<Item = i32> {
-    value.split(',').skip(1).filter_map(|epoch| epoch.parse().ok())
 }
 
 /// A leader epoch that grows by one each second. A gateway that starts from an old copy of its

@@ -9,6 +9,7 @@ use super::Output;
 use super::identity::{Asking, Identity};
 use super::logins::Login;
 use crate::auth::{Principal, Rights};
+use crate::client_ids::MQTT_CLIENT_ID;
 use crate::types::ConnId;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -60,9 +61,6 @@ impl Connection {
         self.closing = true;
     }
 }
-
-/// The client id with which a gateway produces the messages of its MQTT devices.
-pub const MQTT_CLIENT_ID: &str = "weir-mqtt";
 
 #[derive(Debug, Default)]
 pub(super) struct Connections {

@@ -18,6 +18,7 @@
 use super::Node;
 use super::connections::Caller;
 use super::replication::Replicas;
+use crate::client_ids::{MIRROR_CLIENT_ID, SINK_CLIENT_ID};
 use crate::log::Log;
 use crate::types::{ConnId, Nanos, Offset, PartitionNumber, Time};
 use crate::wire::AnyRequest;
@@ -30,11 +31,6 @@ pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);
 /// The pending bytes up to which batches are appended lazily. Beyond that, a producer waits for the
 /// flush, which slows it down to the speed of the disk.
 pub(super) const LAZY_BYTES_MAX: usize = 128 << 10;
-
-/// The client ids of the gateway's mirrors and sinks. They poll end offsets to measure their lag,
-/// which does not justify a flush.
-pub const MIRROR_CLIENT_ID: &str = "weir-mirror";
-pub const SINK_CLIENT_ID: &str = "weir-sink";
 
 /// The maximum wait for a stalled flush, after which a request is served from the durable records.
 pub(super) const FLUSH_WAIT_MAX: Nanos = Nanos(2_000_000_000);

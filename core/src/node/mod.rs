@@ -44,9 +44,7 @@ mod status;
 mod timers;
 mod topics;
 
-pub use connections::MQTT_CLIENT_ID;
-pub use holds::{Holds, RouteHolds};
-pub use lazy::{FLUSH_INTERVAL, MIRROR_CLIENT_ID, SINK_CLIENT_ID};
+pub use lazy::FLUSH_INTERVAL;
 pub use replication::{ReplicaRole, ReplicaStatus};
 pub use settings::{Settings, TlsAddress, Unguarded};
 pub use site::{AccessCopy, AccessState, History, Release, SiteStatus, renumber};
@@ -56,6 +54,7 @@ pub use status::{
 };
 
 use crate::auth::{Local, Principal, Rights};
+use crate::holds::Holds;
 use crate::log::{Event, Io, IoResult, Log, OpenError};
 use crate::metadata::{self, Image};
 use crate::peer;

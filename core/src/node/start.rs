@@ -11,6 +11,7 @@
 //! Startup time is bounded, because a snapshot replaces the metadata log once the log is several
 //! times the snapshot's size (`site`). Groups and transactions are loaded later (`coordinators`).
 
+use super::holds;
 use super::{Node, Output, Phase, site};
 use crate::log::{Answer, Batches, FetchError, FetchSpec, Policy, RetentionClass, Ticket};
 use crate::metadata;
@@ -222,7 +223,7 @@ impl Node {
         };
         let numbers = topic.partitions.clone();
         numbers.iter().for_each(|&number| self.log.set_partition(number, policy));
-        self.holds.apply(topic, &mut self.log);
+        holds::apply(&self.holds, topic, &mut self.log);
         for number in numbers {
             self.follow_partition(now, number);
         }

@@ -4,7 +4,6 @@
 //! They run in the gateway, which has the worker's address and credentials. `weir connector` calls
 //! them through the gateway's HTTP API.
 
-use crate::config::Connect;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,7 +11,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use weir_bridge::client::Secret;
+use weir_bridge::http::Url;
 use weir_bridge::http::{self, Limits, Method, Request, Response, StatusCode, escaped, header};
+use weir_bridge::tls::client::ClientTls;
 
 /// The time allowed for one request. A worker gives up after 90 s
 /// (`RestServer.DEFAULT_REST_REQUEST_TIMEOUT_MS`), and its own error says more than a timeout here.
@@ -59,6 +60,15 @@ pub enum Error {
     Unreachable(String),
     /// The worker rejected the request, or its response made no sense.
     Rejected(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Connect {
+    /// A worker, or a proxy in front of it. The URL may contain a login.
+    pub url: Url,
+    /// The user name and password for HTTP Basic authentication, if they are not in the URL.
+    pub login: Option<(String, Secret)>,
+    pub tls: ClientTls,
 }
 
 impl Worker {

@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use weir_bridge::auth::User;
 use weir_bridge::query::{
     self, Counters, ErrorKind, Options, Outcome, Piece, Position, Queries, Rows,
-    STATEMENT_BYTES_MAX, User,
+    STATEMENT_BYTES_MAX,
 };
 
 /// Very short statements take far more memory than their text.

@@ -10,7 +10,7 @@ use serde_json::json;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::time::{SystemTime, UNIX_EPOCH};
 use weir_bridge::client::Client;
-use weir_bridge::partition_of_key;
+use weir_bridge::client::partition_of_key;
 use weir_bridge::text::{NOT_UTF8, UTF8_MARK, file_utf16};
 use weir_core::batch::Builder;
 use weir_core::error::ErrorCode;

@@ -2,21 +2,12 @@
 
 use super::login::tls_files;
 use super::section::Section;
+use crate::admin::connectors::Connect;
 use weir_bridge::client::Secret;
 use weir_bridge::http::Url;
-use weir_bridge::tls::client::ClientTls;
 
 /// The port of a worker's default listener.
 const WORKER_PORT: u16 = 8083;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Connect {
-    /// A worker, or a proxy in front of it. The URL may contain a login.
-    pub url: Url,
-    /// The user name and password for HTTP Basic authentication, if they are not in the URL.
-    pub login: Option<(String, Secret)>,
-    pub tls: ClientTls,
-}
 
 pub fn connect(mut section: Section) -> Option<Connect> {
     // Read as a plain string, so that an error does not repeat a password in the URL.

@@ -6,8 +6,9 @@ use super::login;
 use super::section::Section;
 use std::time::Duration;
 use weir_bridge::client::Sasl;
+use weir_bridge::client::StartAt;
 use weir_bridge::mirror::{
-    Direction, LinkKind, Order, Partitioning, Route, StartAt, Thin, Uplink, check_downward,
+    Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink, check_downward,
 };
 
 /// The same as [`KAFKA`], with TLS.

@@ -24,11 +24,11 @@ mod tests;
 
 pub use address::{Address, Style};
 pub use cluster::{Cluster, Roles};
-pub use connect::Connect;
 pub use login_file::load_login;
 pub use schemas::Schemas;
 pub use security::{Auth, Tls};
 
+use crate::admin::connectors::Connect;
 use crate::text::units;
 use address::{KAFKA, LISTEN};
 use section::{Errors, Section, nearest};

@@ -3,7 +3,7 @@
 use super::login;
 use super::section::Section;
 use std::time::Duration;
-use weir_bridge::mirror::StartAt;
+use weir_bridge::client::StartAt;
 use weir_bridge::sink::{Format, SecretText, Settings};
 
 const SINKS_MAX: usize = 64;

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use weir_bridge::Outlooks;
-use weir_core::node::{Holds, Input, Node};
+use weir_core::holds::Holds;
+use weir_core::node::{Input, Node};
 use weir_core::types::Time;
 
 /// Computing outlooks takes at most one part in this many of the node's time.

@@ -14,8 +14,9 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use weir_bridge::{LocalNode, MemoryConnection, Outlooks};
+use weir_core::holds::Holds;
 use weir_core::limits::REQUESTS_IN_FLIGHT_MAX;
-use weir_core::node::{Holds, Input};
+use weir_core::node::Input;
 use weir_core::types::{ConnId, NodeId};
 use weir_core::wire::Frame;
 

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use weir_bridge::LocalNode;
 use weir_bridge::auth::Authority;
-use weir_bridge::client::Bootstrap;
+use weir_bridge::client::{Bootstrap, DownlinkGate, DownlinksStarting};
 use weir_bridge::mirror::{self, Route};
 use weir_bridge::mqtt::settings;
 use weir_bridge::mqtt::{self, Mqtt};
-use weir_bridge::query::Queries;
+use weir_bridge::query::{Coverages, Queries};
 use weir_bridge::schema::Registry;
 use weir_bridge::sink::{self, SinkStatus, Sinks};
 use weir_bridge::tls::Acceptor;
@@ -27,6 +27,7 @@ pub struct Bridge {
     registry: Option<Registry>,
     queries: Queries,
     sinks: Sinks,
+    downlinks: DownlinkGate,
     port: Arc<dyn LocalNode>,
     authority: Arc<Authority>,
     acceptor: Option<Arc<Acceptor>>,
@@ -54,11 +55,12 @@ impl Bridge {
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,
     ) -> Result<Arc<Bridge>, String> {
-        let _starting = mirror::DownlinksStarting::announce();
+        let downlinks = DownlinkGate::default();
+        let _starting = downlinks.close();
         let registry =
             config.schemas.as_ref().map(|it| Registry::start(&it.registry, port.clone()));
         let registry = registry.transpose()?;
-        let mirrors = Mutex::new(Mirrors::start(config.mirrors.clone(), port.clone())?);
+        let mirrors = Mutex::new(Mirrors::start(config.mirrors.clone(), port.clone(), &downlinks)?);
         let queries =
             Queries::new(&config.queries, port.clone(), authority.clone(), registry.clone());
         let sinks = Sinks::new(port.clone(), authority.clone(), registry.clone());
@@ -69,6 +71,7 @@ impl Bridge {
             registry,
             queries,
             sinks,
+            downlinks,
             port,
             authority,
             acceptor,
@@ -89,13 +92,19 @@ impl Bridge {
         let settings =
             &settings::Mqtt { memory, flash_bytes: self.flash_bytes, ..settings.clone() };
         let (acceptor, registry) = (self.acceptor.clone(), self.registry.clone());
-        let started = Mqtt::start(settings, guard, port, authority, acceptor, registry);
+        let started =
+            Mqtt::start(settings, guard, port, authority, acceptor, registry, &self.downlinks);
         started.map_err(|error| error.0)
     }
 
     /// `None` unless `[schemas]` has a listener.
     pub fn registry(&self) -> Option<Registry> {
         self.registry.clone()
+    }
+
+    /// Holds back downward routes while the configuration changes.
+    pub fn hold_downward_routes(&self) -> DownlinksStarting {
+        self.downlinks.close()
     }
 
     pub fn queries(&self) -> &Queries {
@@ -186,7 +195,7 @@ impl Bridge {
     /// transactions.
     pub fn set_mirrors(&self, routes: Vec<Route>) -> Result<(), String> {
         self.stop_mirrors();
-        *lock(&self.mirrors) = Mirrors::start(routes, self.port.clone())?;
+        *lock(&self.mirrors) = Mirrors::start(routes, self.port.clone(), &self.downlinks)?;
         Ok(())
     }
 
@@ -223,13 +232,21 @@ impl Bridge {
 }
 
 impl Mirrors {
-    fn start(routes: Vec<Route>, port: Arc<dyn LocalNode>) -> Result<Mirrors, String> {
+    fn start(
+        routes: Vec<Route>,
+        port: Arc<dyn LocalNode>,
+        downlinks: &DownlinkGate,
+    ) -> Result<Mirrors, String> {
         let (handle, (stop, stopped)) = (mirror::Handle::new(), async_channel::bounded(1));
         port.hold(mirror::initial_holds(&routes));
         let is_empty = routes.is_empty();
         let shown = handle.clone();
+        let gateway = mirror::Gateway {
+            downlinks: downlinks.clone(),
+            coverages: || Box::<Coverages>::default(),
+        };
         let run = move || {
-            let run = mirror::run(routes, Bootstrap::Local(port), shown, stopped);
+            let run = mirror::run(routes, Bootstrap::Local(port), gateway, shown, stopped);
             if let Err(error) = smol::block_on(run) {
                 error!("mirror: {error}");
             }

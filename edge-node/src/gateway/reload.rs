@@ -67,7 +67,7 @@ impl Running {
         config.connect.clone_from(&wanted.connect);
         config.mirrors.clone_from(&wanted.mirrors);
         config.fleet.clone_from(&wanted.fleet);
-        let _starting = weir_bridge::mirror::DownlinksStarting::announce();
+        let _starting = self.bridge.hold_downward_routes();
         if differ(&used.mirrors, &wanted.mirrors) {
             self.bridge.set_mirrors(wanted.mirrors.clone())?;
         }

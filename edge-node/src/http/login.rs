@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weir_bridge::auth::Authority;
 use weir_bridge::mqtt::ClientStatus;
-use weir_bridge::query;
 use weir_core::auth::{Client, Operation, Principal, ResourceType, Rights};
 
 /// The lifetime of a browser's session.
@@ -142,8 +141,8 @@ impl Access {
     }
 
     /// The client as the SQL engine sees it.
-    pub fn query_user(&self) -> query::User {
-        query::User { principal: self.principal.clone(), host: self.host.clone() }
+    pub fn query_user(&self) -> weir_bridge::auth::User {
+        weir_bridge::auth::User { principal: self.principal.clone(), host: self.host.clone() }
     }
 
     fn client(&self) -> Client<'_> {

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use weir_core::log::Outlook;
+use weir_core::holds::Outlook;
 
 use crate::mirror::settings::Route;
 use crate::mirror::status::State;

@@ -8,8 +8,8 @@ use super::Ended;
 use super::positions::{Positions, Progress, Subscription};
 use super::session::Session;
 use crate::client::{Cluster, EARLIEST, LATEST, Topic};
+use crate::client::{StartAt, TopicFilter};
 use crate::mirror::rights::literal;
-use crate::mirror::settings::{StartAt, TopicFilter};
 use crate::reserved::is_reserved;
 
 /// The approximate size of a topic and of a partition in a Metadata response.

@@ -22,15 +22,12 @@
 mod copy;
 mod discover;
 mod expiry;
-mod gate;
 mod positions;
 mod response;
 mod session;
 mod upward;
 mod writer;
 
-pub use gate::DownlinksStarting;
-pub(crate) use positions::TOPIC as DOWNWARD_POSITIONS;
 pub use upward::check_downward;
 pub(super) use upward::{Upward, recognisable};
 
@@ -41,11 +38,13 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 
 use super::backoff::Backoff;
-use super::settings::{LinkKind, Route, TopicFilter};
+use super::settings::{LinkKind, Route};
 use super::status::{RouteHandle, State};
 use super::store::RouteStore;
 use super::usage::Account;
 use super::{login, target};
+use crate::client::DownlinkGate;
+use crate::client::TopicFilter;
 use crate::client::{Client, Error, ErrorKind};
 use session::{Key, Session};
 use writer::Writer;
@@ -100,12 +99,14 @@ pub(super) struct Parts {
     pub handle: RouteHandle,
     pub account: Account,
     pub upward: Upward,
+    pub downlinks: DownlinkGate,
 }
 
 pub(super) struct Inbound {
     route: Route,
     filter: TopicFilter,
     upward: Upward,
+    downlinks: DownlinkGate,
     local: Client,
     centre: Client,
     store: RouteStore,
@@ -137,7 +138,7 @@ enum Ended {
 
 impl Inbound {
     pub fn new(route: Route, filter: TopicFilter, parts: Parts) -> Inbound {
-        let Parts { local, store, handle, account, upward } = parts;
+        let Parts { local, store, handle, account, upward, downlinks } = parts;
         handle.update(|status| status.transactional_id = writer::transactional_id(&route));
         Inbound {
             centre: target::client(&route, account.meter()),
@@ -145,6 +146,7 @@ impl Inbound {
             route,
             filter,
             upward,
+            downlinks,
             local,
             store,
             handle,

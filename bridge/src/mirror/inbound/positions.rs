@@ -18,8 +18,7 @@ use weir_core::types::TopicId;
 
 use crate::client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, Topic};
 use crate::mirror::store::is_another;
-
-pub(crate) const TOPIC: &str = "__mirrors_down";
+pub(super) use crate::reserved::DOWNWARD_POSITIONS as TOPIC;
 
 const VERSION: u8 = 1;
 

@@ -9,7 +9,6 @@ use weir_core::types::TopicId;
 use super::Ended;
 use super::copy::{Copied, Copier};
 use super::expiry::{Clocks, lifetime};
-use super::gate::downlinks_started;
 use super::positions::{Positions, Progress};
 use super::session::{Key, Session};
 use super::writer::Writer;
@@ -53,7 +52,7 @@ impl Session<'_> {
             }
         }
         let clocks = self.clocks(&with_records).await?;
-        downlinks_started().await;
+        self.inbound.downlinks.opened().await;
         for fetched in &with_records {
             let key = (fetched.topic.clone(), fetched.partition);
             match self.copy(fetched, clocks).await {

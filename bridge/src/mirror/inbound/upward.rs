@@ -2,9 +2,10 @@
 
 use weir_core::types::is_reserved;
 
+use crate::client::TopicFilter;
 use crate::mirror::progress::BACKFILL_SUFFIX;
 use crate::mirror::rights::{literal, may_start_with};
-use crate::mirror::settings::{Direction, Route, TopicFilter};
+use crate::mirror::settings::{Direction, Route};
 use crate::mirror::status::Handle;
 
 /// The upward routes of the site, as one downward route sees them.

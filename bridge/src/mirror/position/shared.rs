@@ -24,7 +24,7 @@ use weir_core::types::TopicId;
 
 use super::Position;
 use crate::client::CommittedOffset;
-use crate::ingest::murmur::murmur2;
+use crate::client::murmur2;
 use crate::mirror::placement::SitePartition;
 use crate::mirror::progress::Progress;
 

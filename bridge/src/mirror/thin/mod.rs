@@ -33,8 +33,8 @@ use std::time::{Duration, Instant};
 use super::gap::{Gap, Thinned};
 use super::reader::{Key, Load, Marker, ReadPartition};
 use super::session::Session;
+use crate::client::CoverageLookup;
 use crate::client::{Batch, Batches, Client, FetchFrom, FetchLimits, Result, decode_records};
-use crate::query::Coverages;
 use plan::{Plan, Skip};
 
 /// Interval between plans while the route lags, or while its table cannot be used.
@@ -53,9 +53,8 @@ const ROWS_WITHIN: Duration = Duration::from_secs(60);
 const LAST_RECORD_OFFSETS: i64 = 16;
 
 /// The state of thinning in one session.
-#[derive(Default)]
 pub(super) struct Thinning {
-    coverages: Coverages,
+    coverages: Box<dyn CoverageLookup>,
     plan: Option<Plan>,
     planned_at: Option<Instant>,
     /// Whether the last batch set was full.
@@ -66,6 +65,17 @@ pub(super) struct Thinning {
 }
 
 impl Thinning {
+    pub fn new(coverages: Box<dyn CoverageLookup>) -> Thinning {
+        Thinning {
+            coverages,
+            plan: None,
+            planned_at: None,
+            is_behind: false,
+            has_problem: false,
+            is_refused: false,
+        }
+    }
+
     fn is_due(&self) -> bool {
         let is_urgent = self.is_behind || self.has_problem;
         let interval = if is_urgent { PLAN_INTERVAL } else { CHECK_INTERVAL };

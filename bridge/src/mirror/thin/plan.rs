@@ -6,12 +6,12 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use weir_core::types::TopicId;
 
+use crate::client::Coverage;
 use crate::client::{Error, Topic};
 use crate::mirror::backlog::sizes;
 use crate::mirror::reader::Key;
 use crate::mirror::session::Session;
 use crate::mirror::settings::Thin;
-use crate::query::Coverage;
 use crate::runtime::wall_ms;
 
 pub(super) struct Plan {

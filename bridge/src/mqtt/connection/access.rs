@@ -9,12 +9,12 @@
 use super::login::Peer;
 use super::{Connection, Connections};
 use crate::auth::Authority;
+use crate::auth::User;
 use crate::mqtt::devices::PUBLISHER;
 use crate::mqtt::guard::Guard;
 use crate::mqtt::packet::sparkplug::{birth_of, births_filter, is_certificate};
 use crate::mqtt::packet::{Incoming, Properties, is_sys};
 use crate::mqtt::rules::{self, Rules};
-use crate::query::User;
 use crate::slab::Key;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

@@ -2,6 +2,7 @@
 
 use super::Hub;
 use super::republish::is_of_source;
+use crate::auth::User;
 use crate::mqtt::clock::Clock;
 use crate::mqtt::connection::access::Viewer;
 use crate::mqtt::connection::{Connection, Phase};
@@ -10,7 +11,6 @@ use crate::mqtt::devices::{self, Details, Device, Error, Group, Search, State};
 use crate::mqtt::history::{Cause, Event};
 use crate::mqtt::packet::{Framed, Publish, Version, Will, frame};
 use crate::mqtt::session::Session;
-use crate::query::User;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Instant;

@@ -2,9 +2,9 @@
 
 use super::context::Context;
 use super::manage::{self, Answer, Request};
+use crate::auth::User;
 use crate::mqtt::devices::Error;
 use crate::mqtt::status::ClientStatus;
-use crate::query::User;
 use crate::runtime;
 use async_channel::{Receiver, Sender};
 use std::rc::Rc;

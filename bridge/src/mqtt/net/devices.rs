@@ -2,10 +2,10 @@
 
 use super::clients::Look;
 use super::manage::{Answer, Request};
+use crate::auth::User;
 use crate::mqtt::devices::{
     Details, Error, Group, NewMessage, RetainedPage, RetainedSearch, Search, Stored, TIMEOUT,
 };
-use crate::query::User;
 use async_channel::Sender;
 use std::time::Duration;
 

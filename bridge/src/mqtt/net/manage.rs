@@ -2,6 +2,7 @@
 
 use super::clock;
 use super::context::{Context, fetch_one};
+use crate::auth::User;
 use crate::client::{FetchFrom, Fetched};
 use crate::filter_is_valid;
 use crate::mqtt::connection::access::Viewer;
@@ -13,7 +14,6 @@ use crate::mqtt::devices::{
 };
 use crate::mqtt::hub::Hub;
 use crate::mqtt::packet::sparkplug::is_certificate;
-use crate::query::User;
 use crate::runtime;
 use crate::slab::Key;
 use futures_lite::future;

@@ -3,9 +3,9 @@
 use super::wire::{connect, packets, publish, pubrel};
 use super::world::{Device, World, defaults};
 use super::{CONNACK, PUBCOMP, PUBREC};
+use crate::client::partition_of_key;
 use crate::mqtt::rules::settings;
 use crate::mqtt::session::{SessionRecord, exchange, parse_exchange};
-use crate::partition_of_key;
 use std::collections::{BTreeMap, VecDeque};
 
 const SESSIONS: &str = "__mqtt_sessions-1";

@@ -6,7 +6,7 @@ use super::wire::{packet, packets, publish, text};
 use super::world::{Device, World, defaults};
 use super::{PUBACK, answers};
 use crate::client::Broker;
-use crate::ingest::murmur::partition_of_key;
+use crate::client::partition_of_key;
 use crate::mqtt::rules::settings::Mqtt;
 use weir_core::limits::Memory;
 use weir_core::wire::topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use weir_core::batch::{Builder, HEADER_BYTES};
 use weir_core::types::TopicId;
 
+use crate::client::partition_of_key;
 use crate::client::{self, Client, ProduceTimes, ToPartition, Transaction};
-use crate::partition_of_key;
 use crate::runtime::wall_ms;
 
 /// A batch is closed at this size, unless the topic's limit is lower.

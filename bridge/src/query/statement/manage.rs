@@ -6,8 +6,9 @@ use weir_core::auth::{Operation, Principal};
 use weir_core::error::ErrorCode;
 
 use super::{Context, conflict, definition, denied};
+use crate::auth::User;
 use crate::client::TransactionalId;
-use crate::query::access::{Owner, User};
+use crate::query::access::Owner;
 use crate::query::catalog::{self, Definition, Entries, Query, RESULTS_WRITER};
 use crate::query::error::{Error, Result};
 use crate::query::source::Kind;

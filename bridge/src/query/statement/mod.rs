@@ -18,7 +18,7 @@ use weir_core::error::ErrorCode;
 
 pub use rows::{Column, Rows};
 
-use super::access::{Access, Owner, User};
+use super::access::{Access, Owner};
 use super::catalog::{Definition, Entries};
 use super::error::{Error, ErrorKind, Result, suggestion};
 use super::plan::Mode;
@@ -27,6 +27,7 @@ use super::source::Source;
 use super::sql::ast::{Emit, Name, Select, Statement};
 use super::sql::{self, Piece};
 use super::store::Reach;
+use crate::auth::User;
 use crate::client::{Client, Topic};
 use crate::runtime::sleep;
 

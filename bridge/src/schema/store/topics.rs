@@ -4,7 +4,6 @@ use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;
 
 use crate::client::{Client, NewTopic, Result};
-use crate::ingest::topics::set_config;
 
 /// The largest batch that a gateway accepts, because escaping can double the size of a schema.
 const CONFIGS: [(&str, &str); 2] =
@@ -42,7 +41,7 @@ pub async fn correct_configs(client: &Client, topic: &str) -> Result<()> {
         if found == wanted {
             continue;
         }
-        set_config(client, topic, name, wanted.into()).await?;
+        client.set_config(topic, name, wanted.into()).await?;
         log::warn!(
             "schemas: changed {name} of {topic} from {found} to {wanted}, which the registry needs"
         );

@@ -4,6 +4,7 @@
 //! Everything else is room, because it can be expired or cleaned away first. One estimate visits
 //! every run and reads nothing from disk.
 
+use crate::holds::Outlook;
 use crate::log::policy::Rank;
 use crate::log::store::Store;
 use crate::log::store::index::partition::Partition;
@@ -17,21 +18,6 @@ const OPEN_SLOTS: u32 = 2;
 
 /// The cleaner leaves a slot alone if more than this is live, in sixteenths, and nothing has died.
 const FULL: u64 = 9;
-
-/// The prospects of the records that one mirror has not delivered.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
-    /// Whether there are unsent records in a partition whose policy lets them be deleted.
-    pub is_at_risk: bool,
-    /// The least time for which the oldest of them has waited.
-    pub waiting_ms: u64,
-    /// Bytes of the records that are deleted no earlier than the unsent ones, including those.
-    pub kept_bytes: u64,
-    /// How far `kept_bytes` can grow before unsent records are deleted.
-    pub room_bytes: u64,
-    /// The time until retention deletes unsent records, if it does not wait for them.
-    pub expires_in_ms: Option<u64>,
-}
 
 /// `unsent` has the first unsent offset of each partition, and `rank` is that of their holds.
 pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: Rank) -> Outlook {

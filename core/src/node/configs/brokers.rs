@@ -12,7 +12,8 @@ use super::{
 use crate::error::ErrorCode;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_HOST, TLS_PORT};
 use crate::metadata::group_configs::GROUP_CONFIGS;
-use crate::metadata::{Broker, Image, RESTORE_POINT, Refusal};
+use crate::metadata::{Broker, Image, Refusal};
+use crate::restore::RESTORE_POINT;
 use crate::types::NodeId;
 use crate::wire::configs::{
     ConfigResource, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsSynonym,

@@ -1,6 +1,7 @@
 //! Tests of the mirrors' holds on topics.
 
 use super::*;
+use crate::holds::{Holds, RouteHolds};
 use crate::types::Offset;
 use alloc::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Tests that unacknowledged records share their flushes, and which readers bring a flush forward.
 
 use super::*;
+use crate::client_ids::MQTT_CLIENT_ID;
 use crate::node::lazy::LAZY_BYTES_MAX;
 use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use crate::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};

@@ -1,7 +1,6 @@
 //! The ACLs that sites and operators need at the centre.
 
 use crate::admin::{self, Error, Result};
-use crate::config::Config;
 use serde::Serialize;
 use weir_bridge::client::{Client, Sasl};
 use weir_bridge::fleet::record::TOPIC;
@@ -36,13 +35,18 @@ pub struct SiteGrants {
     pub warnings: Vec<String>,
 }
 
-/// Derives a site's ACLs from its configuration. They cover `centre` and every other mirror that
-/// has a broker in common with it. `principal` may contain `{site}`.
-pub fn for_site(config: &Config, centre: &Route, principal: Option<&str>) -> SiteGrants {
+/// Derives a site's ACLs from its mirrors. They cover `centre` and every other mirror that has a
+/// broker in common with it. `reporter` names the mirror that sends the site's status, and
+/// `principal` may contain `{site}`.
+pub fn for_site(
+    mirrors: &[Route],
+    reporter: Option<&String>,
+    centre: &Route,
+    principal: Option<&str>,
+) -> SiteGrants {
     let site = centre.site.clone().unwrap_or_default();
-    let reporter = config.fleet.as_ref().and_then(|fleet| fleet.mirror.as_ref());
     let (mut grants, mut warnings) = (Vec::<Grant>::new(), Vec::new());
-    for route in &config.mirrors {
+    for route in mirrors {
         if !route.bootstrap.iter().any(|broker| centre.bootstrap.contains(broker)) {
             let name = &route.name;
             warnings.push(format!(

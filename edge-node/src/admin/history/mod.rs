@@ -24,10 +24,10 @@ use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use walk::{Direction, FETCH_BYTES, Walk};
+use weir_bridge::client::partition_of_key;
 use weir_bridge::client::{
     self, Batch, Batches, Client, FetchFrom, FetchLimits, Fetched, OwnedRecord,
 };
-use weir_bridge::partition_of_key;
 use weir_core::batch::Header;
 use weir_core::error::ErrorCode;
 use weir_core::types::TopicId;

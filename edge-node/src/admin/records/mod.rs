@@ -28,8 +28,8 @@ pub use timestamps::{batch_timestamp, oldest_waiting};
 use super::Result;
 use crate::text::moment::Moment;
 use std::collections::BTreeMap;
+use weir_bridge::client::partition_of_key;
 use weir_bridge::client::{Acks, Client, EARLIEST, LATEST};
-use weir_bridge::partition_of_key;
 use weir_core::batch::Builder;
 
 /// An offset for each topic and partition.

@@ -11,8 +11,8 @@ use crate::cli::http::LIMITS;
 use crate::cli::{Failure, Outcome};
 use std::io;
 use weir_bridge::client::Client;
+use weir_bridge::client::partition_of_key;
 use weir_bridge::http::{Method, Request};
-use weir_bridge::partition_of_key;
 use weir_core::batch::Builder;
 
 const HISTORY_MS: i64 = 24 * HOUR_MS;

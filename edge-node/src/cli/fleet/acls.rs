@@ -67,7 +67,13 @@ fn for_sites(centre: &Centre, args: &AclsArgs) -> Result<(Vec<Grant>, Option<Rou
     let (mut grants, mut warnings) = (Vec::<Grant>::new(), Vec::new());
     for name in &names {
         let config = load(path, Some(name))?;
-        let site = acls::for_site(&config, centre.route(&config)?, args.principal.as_deref());
+        let reporter = config.fleet.as_ref().and_then(|fleet| fleet.mirror.as_ref());
+        let site = acls::for_site(
+            &config.mirrors,
+            reporter,
+            centre.route(&config)?,
+            args.principal.as_deref(),
+        );
         grants.extend(site.grants);
         for warning in site.warnings {
             if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use weir_core::batch::{Builder, ProducerStamp};
+use weir_core::client_ids::MQTT_CLIENT_ID;
 use weir_core::error::ErrorCode;
-use weir_core::node::MQTT_CLIENT_ID;
 use weir_core::wire::configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };

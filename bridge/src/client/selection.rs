@@ -1,0 +1,39 @@
+//! Selects the topics that a mirror or a sink reads, and the position at which it starts.
+
+use crate::reserved::{FLEET_STATUS, SCHEMAS, is_reserved};
+use regex_lite::Regex;
+
+/// The first offset to read in a partition that has no saved position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StartAt {
+    #[default]
+    Earliest,
+    Latest,
+}
+
+/// The compiled topic patterns of a mirror or a sink.
+#[derive(Clone, Debug, Default)]
+pub struct TopicFilter(Vec<Regex>);
+
+impl TopicFilter {
+    /// An error names the pattern that is no regular expression.
+    pub fn new(patterns: &[String]) -> Result<TopicFilter, String> {
+        let compile = |pattern: &String| {
+            Regex::new(&format!("^(?:{pattern})$"))
+                .map_err(|e| format!("{pattern:?} is not a valid regular expression: {e}"))
+        };
+        patterns.iter().map(compile).collect::<Result<_, _>>().map(TopicFilter)
+    }
+
+    /// Whether a topic is selected. Internal topics never are: they mean something to their own
+    /// cluster only. The registry's topic holds every user's schemas, so it must be named exactly.
+    pub fn matches(&self, topic: &str) -> bool {
+        if is_reserved(topic) {
+            let exact = format!("^(?:{SCHEMAS})$");
+            return topic == SCHEMAS && self.0.iter().any(|pattern| pattern.as_str() == exact);
+        }
+        // The reports of a fleet are not readings, so a wildcard does not select them.
+        let is_named = |pattern: &Regex| pattern.as_str().replace('\\', "").contains(topic);
+        self.0.iter().any(|it| it.is_match(topic) && (topic != FLEET_STATUS || is_named(it)))
+    }
+}
