@@ -12,16 +12,16 @@ use weir_core::wire::topics::{
 };
 
 pub struct Admin {
-    /// Topics with partitions that must be there before anything else.
+    /// The permanent topics and their partition counts, which are created first.
     fixed: Vec<(String, i32)>,
     targets: Vec<Target>,
     churn: bool,
     trims: bool,
     pub replication_factor: i16,
-    /// Topics of which a request was lost that may still be done, at a site.
+    /// Topics with a lost request that a site may still execute.
     unsure: BTreeSet<String>,
     asked: Option<String>,
-    /// Topic configs of what is created.
+    /// The configs of the topics that it creates.
     pub configs: Vec<(&'static str, String)>,
 }
 
@@ -69,7 +69,7 @@ impl Admin {
     }
 
     fn create(&mut self, context: &mut Context<'_>, name: &str, num_partitions: i32) {
-        // Until the answer comes nobody knows, unless it is known to be there.
+        // The topic's existence is unknown until the response, unless it already exists.
         let state = context.shared.topics.entry(name.into()).or_insert(None);
         if *state == Some(false) {
             *state = None;
@@ -138,8 +138,7 @@ impl Admin {
                     return Bounded::fails(format!("the trim of {target:?} got no answer"));
                 };
                 match partition.error_code {
-                    // As in Kafka, an answered trim may be forgotten by a crash: nothing is lost by
-                    // it.
+                    // As in Kafka, a crash may undo an acknowledged trim, which loses no records.
                     ErrorCode::NONE if partition.low_watermark >= offset => Ok(()),
                     code if code.is_retriable() => {
                         context.shared.refused(code);
@@ -154,7 +153,7 @@ impl Admin {
         }
     }
 
-    /// An answer tells whether the topic is there, if it tells anything.
+    /// Updates whether the topic exists, if the response is conclusive.
     fn settled(
         &mut self,
         context: &mut Context<'_>,
@@ -167,7 +166,7 @@ impl Admin {
             Some(ErrorCode::NONE) => create,
             Some(ErrorCode::TOPIC_ALREADY_EXISTS) => true,
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => false,
-            // Too few gateways are known yet.
+            // Too few gateways have registered yet.
             Some(ErrorCode::INVALID_REPLICATION_FACTOR) if self.replication_factor > 1 => {
                 return Ok(());
             }
@@ -179,10 +178,10 @@ impl Admin {
         Ok(())
     }
 
-    /// What was in flight stays unknown.
+    /// Handles a lost connection. The outcome of the request in flight stays unknown.
     pub fn lost(&mut self) {
-        // Handed on to the controller, it may wait there longer than its connection lives. Fixed
-        // topics are never deleted.
+        // A forwarded request may wait at the controller for longer than its connection lives.
+        // Permanent topics are never deleted.
         if self.replication_factor > 1 {
             let asked = self.asked.take();
             let churns = |name: &String| !self.fixed.iter().any(|(fixed, _)| fixed == name);

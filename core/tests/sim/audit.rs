@@ -11,9 +11,9 @@ use weir_core::types::{Offset, PartitionNumber};
 type Read = Result<Batches, FetchError>;
 
 impl LogRun {
-    /// Reads every partition and holds it against its history; ends early when a crash is due.
+    /// Reads every partition and checks it against its history. Stops early if a crash is due.
     pub fn audit_all(&mut self) -> Verdict {
-        // What is in flight would be acknowledged while the audit reads.
+        // Drain appends in flight, which would otherwise be acknowledged during the audit.
         self.waiting = true;
         while !self.crash_due && self.partitions.values().any(|one| !one.in_flight.is_empty()) {
             self.step()?;
@@ -71,8 +71,7 @@ impl LogRun {
                 }
                 Err(FetchError::Device) if self.disk.faults.read_error > 0 => {}
                 Err(FetchError::OutOfRange) if from < self.bounds(number).0 => {
-                    // What has just been written or freed moved the log start while the audit
-                    // reads.
+                    // A recent write or freed slot moved the log start offset during the audit.
                     return self.audit(number);
                 }
                 Err(FetchError::Damaged { until }) if self.disk.harm.any() && until.0 > from => {
@@ -85,14 +84,14 @@ impl LogRun {
         Ok(Some(audit))
     }
 
-    /// What a consumer's read came to.
+    /// Checks the result of a consumer's read.
     pub fn served(&mut self, spec: FetchSpec, result: Result<Batches, FetchError>) -> Verdict {
         let number = spec.partition;
         let (start, durable_end) = self.bounds(number);
         let batches = match result {
             // It was truncated meanwhile.
             Ok(batches) if batches.is_empty() && spec.from.0 >= durable_end => return Ok(()),
-            // So it was while somebody had gone on behind a hole.
+            // It was truncated after the reader had skipped a hole.
             Err(FetchError::OutOfRange) if spec.end.0 > durable_end => return Ok(()),
             Ok(batches) => batches,
             Err(FetchError::Device) if self.disk.faults.read_error > 0 => return Ok(()),
@@ -104,7 +103,7 @@ impl LogRun {
         if self.partitions[&number].history.blurred {
             return Ok(());
         }
-        // What lay behind may be truncated by now.
+        // The end of the range may have been truncated since.
         let (from, end) = (spec.from.0, spec.end.0.min(durable_end));
         let history = &self.partitions[&number].history;
         let covers = |first: &Found| {
@@ -138,7 +137,7 @@ impl LogRun {
         Ok(())
     }
 
-    /// A fetch, waited for; `None` when a crash came first.
+    /// Fetches and waits for the result. `None` if a crash came first.
     fn fetch(
         &mut self,
         partition: PartitionNumber,
@@ -156,7 +155,7 @@ impl LogRun {
         }
     }
 
-    /// Lets the world go on until the log has answered.
+    /// Runs the simulation until the log has responded.
     fn wait_for(&mut self, ticket: Ticket) -> Result<Option<Read>, Violation> {
         self.pump()?;
         self.waiting = true;

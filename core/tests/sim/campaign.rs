@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use weir_core::rng::Rng;
 
-/// The seeds of a campaign without a limit.
+/// The number of seeds in a campaign without a limit.
 const RUNS: u64 = 20;
 const PROGRESS: Duration = Duration::from_secs(10);
 
@@ -23,12 +23,15 @@ const PROGRESS: Duration = Duration::from_secs(10);
 const FULL_CUTS: u64 = 1_000_000;
 const FULL_CRASH_POINTS: u64 = 100_000;
 
-/// Of twenty seeds, eight are a log that is cut again and again, two one that is nearly full and
-/// cleaned meanwhile, one in turn of too many pieces that is gathered, and full and truncated, four
-/// a log on a medium that lies, one a node with clients, one a node whose users ask for everything
-/// while its clock is wrong, one a whole site, one a replicated
-/// partition, and one a small script that is cut everywhere: in turn a plain load, while slots are
-/// cleaned, while they are gathered, and while a topic is compacted.
+/// Runs one seed. Each twenty seeds are divided as follows:
+/// - Eight: a log with repeated power cuts.
+/// - Two: a nearly full log that is being cleaned.
+/// - One: alternately a fragmented log that is being gathered, and a full one that is truncated.
+/// - Four: a log on a device that loses flushed data.
+/// - One each: a node with clients, a node whose users call every API while its clock is wrong, a
+///   complete site, and a replicated partition.
+/// - One: a small script that is cut at every point: in turn under plain load, during cleaning,
+///   during gathering, and during compaction.
 ///
 /// Runs with large batches are slow, so they replace only one seed in 200.
 pub fn run(seed: u64) -> Result<Tally, Violation> {
@@ -100,7 +103,7 @@ impl Campaign {
         }
     }
 
-    /// What each thread does.
+    /// The loop of each worker thread.
     fn work(&self) {
         loop {
             let seed = self.next.fetch_add(1, Ordering::Relaxed);

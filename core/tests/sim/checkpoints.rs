@@ -43,7 +43,7 @@ impl Run {
         run
     }
 
-    /// Performs what the log asks for until it waits for nothing.
+    /// Performs the log's I/O until it is idle.
     fn settle(&mut self) {
         loop {
             while let Some(io) = self.log.poll_io(self.now) {
@@ -82,7 +82,7 @@ impl Run {
         let header = Header::parse(&batch).expect("the builder makes whole batches");
         let leader_epoch = LeaderEpoch(0);
         let append = Append { partition: number, leader_epoch, base_offset, header, batch };
-        // A full log may refuse it.
+        // A full log may reject it.
         self.log.append(self.now, append).ok();
         self.settle();
     }
@@ -94,7 +94,7 @@ impl Run {
         producers.map(|producer| (producer.producer_id, producer.last_sequence)).collect()
     }
 
-    /// Of each partition that has or had records, the durable log start and the end.
+    /// The durable log start offset and the log end offset of each partition that has had records.
     fn bounds(&self) -> BTreeMap<PartitionNumber, (i64, i64)> {
         let views = self.log.partitions().map(|(number, _)| (number, self.log.partition(number)));
         let known = views.filter_map(|(number, view)| view.map(|view| (number, view)));
@@ -109,8 +109,8 @@ fn read(flash: &[u8], at: u64, len: u32) -> Bytes {
     bytes.into()
 }
 
-/// The position of the newest checkpoint on the medium, unless it is the only one, or in one of the
-/// last groups: damage there looks like a torn tail.
+/// The position of the newest checkpoint on the device. `None` if it is the only one, or is in one
+/// of the last groups, where damage looks like a torn tail.
 fn newest_checkpoint(flash: &[u8]) -> Option<usize> {
     let (mut roots, mut last, mut group, mut at) = (BTreeMap::new(), 0, 0, 0);
     let mut read = |at, len| Some(read(flash, at, len));
@@ -135,8 +135,8 @@ fn newest_checkpoint(flash: &[u8]) -> Option<usize> {
     (!roots.is_empty() && group + 2 < last).then_some(at)
 }
 
-/// Partitions are written to, and once each all of their records are deleted; then the newest
-/// checkpoint is damaged.
+/// Writes to partitions, deletes all records of each one once, and then damages the newest
+/// checkpoint.
 fn damaged(seed: u64, faults: Faults) -> Result<Tally, Violation> {
     let mut rng = Rng::new(seed);
     let mut run = Run::open(Vec::new(), faults);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::log::IndexStats;
 use weir_core::types::PartitionNumber;
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub checker: &'static str,
@@ -19,40 +19,40 @@ pub struct Violation {
 
 pub type Verdict = Result<(), Violation>;
 
-/// What was acknowledged is in the log, unchanged, at the offset that was named, after any cut.
+/// After any power cut, acknowledged records are in the log, unchanged, at their acknowledged
+/// offsets.
 pub struct AckedIsDurable;
 
-/// Offsets have no holes but those that were asked for, an idempotent producer's batches stand once
-/// each in the order of their sequence, and nothing that a start has dropped comes back.
+/// Offsets have no holes except requested ones, an idempotent producer's batches appear once each
+/// in sequence order, and batches that recovery dropped never return.
 pub struct OrderKept;
 
-/// What a reader was given never changes or disappears but by trimming, retention and replacement,
-/// what was taken out never comes back, and the high watermark never goes back.
+/// Records that a reader received never change, and disappear only through trimming, retention or
+/// replacement. Removed records never return, and the high watermark never decreases.
 pub struct CommittedStays;
 
-/// In each generation of a group one member at most is told that a partition is its own.
+/// In each generation of a group, a partition is assigned to at most one member.
 pub struct GroupOwnsEachPartitionOnce;
 
-/// A committed offset that anybody was told, of its storing or when asking for it, is never
-/// followed by a lower one.
+/// A committed offset that was acknowledged or fetched is never followed by a lower one.
 pub struct OffsetsNeverGoBack;
 
-/// Topics, their configs, records and groups' offsets are after each start exactly as they were
-/// acknowledged: nothing is gone but what expired, and nothing that was deleted is back.
+/// After each restart, topics, configs, records and committed offsets are exactly as acknowledged:
+/// only expired data is missing, and no deleted data has returned.
 pub struct StateAsAcknowledged;
 
-/// Under damage: what was not hit is there; what was is named, and never served. `faults` says what
-/// else a loss may look like.
+/// Under damage, unaffected records are present, and affected ones are reported and never served.
+/// See `faults` for the other forms that a loss may take.
 pub struct DamageIsNamed;
 
-/// A reader of a compacted partition knows the newest value of each key, and sees nothing that was
-/// not written where it stands.
+/// A reader of a compacted partition sees the newest value of each key, and only records that were
+/// written at those offsets.
 pub struct CompactionKeepsLatest;
 
-/// Queues, operations in flight and bytes on the disk keep their stated limits.
+/// Queues, operations in flight and disk usage stay within their stated limits.
 pub struct Bounded;
 
-/// Every start ends in service, having read no more than its checkpoint promises.
+/// Every startup reaches service, and reads no more than its checkpoint allows.
 pub struct AlwaysStarts;
 
 impl AckedIsDurable {
@@ -174,7 +174,7 @@ impl CommittedStays {
 }
 
 impl DamageIsNamed {
-    /// A start has shown where a partition ends; what is gone beyond is given up.
+    /// Checks a partition's end offset after recovery, and gives up the lost records beyond it.
     pub fn check_end(
         number: PartitionNumber,
         partition: &mut Partition,
@@ -190,7 +190,7 @@ impl DamageIsNamed {
             }
         }
         history.damage(end, i64::MAX);
-        // What was taken out is back where the hole in its place is lost.
+        // A removed batch returns if the hole that replaced it is lost.
         for (base, removed) in &mut history.removed {
             removed.gone &= !harm.is_torn(number, *base) && !harm.is_hit(number, *base);
         }
@@ -198,7 +198,7 @@ impl DamageIsNamed {
         Ok(())
     }
 
-    /// What is named as damaged must have been hit.
+    /// Checks that every range reported as damaged was actually hit.
     pub fn check(
         number: PartitionNumber,
         partition: &mut Partition,
@@ -207,7 +207,7 @@ impl DamageIsNamed {
     ) -> Verdict {
         let history = &mut partition.history;
         for (from, until) in &audit.damaged {
-            // What was trimmed once may be there, where the partition has started over before it.
+            // Trimmed records may exist again if the partition has restarted at a lower offset.
             let start = (*from).max(history.log_start_max).min(*until);
             for (base, id) in history.acked.range(start..*until) {
                 if !harm.is_hit(number, *base) && !harm.is_torn(number, *base) {
@@ -225,10 +225,10 @@ impl DamageIsNamed {
     }
 }
 
-/// With the replication's limits of a simulated site.
+/// The bound that follows from the replication limits of a simulated site.
 const PENDING_BYTES_MAX: usize = 128 << 10;
 
-/// What a run may use at most.
+/// The resource limits of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub operations_outstanding_max: usize,
@@ -248,9 +248,9 @@ impl Bounded {
         Ok(())
     }
 
-    /// What waits for the flash of a gateway that follows others: as much as it lets wait before it
-    /// asks for more, what it has asked for by then, which is a batch of each partition at least,
-    /// and what producers have under way.
+    /// Checks a follower's unflushed bytes. The bound is the sum of the backlog at which it stops
+    /// fetching, its fetches in flight (at least one batch per partition), and the producers'
+    /// batches in flight.
     pub fn check_pending(bytes: usize) -> Verdict {
         if bytes > PENDING_BYTES_MAX {
             return Self::fails(format!("{bytes} bytes wait for the flash"));
@@ -288,8 +288,8 @@ impl AlwaysStarts {
 }
 
 impl CompactionKeepsLatest {
-    /// `written`: batches by their ends, each with the key and value of its records; `found`: what
-    /// a reader saw.
+    /// Compares the records that a reader `found` with the batches `written`, each given as its end
+    /// offset and its records' keys and values.
     pub fn check<'a>(
         written: impl Iterator<Item = (i64, &'a [(u64, Option<u64>)])>,
         found: &[(i64, (u64, Option<u64>))],

@@ -23,7 +23,8 @@ fn short_of_slots(plan: &mut Plan) {
     plan.flush_cap = None;
 }
 
-/// Half of the partitions keep everything, the others little; two and two share a lane.
+/// Gives half of the partitions a large retention and the others a small one. Each pair shares a
+/// lane.
 fn mix(run: &mut LogRun) {
     for (index, partition) in run.partitions.values_mut().enumerate() {
         let bytes = if index % 2 == 0 { 20_000 } else { 400_000 };
@@ -63,7 +64,7 @@ fn a_log_that_is_cleaned_keeps_its_promises() {
     assert!(seeds_count.get() < 60 || total.get() > 100, "{} slots were cleaned", total.get());
 }
 
-/// All crash points of a small log while slots of it are cleaned.
+/// Tries all crash points of a small log while its slots are cleaned.
 pub fn every_cut(seed: u64, sample: u64) -> Result<Tally, Violation> {
     let mut plan = Plan::small(&mut Rng::new(seed));
     short_of_slots(&mut plan);

@@ -19,7 +19,7 @@ use weir_core::wire::{self, ApiKey, Frame, Request};
 /// A topic's name and a partition's index.
 pub type Target = (String, i32);
 
-/// What was asked, so that the answer can be read.
+/// The kind of a request in flight, which determines how to read its response.
 #[derive(Clone, Debug)]
 pub enum Call {
     InitProducerId,
@@ -35,18 +35,18 @@ pub enum Call {
     Create(String),
     Delete(String),
     Trim(Target, i64),
-    /// A user's, who knows which.
+    /// A request of a user, which tracks the details itself.
     Change,
-    /// Changes nothing: whether an answer is readable.
+    /// A read-only request, with a function that checks that its response is readable.
     Question(fn(&Bytes) -> Verdict),
-    /// A transactor's, who knows which.
+    /// A request of a transactor, which tracks the details itself.
     Transact,
-    /// The same, for the coordinator of its transactions.
+    /// Like `Transact`, but for the transaction coordinator.
     Coordinate,
     Noise,
 }
 
-/// Which broker has to be asked.
+/// The broker that a request must go to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goes {
     Anywhere,
@@ -73,37 +73,37 @@ impl Call {
     }
 }
 
-/// What all clients know together, and what the checkers ask.
+/// The combined knowledge of all clients, which the checkers use.
 #[derive(Clone, Debug, Default)]
 pub struct Shared {
     pub histories: BTreeMap<Target, History>,
     pub next_id: u64,
     pub ledger: Ledger,
-    /// Who was told that a partition is its own, by group and generation.
+    /// The member that each partition was assigned to, by group and generation.
     pub owners: BTreeMap<(String, i32, Target), String>,
     /// Acknowledged commits: group and partition, and the offset.
     pub commits: BTreeMap<(String, Target), i64>,
-    /// The high watermark that was told in which leader epoch.
+    /// The high watermark reported in each leader epoch.
     pub told: BTreeMap<Target, BTreeMap<i32, i64>>,
-    /// Topics that come and go: whether they must be there. `None`: nobody knows.
+    /// Whether each temporary topic must exist, or `None` if that is unknown.
     pub topics: BTreeMap<String, Option<bool>>,
-    /// The disk has faults: requests may be refused with `KAFKA_STORAGE_ERROR`.
+    /// The number of `KAFKA_STORAGE_ERROR` responses, which only disk faults justify.
     pub storage_errors: u64,
-    /// The last answer said that somebody else has to be asked.
+    /// Whether the last response indicated that the client has the wrong broker.
     pub astray: bool,
     pub answers: u64,
-    /// The disk budget may have run out: old records may go.
+    /// Whether the disk budget may have run out, which allows old records to be deleted.
     pub short: bool,
     pub now_ms: i64,
-    /// What the wall clock shows at this moment, and what it should.
+    /// The current wall clock reading, and the correct time.
     pub wall_ms: i64,
     pub true_ms: i64,
     pub value_bytes_max: u64,
-    /// What was asked for so far.
+    /// The APIs that have been called so far.
     pub apis: BTreeSet<ApiKey>,
 }
 
-/// What a role may use while it decides.
+/// The context in which a role chooses its requests.
 pub struct Context<'a> {
     pub shared: &'a mut Shared,
     pub rng: &'a mut Rng,
@@ -139,7 +139,7 @@ impl Client {
         Client { conn: None, asked: VecDeque::new(), role, leaders: Leaders::new(), correlation: 0 }
     }
 
-    /// Lets the client ask something; returns the frames, and when it wants to act again.
+    /// Lets the client send requests. Returns their frames, and the delay until its next action.
     pub fn act(&mut self, shared: &mut Shared, rng: &mut Rng, now: Time) -> (Vec<Bytes>, Nanos) {
         let (asking, correlation, leaders) = (Vec::new(), self.correlation, &self.leaders);
         let mut context = Context { shared, rng, now, asking, correlation, leaders };
@@ -161,7 +161,7 @@ impl Client {
         (frames, pause)
     }
 
-    /// A response came. `None` stands for the end of a request that has no response.
+    /// Handles a response. `None` marks the completion of a request that has no response.
     pub fn answer(
         &mut self,
         frame: Option<&Bytes>,
@@ -190,7 +190,7 @@ impl Client {
         }
     }
 
-    /// The connection is gone, with whatever was asked on it.
+    /// Handles a lost connection, and drops its requests in flight.
     pub fn lost(&mut self) {
         self.conn = None;
         self.asked.clear();
@@ -213,7 +213,7 @@ impl Context<'_> {
         self.asking.push((unframed(&frame), self.correlation, call));
     }
 
-    /// Of these partitions, some that one broker leads.
+    /// Keeps only the partitions that one random broker leads.
     pub fn of_one_leader(&mut self, mut offsets: Vec<(Target, i64)>) -> Vec<(Target, i64)> {
         if !self.leaders.is_empty() && !offsets.is_empty() {
             let one = self.rng.below(offsets.len() as u64) as usize;
@@ -223,7 +223,7 @@ impl Context<'_> {
         offsets
     }
 
-    /// Bytes that no honest client sends.
+    /// Sends raw bytes that no well-behaved client would.
     pub fn send(&mut self, frame: Bytes) {
         self.correlation += 1;
         self.asking.push((frame, self.correlation, Call::Noise));
@@ -235,7 +235,7 @@ impl Context<'_> {
 }
 
 impl Shared {
-    /// A new batch for a partition, noted as sent.
+    /// Creates a batch for a partition, and records it as sent.
     pub fn new_batch(
         &mut self,
         rng: &mut Rng,
@@ -250,7 +250,7 @@ impl Shared {
         sent
     }
 
-    /// A request was answered with an error that a client gets over.
+    /// Records a retriable error.
     pub fn refused(&mut self, code: ErrorCode) {
         self.storage_errors += u64::from(code == ErrorCode::KAFKA_STORAGE_ERROR);
         self.astray = true;
@@ -261,7 +261,7 @@ impl Shared {
     }
 }
 
-/// Reads a response; one that does not decode is the broker's fault.
+/// Decodes a response. A malformed one is a violation.
 pub fn read<R: Request>(frame: &Bytes, version: i16) -> Result<R::Response, Violation> {
     let decoded = wire::decode_response::<R>(frame, version);
     decoded.map(|(_, response)| response).map_err(|error| Violation {
@@ -270,7 +270,7 @@ pub fn read<R: Request>(frame: &Bytes, version: i16) -> Result<R::Response, Viol
     })
 }
 
-/// A frame as one piece, without its size.
+/// A frame as contiguous bytes, without its size.
 pub fn unframed(frame: &Frame) -> Bytes {
     let whole: Vec<u8> = frame.0.iter().flat_map(|piece| piece.iter().copied()).collect();
     Bytes::from(whole).slice(4..)

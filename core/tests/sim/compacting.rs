@@ -23,7 +23,7 @@ const PARTITION: PartitionNumber = PartitionNumber(1);
 /// Key and value; `None` deletes the key.
 type Change = (u64, Option<u64>);
 
-/// A batch that was appended, and where it ends.
+/// An appended batch: its end offset and records.
 type Appended = (i64, Vec<Change>);
 
 struct Run {
@@ -32,7 +32,7 @@ struct Run {
     disk: Disk,
     log: Log,
     due: BTreeMap<(Time, OpId), ()>,
-    /// What the log holds, up to what the last start found, and what was appended since.
+    /// The batches that the last recovery found, and all appended since.
     appended: Vec<Appended>,
     acked: i64,
     keys: u64,
@@ -40,12 +40,11 @@ struct Run {
     ready: bool,
     fenced: bool,
     compactions: u64,
-    /// What each moment would leave behind at which the disk had done something, where that is
-    /// wanted.
+    /// The state at each disk operation boundary, if crash points are being recorded.
     snapshots: Option<Vec<Snapshot>>,
 }
 
-/// Everything that a power cut leaves behind, before it is torn.
+/// The state that a power cut would leave, before any write is torn.
 struct Snapshot {
     moment: Moment,
     flash: Flash,
@@ -78,13 +77,13 @@ fn random(seed: u64, bug: Bug) -> Result<(Tally, u64), Violation> {
     Ok((tally, run.compactions))
 }
 
-/// Cuts a log at each boundary from the first read of a compaction until a checkpoint knows what
-/// has come of it. `sample` as in [`cut_each`].
+/// Cuts power at each boundary from a compaction's first read until a checkpoint covers its result.
+/// See [`cut_each`] for `sample`.
 pub fn every_cut(seed: u64, sample: u64) -> Result<Tally, Violation> {
     let mut run = Run::new(Rng::new(seed), Faults::default(), Bug::None);
     run.keys = 5 + run.rng.below(20);
     run.start()?;
-    // Compaction begins when there is enough for it, and the clock goes on.
+    // Compaction starts once there is enough data and the clock has advanced.
     run.live_until(|log| log.stats().compaction.read_bytes > 0)?;
     run.snapshots = Some(Vec::new());
     run.live_until(|log| log.stats().compaction.jobs > 0)?;
@@ -264,12 +263,12 @@ impl Run {
         self.pump();
     }
 
-    /// Reads everything that is durable and holds it against the model.
+    /// Reads all durable records and checks them against the model.
     fn check(&mut self) -> Verdict {
         let view = self.log.partition(PARTITION).expect("it was made known");
         let (mut from, mut end) = (view.log_start, view.durable_end);
         let mut found = Vec::new();
-        // The end moves on meanwhile, and what is below may be compacted because of that.
+        // The end keeps moving during the read, so earlier records may be compacted meanwhile.
         while from < end {
             let spec = FetchSpec {
                 partition: PARTITION,
@@ -316,7 +315,7 @@ impl Run {
         }
     }
 
-    /// Lets the next thing happen.
+    /// Runs the next event.
     fn step(&mut self) -> Verdict {
         self.pump();
         let ends = self.due.keys().next().map(|(at, _)| *at);

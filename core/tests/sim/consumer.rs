@@ -41,16 +41,16 @@ enum Phase {
 
 pub struct Consumer {
     group: String,
-    /// Everything that the group reads.
+    /// All partitions that the group reads.
     targets: Vec<Target>,
     phase: Phase,
     member_id: String,
     generation_id: i32,
-    /// What the leader gives to each member.
+    /// The assignment that this member computed as leader.
     plan: Vec<SyncGroupRequestAssignment>,
     positions: BTreeMap<Target, i64>,
     heard: Time,
-    /// What was known when the request that is in flight was sent.
+    /// The known state of each partition when the request in flight was sent.
     floor: BTreeMap<Target, Floor>,
     committed: BTreeMap<Target, i64>,
 }
@@ -71,7 +71,7 @@ impl Consumer {
         }
     }
 
-    /// Reads everything from the beginning, by itself.
+    /// A consumer without a group, which reads all partitions from the start.
     pub fn alone(targets: Vec<Target>) -> Consumer {
         let positions = targets.iter().map(|target| (target.clone(), 0)).collect();
         Consumer { phase: Phase::Fetching, positions, ..Consumer::new("", targets) }
@@ -121,7 +121,7 @@ impl Consumer {
         context.pause_ms(2, 60)
     }
 
-    /// A partition of which the log start offset must be asked for.
+    /// A partition whose log start offset must be requested.
     fn unknown(&self) -> Option<&Target> {
         self.positions.iter().find(|(_, at)| **at == UNKNOWN).map(|(target, _)| target)
     }
@@ -242,7 +242,7 @@ impl Consumer {
                 self.plan = members
                     .map(|(place, member)| SyncGroupRequestAssignment {
                         member_id: member.member_id,
-                        // Places in the list of targets, which all members have.
+                        // Indexes into the list of targets, which all members share.
                         assignment: (place..targets).step_by(count).map(|at| at as u8).collect(),
                     })
                     .collect();
@@ -349,8 +349,7 @@ impl Consumer {
     }
 }
 
-/// The answer of a broker that tells a group's leader its assignment and does not store it, if the
-/// frame has one.
+/// Fakes the response to a SyncGroup frame, as a broker that does not store the assignment.
 pub fn pretend_assigned(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::SyncGroup as i16 {
@@ -365,7 +364,7 @@ pub fn pretend_assigned(frame: &Bytes) -> Option<Bytes> {
     Some(unframed(&frame))
 }
 
-/// The answer of a broker that forgets to store a commit, if the frame is one.
+/// Fakes the response to an OffsetCommit frame, as a broker that does not store the offsets.
 pub fn pretend_committed(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::OffsetCommit as i16 {

@@ -23,15 +23,15 @@ const FIND_VERSION: i16 = 3;
 const INIT_VERSION: i16 = 4;
 const END_VERSION: i16 = 5;
 
-/// How long a transaction may take.
+/// The transaction timeout.
 const TIMEOUT_MS: i32 = 1_000;
 
 #[derive(Default)]
 pub struct Coordinated {
     pub transactional_id: String,
-    /// It knows whom to ask.
+    /// Whether it has found its coordinator.
     has_found: bool,
-    /// It has an id and an epoch.
+    /// Whether it has a producer id and epoch.
     pub has_begun: bool,
 }
 
@@ -42,7 +42,7 @@ impl Coordinated {
 }
 
 impl Transactor {
-    /// Asks what it needs of its coordinator before it goes on; gives until when.
+    /// Sends any coordinator request that must precede the next step, and returns the time to wait.
     pub fn coordinate(&mut self, context: &mut Context<'_>) -> Option<Nanos> {
         let coordinated = self.coordinated.as_mut()?;
         if matches!(self.step, Step::Begin | Step::End) && !coordinated.has_found {
@@ -66,7 +66,7 @@ impl Transactor {
         }
         match context.rng.below(100) {
             0..3 => {
-                // It was started again, and knows nothing of what it has begun.
+                // The producer restarts, and forgets its open transaction.
                 coordinated.has_begun = false;
                 self.give_up(context);
                 Some(context.pause_ms(1, 100))
@@ -131,17 +131,18 @@ impl Transactor {
         Ok(())
     }
 
-    /// Its coordinator has aborted its transaction, which took too long: it starts again.
+    /// Whether the coordinator has aborted the transaction after a timeout. If so, the producer
+    /// reinitialises.
     pub fn is_fenced_by(&mut self, code: ErrorCode) -> bool {
         let fenced = matches!(code, ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::PRODUCER_FENCED);
-        // The answer to a commit that comes after the timeout.
+        // This is the response to a commit that arrives after the timeout.
         let fenced = fenced || self.step == Step::End && code == ErrorCode::INVALID_TXN_STATE;
         let Some(coordinated) = self.coordinated.as_mut().filter(|_| fenced) else { return false };
         coordinated.has_begun = false;
         true
     }
 
-    /// Whatever it has asked it asks again.
+    /// Handles a lost connection: the request in flight will be resent.
     pub fn lost(&mut self) {
         if let Some(coordinated) = &mut self.coordinated {
             coordinated.has_found = false;
@@ -149,7 +150,7 @@ impl Transactor {
     }
 }
 
-/// The answer of a coordinator that forgets what it was told, if the frame ends a transaction.
+/// Fakes the response to an EndTxn frame, as a coordinator that forgets the outcome.
 pub fn pretend_ended(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::EndTxn as i16 {
@@ -170,7 +171,8 @@ fn coordinated_transactions_are_read_once_and_whole_whatever_is_cut() {
     seeds("coordinated_transactions", 4, |seed| alone(seed, |plan| plan.coordinated = true));
 }
 
-/// Many short lives: more cuts are during the commit of a transaction's records or markers.
+/// Uses many short lifetimes, so that more power cuts hit the commit of a transaction's records or
+/// markers.
 fn cut_often(plan: &mut Plan) {
     (plan.boots, plan.life_us) = (20, 100_000);
 }

@@ -11,8 +11,8 @@ use weir_core::rng::Rng;
 
 const STARTS: u32 = 60;
 
-/// Fills some slots of every lane, and then dies in each restart or in its first commits. What each
-/// restart reads is held against [`Plan::start_read_bytes_max`], whichever start it is.
+/// Fills some slots of every lane, then crashes during each restart or its first commits. Every
+/// restart's reads are checked against [`Plan::start_read_bytes_max`].
 fn looped(seed: u64) -> Result<Tally, Violation> {
     let mut plan = Plan::small(&mut Rng::new(seed));
     plan.slots = 64;

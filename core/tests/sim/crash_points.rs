@@ -27,16 +27,16 @@ use std::collections::BTreeMap;
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, PartitionNumber};
 
-/// Sectors of a large write that are torn one by one.
+/// The number of sectors of a large write that are torn individually.
 pub const SAMPLE: u64 = 24;
-/// Moments of one script that are tried at most.
+/// The maximum number of moments tried per script.
 const MOMENTS_MAX: usize = 400;
-/// The most steps until an unused log is idle.
+/// The maximum number of steps until an unused log is idle.
 const RESTS_AFTER_MAX: u32 = 20_000;
-/// Actions until something must have been cleaned.
+/// The maximum number of actions until a slot is cleaned.
 const CLEANED_AFTER_MAX: u32 = 5_000;
 
-/// Everything that a power cut at one moment leaves behind, before it is torn.
+/// The state that a power cut at one moment would leave, before any write is torn.
 #[derive(Clone)]
 pub struct Snapshot {
     moment: Moment,
@@ -47,7 +47,7 @@ pub struct Snapshot {
     next_id: u64,
 }
 
-/// Cuts a script at each of its boundaries; `double` of a hundred starts are cut again.
+/// Cuts a script at each of its boundaries. `double` percent of the restarts are cut again.
 pub fn run(seed: u64, plan: &Plan, steps: u32, double: u64) -> Result<Tally, Violation> {
     let mut tally = Tally::default();
     let mut rng = Rng::new(seed ^ 0x5eed);
@@ -74,8 +74,8 @@ pub fn run(seed: u64, plan: &Plan, steps: u32, double: u64) -> Result<Tally, Vio
     Ok(tally)
 }
 
-/// Cuts a log at each boundary from the first copy out of a slot until slots were freed by that
-/// and are in use again. `sample` as in [`cut_each`].
+/// Cuts a log at each boundary from the first copy out of a slot until the freed slots are reused.
+/// See [`cut_each`] for `sample`.
 pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
     let mut rng = Rng::new(run.world.rng.next_u64());
     let plan = run.plan.clone();
@@ -120,7 +120,7 @@ pub fn run_cleaning(mut run: LogRun, sample: u64) -> Result<Tally, Violation> {
     Ok(tally)
 }
 
-/// Cuts a script at each of its boundaries, and has the scrub look at what the next start leaves.
+/// Cuts a script at each of its boundaries, and scrubs the log after each recovery.
 pub fn run_scrubbed(seed: u64, plan: &Plan, steps: u32) -> Result<Tally, Violation> {
     let snapshots = record(LogRun::new(seed, plan.clone()), steps)?;
     let pending = |snapshot: &Snapshot| snapshot.flash.pending_sectors();
@@ -136,7 +136,7 @@ pub fn run_scrubbed(seed: u64, plan: &Plan, steps: u32) -> Result<Tally, Violati
     })
 }
 
-/// Cuts at each of these moments, in each way, and lets `settle` say what comes of it.
+/// Cuts at each of these moments with each tear, and checks the outcome with `settle`.
 pub fn cut_each<S>(
     rng: &mut Rng,
     snapshots: &[S],
@@ -166,8 +166,7 @@ fn settle(mut run: LogRun) -> Result<Tally, Violation> {
     Ok(run.tally())
 }
 
-/// Lets a run start and take some actions, and notes each moment at which the disk had done
-/// something.
+/// Starts a run and performs `steps` actions, taking a snapshot at each disk operation boundary.
 fn record(mut run: LogRun, steps: u32) -> Result<Vec<Snapshot>, Violation> {
     run.snapshots = Some(Vec::new());
     run.boot_or_format()?;
@@ -202,9 +201,8 @@ fn tears(rng: &mut Rng, pending: u64, sample: u64) -> Vec<Tear> {
 }
 
 impl LogRun {
-    /// Notes what a power cut at this moment would leave behind, if that is wanted. Of several
-    /// moments at which the disk has the same, the last one counts: that is when the clients know
-    /// most.
+    /// Records the state that a power cut now would leave, if recording is on. Of several moments
+    /// with the same disk state only the last is kept, because the clients know most by then.
     pub fn note_snapshot(&mut self) {
         let Some(mut snapshots) = self.snapshots.take() else { return };
         let snapshot = self.snapshot();
@@ -224,11 +222,11 @@ impl LogRun {
         }
     }
 
-    /// A run that begins with what another one has left; its disk has no faults.
+    /// Creates a run from another's snapshot, on a disk without faults.
     pub fn resume(seed: u64, plan: Plan, snapshot: Snapshot) -> LogRun {
         let mut run = LogRun::new(seed, plan);
         run.world = World::new(seed);
-        // Time goes on, however short the first life was.
+        // Time must advance, however short the earlier lifetime was.
         run.world.now = run.world.now + Nanos::from_ms(60_000 * u64::from(snapshot.boot));
         run.began = run.world.now;
         run.disk = Disk::new(snapshot.flash, run.disk.faults);
@@ -239,8 +237,8 @@ impl LogRun {
         run
     }
 
-    /// Waits until the log has nothing to do. It comes to rest: what is cleaned without end wears
-    /// the card for nothing.
+    /// Waits until the log is idle. It must get there, since endless cleaning would wear out the
+    /// card.
     pub fn quiesce(&mut self) -> Verdict {
         for _ in 0..RESTS_AFTER_MAX {
             if self.log.as_ref().is_none_or(|log| log.is_idle()) && self.disk.outstanding() == 0 {
@@ -251,8 +249,7 @@ impl LogRun {
         Bounded::fails("the log never comes to rest".into())
     }
 
-    /// A power cut that came before the format was durable leaves nothing that starts: it is
-    /// formatted again.
+    /// Boots, and formats again if a power cut came before the format was durable.
     fn boot_or_format(&mut self) -> Verdict {
         self.boot()?;
         if !self.ready {

@@ -27,7 +27,7 @@ pub fn at_work(seed: u64, bug: Bug) -> Result<LogRun, Violation> {
     Ok(run)
 }
 
-/// How sectors are hurt.
+/// The kind of damage to a sector.
 #[derive(Clone, Copy)]
 enum Hurt {
     Changed,
@@ -51,14 +51,14 @@ fn damaged(seed: u64, how: Hurt, bug: Bug) -> Result<Tally, Violation> {
         run.numbers().into_iter().map(|one| (one, run.bounds(one).1)).collect();
     run.kill();
     let hurts = 1 + run.world.rng.below(3);
-    // More could hit a footer as well as what it would have helped to find.
+    // More damage could hit both a footer and the data that the footer would have located.
     run.disk.harm.footers_whole = hurts == 1;
     for _ in 0..hurts {
         hurt(&mut run, writes, how);
     }
     run.boot()?;
     if matches!(how, Hurt::Unreadable) {
-        // Of what the start did not look into.
+        // Finds damage in the slots that recovery did not read.
         scrub(&mut run, true)?;
     }
     for (number, end) in ends {
@@ -73,13 +73,13 @@ fn damaged(seed: u64, how: Hurt, bug: Bug) -> Result<Tally, Violation> {
     Ok(run.tally())
 }
 
-/// One sector that is lost, or with noise or one flipped bit, in something that was written.
+/// Damages one written sector: makes it unreadable, fills it with noise, or flips a bit.
 fn hurt(run: &mut LogRun, writes: usize, how: Hurt) {
     let rng = &mut run.world.rng;
     let (at, len) = run.disk.written[rng.below(writes as u64) as usize];
     let spared = &run.disk.written[writes..];
     let sector = at + rng.below(len / SECTOR) * SECTOR;
-    // Without both superblocks there is no log.
+    // Spare the superblocks: the log cannot open if both are lost.
     if sector < BLOCK || spared.iter().any(|(at, len)| (*at..at + len).contains(&sector)) {
         return;
     }
@@ -94,7 +94,7 @@ fn hurt(run: &mut LogRun, writes: usize, how: Hurt) {
     }
 }
 
-/// A random run on a medium that loses what was flushed.
+/// A random run on a device that loses flushed data.
 pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::random(&mut rng);
@@ -174,7 +174,7 @@ fn what_a_lost_truncation_hides_is_found() {
     must_find("KeepStale", checkers, |seed| uncut(seed, Bug::KeepStale));
 }
 
-/// A log whose checkpoints are all damaged, on a medium that rots.
+/// A log whose checkpoints are all damaged, on a device with bit rot.
 fn without_checkpoints(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     random(seed, |plan| {
         plan.bug = bug;
@@ -197,7 +197,7 @@ fn what_is_lost_and_taken_for_trimmed_is_found() {
     must_find("TrimWhatIsLost", &["CommittedStays"], lost);
 }
 
-/// Writes that land a page beside their place, and starts that look at what they left.
+/// A run with writes that are misdirected by one page, and frequent restarts.
 fn astray(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     random(seed, |plan| {
         plan.bug = bug;

@@ -17,7 +17,7 @@ use weir_core::log::{Io, IoResult};
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, OpId};
 
-/// What the disk did, over all boots of a run.
+/// The disk's counters, over all boots of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskStats {
     pub writes: u64,
@@ -36,44 +36,44 @@ pub struct Disk {
     pub bug: Bug,
     pub stats: DiskStats,
     pub harm: Harm,
-    /// Whether faults that harm happen yet: not before the format is durable.
+    /// Whether damaging faults are enabled. They are not until the format is durable.
     pub armed: bool,
     pub slot_bytes: u32,
     pub trace: Trace,
-    /// Where writes went, in order: what damage may hit.
+    /// The positions of all writes, in order: the candidates for damage.
     pub written: Vec<(u64, u64)>,
-    /// Bytes that may be on the medium at most; zeroing beyond fails. The file system is full
-    /// there.
+    /// The space in the file system. Zeroing beyond this size fails.
     pub bytes_max: u64,
     queue: VecDeque<Io>,
     busy: Option<Busy>,
     reads: BTreeMap<OpId, (u64, u32, Vec<Range<u32>>)>,
-    /// Batches on their way through a codec, with what comes out.
+    /// Codec operations in flight, with their results.
     codecs: BTreeMap<OpId, IoResult>,
-    /// How often in a row a read failed there.
+    /// The number of consecutive failed reads at each position.
     failing: BTreeMap<u64, u32>,
-    /// Writes whose flush was answered and not done: a lie, or [`Bug::AcknowledgeBeforeFlush`].
+    /// The number of writes whose flush was acknowledged but not performed, by a faulty device or
+    /// by [`Bug::AcknowledgeBeforeFlush`].
     owed: usize,
-    /// Bits that flipped, and reads that a cache answers, with [`Bug::CachedScrub`].
+    /// For [`Bug::CachedScrub`]: the flipped bits, and the reads that a cache serves.
     rotten: Vec<(u64, u32)>,
     cached: BTreeSet<OpId>,
     /// Reads that met a bad sector, with [`Bug::FailWholeReads`].
     failed: Vec<Range<u64>>,
 }
 
-/// The write or flush that is going on.
+/// The write or flush in progress.
 struct Busy {
     io: Io,
-    /// How many pending writes the flush makes durable.
+    /// The number of pending writes that the flush makes durable.
     covers: usize,
     fails: bool,
 }
 
-/// What the disk had done at a moment: writes, flushes, cuts, sectors pending, length.
+/// The disk's progress: writes, flushes, power cuts, pending sectors and length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment(u64, u64, u64, u64, u64);
 
-/// An operation that goes on until so much later.
+/// A started operation, with the delay until it completes.
 pub type Started = (Nanos, OpId);
 
 impl Disk {
@@ -101,7 +101,7 @@ impl Disk {
         }
     }
 
-    /// Operations that were asked for and are not answered.
+    /// The number of submitted operations that have not completed.
     pub fn outstanding(&self) -> usize {
         let beside = self.reads.len() + self.codecs.len();
         self.queue.len() + usize::from(self.busy.is_some()) + beside
@@ -145,8 +145,8 @@ impl Disk {
             return (result, None);
         }
         if let Some((at, len, parts)) = self.reads.remove(&op) {
-            // A read that fails succeeds a moment later: what never can be read is damage, another
-            // story.
+            // Read errors are transient. A sector that is never readable is modelled as damage
+            // instead.
             let failures = self.failing.entry(at).or_default();
             let fails = *failures < 2 && rng.below(1000) < self.faults.read_error;
             *failures = if fails { *failures + 1 } else { 0 };
@@ -185,7 +185,7 @@ impl Disk {
         }
     }
 
-    /// Bytes as they were before they rotted.
+    /// Restores the bytes to their values before bit rot.
     fn undo_rot(&self, at: u64, bytes: &mut [u8]) {
         for &(place, bit) in &self.rotten {
             if let Some(byte) = place.checked_sub(at).and_then(|i| bytes.get_mut(i as usize)) {
@@ -194,13 +194,13 @@ impl Disk {
         }
     }
 
-    /// Changes whenever what a power cut would leave behind does.
+    /// A value that changes whenever the result of a power cut would.
     pub fn moment(&self) -> Moment {
         let DiskStats { writes, flushes, cuts, .. } = self.stats;
         Moment(writes, flushes, cuts, self.flash.pending_sectors(), self.flash.len())
     }
 
-    /// The power goes.
+    /// Cuts the power.
     pub fn cut(&mut self, rng: &mut Rng, tear: Tear) {
         self.stats.cuts += 1;
         let neighbours = self.armed && rng.below(1000) < self.faults.neighbours;
@@ -213,13 +213,13 @@ impl Disk {
         self.forget();
     }
 
-    /// The process is killed; what was written stays.
+    /// Kills the process. Written data survives.
     pub fn kill(&mut self) {
         self.flash.kill();
         self.forget();
     }
 
-    /// Flips a bit of what was written some time.
+    /// Flips a random bit of previously written data.
     pub fn rot(&mut self, rng: &mut Rng) {
         if self.written.is_empty() {
             return;
@@ -227,7 +227,7 @@ impl Disk {
         let (at, len) = self.written[rng.below(self.written.len() as u64) as usize];
         let byte = at + rng.below(len);
         let bit = rng.below(8) as u32;
-        // Without both superblocks there is no log.
+        // Spare one superblock: the log cannot open if both are lost.
         let superblock = |byte: u64| {
             let places = [0, u64::from(self.slot_bytes)];
             places.into_iter().find(|place| (*place..place + BLOCK).contains(&byte))
@@ -249,7 +249,7 @@ impl Disk {
         self.harm.harm(sector, SECTOR);
     }
 
-    /// A sector cannot be read any more, nor can the rest of its block.
+    /// Makes a sector unreadable, and with it the rest of its block.
     pub fn lose_sector(&mut self, sector: u64) {
         self.flash.lose_sector(sector);
         self.harm.harm(sector / BLOCK * BLOCK, BLOCK);
@@ -263,7 +263,7 @@ impl Disk {
         self.busy = None;
     }
 
-    /// What a flush claimed and did not do is at the mercy of the cut.
+    /// Exposes writes whose flush was only claimed to the power cut.
     fn lose_owed(&mut self) {
         let owed = std::mem::take(&mut self.owed);
         if self.bug != Bug::AcknowledgeBeforeFlush {
@@ -273,7 +273,7 @@ impl Disk {
         }
     }
 
-    /// The chip was programming a page when the power went: some of its other sectors suffer.
+    /// Damages other sectors of the page that the chip was programming when power was cut.
     fn harm_neighbours(&mut self, rng: &mut Rng, torn: &[(u64, u64)]) {
         let (at, len) = torn[rng.below(torn.len() as u64) as usize];
         let page = (at + rng.below(len)) / PAGE * PAGE;
@@ -339,7 +339,7 @@ impl Disk {
         Some((takes, op))
     }
 
-    /// A failed write may be on the medium in part.
+    /// A failed write may reach the device in part.
     fn start_write(&mut self, rng: &mut Rng, at: u64, bytes: &Bytes, fails: bool) {
         self.stats.writes += 1;
         self.stats.written_bytes += bytes.len() as u64;
@@ -386,7 +386,7 @@ impl Disk {
         IoResult::Done
     }
 
-    /// How long an operation takes, in microseconds from `low` to `high`, unless the card stalls.
+    /// The duration of an operation: `low` to `high` microseconds, unless the card stalls.
     fn takes(&self, rng: &mut Rng, low: u64, high: u64) -> Nanos {
         if rng.below(1000) < self.faults.stall {
             return Nanos::from_ms(250 + rng.below(4_750));
@@ -405,14 +405,14 @@ fn without_last(batch: Bytes) -> Bytes {
     less.expect("they are records").map_or(batch, Bytes::from)
 }
 
-/// The simulation's codec turns every byte over: what matters is that the core cannot read it.
+/// The simulation's codec, which inverts every byte. It only needs to be opaque to the core.
 pub fn flip(batch: &[u8], codec: Codec) -> IoResult {
     let section = batch.get(HEADER_BYTES..).unwrap_or_default();
     let section: Vec<u8> = section.iter().map(|byte| !byte).collect();
     batch::repack(batch, codec, &section).map_or(IoResult::Failed, |b| IoResult::Read(b.into()))
 }
 
-/// An operation without its bytes.
+/// Formats an operation without its bytes.
 struct Brief<'a>(&'a Io);
 
 impl std::fmt::Debug for Brief<'_> {

@@ -25,29 +25,29 @@
 
 use weir_core::rng::Rng;
 
-/// How often the disk misbehaves, in operations of a thousand.
+/// The rates of disk faults, per thousand operations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
     pub write_error: u64,
     pub flush_error: u64,
     pub read_error: u64,
     pub zero_error: u64,
-    /// A stall of 250 ms to 5 s, as SD cards have them.
+    /// A stall of 250 ms to 5 s, as on SD cards.
     pub stall: u64,
-    /// How often the file system has room for only a part of the log, in runs of a hundred.
+    /// The percentage of runs in which the file system has space for only part of the log.
     pub full: u64,
-    /// A flush that says `Done` and did nothing.
+    /// A flush that reports `Done` without doing anything.
     pub lying_flush: u64,
-    /// A write that lands one page beside its place.
+    /// A write that is misdirected by one page.
     pub misdirected: u64,
-    /// A bit of what was flushed flips, in actions of the clients.
+    /// A flipped bit in flushed data, per thousand client actions.
     pub rot: u64,
-    /// A cut that harms flushed sectors of a page that it tears, in cuts of a thousand.
+    /// A power cut that damages flushed sectors of the torn page, per thousand cuts.
     pub neighbours: u64,
 }
 
 impl Faults {
-    /// Whether the device may say no.
+    /// Whether any operation can fail.
     pub fn any(&self) -> bool {
         self.write_error + self.flush_error + self.read_error + self.zero_error + self.full > 0
     }

@@ -14,15 +14,15 @@ use weir_core::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
 
-/// What was known of a partition when a request was sent: the answer must not fall below.
+/// The known state of a partition when a request was sent. The response must not fall below it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
     high_watermark: i64,
-    /// The leader epoch that was asked for.
+    /// The leader epoch in the request.
     epoch: Option<i32>,
 }
 
-/// Where the reader of a partition goes on.
+/// The next offset to read in each partition.
 pub type Moved = Vec<(Target, i64)>;
 
 impl Floor {
@@ -36,7 +36,7 @@ impl Floor {
                 let history = shared.histories.get(target);
                 Floor { high_watermark: history.map_or(0, |one| one.high_watermark), epoch: None }
             }
-            // A leader that does not know yet that it is one no more may tell less.
+            // A deposed leader that has not noticed yet may report less.
             Some(&(_, epoch)) => {
                 let told = shared.told.get(target).into_iter();
                 let told = told.flat_map(|told| told.range(..=epoch).map(|(_, told)| *told));
@@ -68,7 +68,7 @@ pub fn fetch_request(rng: &mut Rng, offsets: &[(Target, i64)], leaders: &Leaders
     }
 }
 
-/// Holds an answer against the histories, and says where its reader goes on.
+/// Checks a response against the histories, and returns the reader's next offsets.
 pub fn take_fetched(
     shared: &mut Shared,
     floors: &BTreeMap<Target, Floor>,
@@ -92,8 +92,7 @@ pub fn take_fetched(
     Ok(moved)
 }
 
-/// The batches that a partition's answer holds and where they end; `None` when there is nothing
-/// new.
+/// The batches in a partition's response, and their end offset. `None` if there are no new ones.
 pub fn take_partition(
     shared: &mut Shared,
     target: &Target,
@@ -155,10 +154,11 @@ fn serve(history: &mut History, target: &Target, batch: &Found) -> Verdict {
     }
 }
 
-/// Where a reader stands that must ask for the log start offset first.
+/// The position of a reader that must first request the log start offset.
 pub const UNKNOWN: i64 = -2;
 
-/// The reader stands before what was trimmed: it asks where the log starts, as Kafka's clients do.
+/// Handles a position below the log start offset: the reader requests the start, as Kafka's clients
+/// do.
 fn out_of_range(
     shared: &mut Shared,
     target: &Target,
@@ -182,7 +182,7 @@ pub fn start_request(target: &Target) -> ListOffsetsRequest {
     ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() }
 }
 
-/// The log start offset of an answer; `None` when the broker cannot tell yet.
+/// The log start offset in a response, or `None` if the broker does not know it yet.
 pub fn take_start(
     shared: &mut Shared,
     target: &Target,

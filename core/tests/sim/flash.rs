@@ -13,11 +13,11 @@ use std::rc::Rc;
 use weir_core::rng::Rng;
 
 pub const SECTOR: u64 = 512;
-/// What a flash chip programs at once.
+/// The unit that a flash chip programs.
 pub const PAGE: u64 = 16 << 10;
 pub const BLOCK: u64 = 4096;
 
-/// Bytes in blocks that are shared until they are written to: a copy costs a pointer a block.
+/// Bytes in copy-on-write blocks, so that a copy costs one pointer per block.
 #[derive(Clone, Default)]
 struct Blocks(Vec<Option<Rc<[u8; BLOCK as usize]>>>);
 
@@ -30,7 +30,7 @@ struct Pending {
     bytes: Option<Bytes>,
 }
 
-/// Which pending sectors reach the medium in a power cut. Sectors are counted in writing order.
+/// The pending sectors that reach the device in a power cut. Sectors are numbered in write order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tear {
     KeepNothing,
@@ -39,18 +39,18 @@ pub enum Tear {
     First(u64),
     AllBut(u64),
     Only(u64),
-    /// Each sector by chance, in percent.
+    /// Each sector with this probability, in percent.
     Sectors(u64),
-    /// Each 16 KiB page by chance, in percent.
+    /// Each 16 KiB page with this probability, in percent.
     Pages(u64),
 }
 
 #[derive(Clone, Default)]
 pub struct Flash {
-    /// What survives a power cut.
+    /// The bytes that survive a power cut.
     medium: Blocks,
     medium_len: u64,
-    /// What a read sees.
+    /// The bytes that reads see.
     cache: Blocks,
     cache_len: u64,
     pending: Vec<Pending>,
@@ -63,17 +63,17 @@ impl Flash {
         self.cache_len
     }
 
-    /// How many sectors a power cut would decide about.
+    /// The number of sectors that a power cut could keep or lose.
     pub fn pending_sectors(&self) -> u64 {
         self.pending.iter().map(|write| write.len.div_ceil(SECTOR)).sum()
     }
 
-    /// How many writes the next flush would make durable; later ones are not its business.
+    /// The number of writes that a flush started now would make durable.
     pub fn pending_writes(&self) -> usize {
         self.pending.len()
     }
 
-    /// Where the pending writes go, the oldest first.
+    /// The positions of the pending writes, oldest first.
     pub fn pending_ranges(&self) -> Vec<(u64, u64)> {
         self.pending.iter().map(|write| (write.at, write.len)).collect()
     }
@@ -89,7 +89,7 @@ impl Flash {
         len > 0 && self.unreadable.range(at / SECTOR..=(at + len - 1) / SECTOR).next().is_some()
     }
 
-    /// A sector goes bad.
+    /// Makes a sector unreadable.
     pub fn lose_sector(&mut self, at: u64) {
         self.unreadable.insert(at / SECTOR);
     }
@@ -120,7 +120,7 @@ impl Flash {
         }
     }
 
-    /// A flush that fails: some sectors arrive, the others are lost though reads still show them.
+    /// Fails a flush: some sectors arrive, and the others are lost although reads still show them.
     pub fn flush_fails(&mut self, rng: &mut Rng) {
         let percent = [0, 50, 95][rng.below(3) as usize];
         for write in std::mem::take(&mut self.pending) {
@@ -133,7 +133,8 @@ impl Flash {
         }
     }
 
-    /// The power goes. Some pending sectors are on the medium, as `tear` says; the cache is gone.
+    /// Cuts the power. The pending sectors that `tear` selects reach the device, and the cache is
+    /// lost.
     pub fn cut(&mut self, rng: &mut Rng, tear: Tear) {
         let len = self.len_after_cut(rng, tear);
         // A few of the sectors that did not arrive hold neither the old nor the new bytes.
@@ -172,7 +173,8 @@ impl Flash {
         self.forget_cache();
     }
 
-    /// The process dies and the computer goes on: what is pending still arrives some day.
+    /// Kills the process while the computer keeps running, so pending writes still arrive
+    /// eventually.
     pub fn kill(&mut self) {
         self.cache = self.medium.clone();
         for write in &self.pending {
@@ -180,7 +182,7 @@ impl Flash {
         }
     }
 
-    /// Flips one bit of what is durable, as old flash does.
+    /// Flips one durable bit, as happens in aged flash.
     pub fn rot(&mut self, at: u64, bit: u32) {
         let mut byte = [0];
         self.medium.read(at, &mut byte);
@@ -189,14 +191,14 @@ impl Flash {
         self.cache.write(at, &[byte[0] ^ (1 << (bit % 8))]);
     }
 
-    /// Overwrites durable bytes with noise: a torn page program that takes its neighbours with it.
+    /// Overwrites durable bytes with noise, as a torn page program does to neighbouring sectors.
     pub fn damage(&mut self, rng: &mut Rng, at: u64, len: u64) {
         let noise = noise(rng, len);
         self.medium.write(at, &noise);
         self.cache.write(at, &noise);
     }
 
-    /// The size of a file is only durable with a flush, so a power cut may shorten what grew since.
+    /// The file size after a power cut, which may undo growth since the last flush.
     fn len_after_cut(&self, rng: &mut Rng, tear: Tear) -> u64 {
         let grown = self.cache_len - self.medium_len;
         match tear {
@@ -253,7 +255,7 @@ impl Blocks {
         });
     }
 
-    /// Puts `len` bytes of a pending write, beginning at `from` in it, where they belong.
+    /// Applies `len` bytes of a pending write, starting `from` bytes into it.
     fn apply(&mut self, write: &Pending, from: u64, len: u64) {
         match &write.bytes {
             Some(bytes) => {
@@ -264,7 +266,8 @@ impl Blocks {
     }
 }
 
-/// Cuts a range of bytes into blocks: block number, place within it, range of the caller's bytes.
+/// Splits a byte range into blocks: block number, offset in the block, and range in the caller's
+/// buffer.
 fn for_blocks(at: u64, len: u64, mut visit: impl FnMut(usize, usize, std::ops::Range<usize>)) {
     let mut done = 0;
     while done < len {

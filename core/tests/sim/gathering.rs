@@ -10,7 +10,7 @@ use crate::runner::{Tally, must_find, say_line, seeds};
 use weir_core::log::{Cleanup, Policy, Retention, RetentionClass};
 use weir_core::rng::Rng;
 
-/// A plan of which the index has more runs than it may: 48 partitions in 40 slots.
+/// A plan that exceeds the index's limit on runs: 48 partitions in 40 slots.
 fn short_of_runs(plan: &mut Plan) {
     plan.slot_bytes = 64 << 10;
     plan.slots = 40;
@@ -34,7 +34,7 @@ fn mix(run: &mut LogRun) {
     }
 }
 
-/// One run, and how many runs of the index were gathered in it.
+/// One run, and the number of index runs that were gathered in it.
 fn gathered(seed: u64, change: impl Fn(&mut Plan)) -> Result<(Tally, u64), Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));
     short_of_runs(&mut plan);
@@ -64,7 +64,7 @@ fn a_log_whose_index_is_too_small_keeps_its_promises() {
     assert!(seeds_count.get() < 40 || gathered > 2_000, "{gathered} runs were gathered");
 }
 
-/// All crash points of a small log while it is gathered.
+/// Tries all crash points of a small log while it is gathered.
 pub fn every_cut(seed: u64, sample: u64) -> Result<Tally, Violation> {
     let mut plan = Plan::small(&mut Rng::new(seed));
     short_of_runs(&mut plan);
@@ -126,8 +126,7 @@ fn what_comes_back_because_it_was_being_gathered_is_found() {
     });
 }
 
-/// One run of a log that is nearly full and loses power again and again: 24 partitions in 40 small
-/// slots.
+/// One run of a nearly full log with repeated power cuts: 24 partitions in 40 small slots.
 pub fn crowded(seed: u64) -> Result<Tally, Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));
     short_of_runs(&mut plan);
@@ -147,7 +146,7 @@ pub fn crowded(seed: u64) -> Result<Tally, Violation> {
                 [number.0 as usize % 3];
     }
     run.run()?;
-    // A crash loop: each restart truncates something, and hardly one lives to see it done.
+    // A crash loop: each restart begins a truncation, and few survive to complete it.
     for _ in 0..20 {
         run.kill();
         run.boot()?;

@@ -11,13 +11,13 @@ const BLOCK: usize = 4096;
 const GROUP_MAGIC: &[u8] = b"WGRP";
 const GROUP_HEADER_BYTES: usize = 96;
 const FRAME_HEADER_BYTES: usize = 32;
-/// Flushes whose groups are remembered.
+/// The number of flushes whose groups are remembered.
 const FLUSHES_KEPT: usize = 32;
 
 /// A batch: its partition and base offset.
 pub type Key = (PartitionNumber, i64);
 
-/// A group that was written: where it ends, and its frames.
+/// A written group: its end positions and its frames.
 #[derive(Clone, Debug, Default)]
 struct Group {
     header_end: u64,
@@ -30,7 +30,7 @@ struct Group {
     is_header_hit: bool,
 }
 
-/// How far a group has been written. One with large batches takes several adjacent writes, which
+/// The progress of writing a group. A group with large batches takes several adjacent writes, which
 /// never split a frame's header.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
@@ -39,48 +39,48 @@ struct Progress {
     next_write: u64,
 }
 
-/// What one flush claimed to make durable.
+/// The data that one flush claimed to make durable.
 #[derive(Clone, Debug, Default)]
 struct Flushed {
     ranges: Vec<(u64, u64)>,
     keys: Vec<Key>,
     cuts: Vec<PartitionNumber>,
-    /// Batches in whose place others were appended, that were hit, or near it.
+    /// Damaged batches that these appends replaced, and replaced batches near damage.
     hit_before: Vec<Key>,
     near_before: Vec<Key>,
     groups: usize,
     hit: bool,
-    /// Written when the machine stopped, and not flushed: the next restart makes durable what it
-    /// finds of it.
+    /// Whether it was unflushed when the machine stopped. The next recovery makes the surviving
+    /// part durable.
     left_behind: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Harm {
-    /// Times that something was harmed.
+    /// The number of injected damages.
     pub count: u64,
     /// Whether every sealed slot has its footer.
     pub footers_whole: bool,
-    /// By where they begin.
+    /// The groups by start position.
     groups: BTreeMap<u64, Group>,
     unfinished: Option<Progress>,
-    /// What was written since the last flush.
+    /// The writes since the last flush.
     open: Flushed,
     flushed: VecDeque<Flushed>,
     hit: BTreeSet<Key>,
-    /// What is in one group with something that was hit.
+    /// Batches that share a group with damaged data.
     near: BTreeSet<Key>,
     tail: BTreeSet<Key>,
-    /// Partitions of which a truncation may be lost.
+    /// Partitions that may have lost a truncation.
     uncut: BTreeSet<PartitionNumber>,
-    /// Between a stop and the end of the next restart.
+    /// Whether the machine has stopped and not yet recovered.
     starting: bool,
-    /// Slots whose first write went elsewhere.
+    /// Slots whose first write was misdirected.
     headless: Vec<(u64, u64)>,
 }
 
 impl Harm {
-    /// The log writes there.
+    /// Records a write.
     pub fn written(&mut self, at: u64, bytes: &[u8]) {
         let end = at + bytes.len() as u64;
         let stale: Vec<u64> = self.groups.range(at..end).map(|(&at, _)| at).collect();
@@ -121,7 +121,7 @@ impl Harm {
         let until = from + FRAME_HEADER_BYTES as u64 + u64::from(body_bytes);
         let base = u64::from(u32_at(header, 8)) << 32 | u64::from(u32_at(header, 12));
         let number = PartitionNumber(u32_at(header, 4));
-        // Batches and replacements. A hole stands for whatever began at one of its offsets.
+        // Batches and replacements. A hole covers any batch that started at one of its offsets.
         let begins = match (header[0], body_bytes) {
             (4, 0) => 1 + u64::from(u32_at(header, 16)),
             (1 | 4, _) => 1,
@@ -150,10 +150,10 @@ impl Harm {
         until
     }
 
-    /// A flush says that it made everything durable that was written before.
+    /// Records that a flush claims to have made all earlier writes durable.
     pub fn flushed(&mut self) {
         let mut flushed = std::mem::take(&mut self.open);
-        // What is hit before its flush is hit all the same.
+        // Damage before the flush counts too.
         flushed.hit |= flushed.keys.iter().any(|key| self.near.contains(key));
         self.flushed.push_back(flushed);
         if self.flushed.len() > FLUSHES_KEPT {
@@ -161,20 +161,20 @@ impl Harm {
         }
     }
 
-    /// A flush failed: nothing is claimed.
+    /// Records a failed flush, which claims nothing.
     pub fn not_flushed(&mut self) {
         let open = std::mem::take(&mut self.open);
         self.is_undone(&open);
     }
 
-    /// What was appended there may not count, and neither what truncated the partition before.
+    /// Accounts for writes that may be lost, together with the truncations that preceded them.
     fn is_undone(&mut self, flushed: &Flushed) {
         self.hit.extend(&flushed.hit_before);
         self.near.extend(&flushed.near_before);
     }
 
-    /// A write went elsewhere. Where it opened a slot, the slot looks unused: all that is in it is
-    /// as good as hit.
+    /// Records a misdirected write. If it opened a slot, the slot looks unused, so all its contents
+    /// count as hit.
     pub fn went_astray(&mut self, at: u64, bytes: &[u8], slot_bytes: u32) {
         self.harm(at, bytes.len() as u64);
         if bytes.get(BLOCK..BLOCK + 4) == Some(GROUP_MAGIC) && !bytes.starts_with(GROUP_MAGIC) {
@@ -188,13 +188,13 @@ impl Harm {
         group.into_iter().flat_map(|(_, group)| &group.frames).map(|(_, _, key)| *key).collect()
     }
 
-    /// The medium holds other bytes there than were written, or may.
+    /// Records that the device may hold other bytes in this range than were written.
     pub fn harm(&mut self, at: u64, len: u64) {
         self.count += 1;
         log::debug!("harm {at} +{len}");
         let end = at + len;
         let overlaps = |from: u64, until: u64| from < end && at < until;
-        // A group is at most a slot long, so none that begins long before reaches here.
+        // A group is at most one slot long, so groups that start much earlier cannot overlap.
         let groups = self.groups.range_mut(at.saturating_sub(1 << 22)..end);
         for (from, group) in groups.filter(|(from, group)| overlaps(**from, group.end)) {
             let header = overlaps(*from, group.header_end);
@@ -218,8 +218,8 @@ impl Harm {
         }
     }
 
-    /// The machine stops: what the last flushes claimed and lost looks like a torn tail at the next
-    /// restart.
+    /// Records that the machine stops. Data that the last flushes claimed but lost looks like a
+    /// torn tail to the next recovery.
     pub fn stopped(&mut self) {
         self.unfinished = None;
         let open = std::mem::take(&mut self.open);
@@ -240,7 +240,7 @@ impl Harm {
         }
     }
 
-    /// Recovery has shown what is there.
+    /// Records that recovery is complete.
     pub fn started(&mut self) {
         self.tail.clear();
         self.starting = false;
@@ -271,15 +271,15 @@ impl Harm {
         self.count > 0
     }
 
-    /// Whether the batch may be damaged: it was hit, or the header of its group. In a slot that
-    /// has no footer, because a write to it failed or the footer itself was hit, it is enough that
-    /// something else in its group was hit.
+    /// Whether the batch may be damaged, because it or its group's header was hit. In a slot
+    /// without a footer (after a failed write, or a hit on the footer), any hit in its group is
+    /// enough.
     pub fn is_hit(&self, number: PartitionNumber, base: i64) -> bool {
         let keys = if self.footers_whole { &self.hit } else { &self.near };
         keys.contains(&(number, base))
     }
 
-    /// Whether a truncation of the partition may be lost: what it took may be back.
+    /// Whether a truncation of the partition may be lost, so that the truncated records may return.
     pub fn is_uncut(&self, number: PartitionNumber) -> bool {
         self.uncut.contains(&number)
     }

@@ -13,21 +13,21 @@ use weir_core::types::Time;
 /// Bytes of a batch that a broker may change: base offset, length and leader epoch.
 const STAMPED_BYTES: usize = 16;
 
-/// Which batch it is; given out once in a run.
+/// Identifies a batch uniquely within a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BatchId(pub u64);
 
-/// A batch on its way to a partition.
+/// A batch that was sent to a partition.
 #[derive(Clone, Debug)]
 pub struct Sent {
     pub id: BatchId,
     pub bytes: Bytes,
     pub records_count: i64,
     pub timestamps: Vec<i64>,
-    /// Of an idempotent producer: it must be in the log at most once, in the order of its
-    /// sequence.
+    /// Set for an idempotent producer, whose batch must be in the log at most once, in sequence
+    /// order.
     pub stamp: Option<ProducerStamp>,
-    /// How often it was handed to the broker.
+    /// The number of times it was sent to the broker.
     pub attempts: u32,
 }
 
@@ -41,11 +41,11 @@ pub struct Producer {
     pub pending: VecDeque<BatchId>,
 }
 
-/// A batch that the log took, durable or not.
+/// A batch that the log accepted, durable or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
     pub id: BatchId,
-    /// When it arrived.
+    /// The time of the append.
     pub at: Time,
     pub end: i64,
     pub leader_epoch: i32,
@@ -59,49 +59,49 @@ pub struct Found {
     pub id: BatchId,
 }
 
-/// A whole partition, read from its log start offset to its end.
+/// An entire partition, read from its log start offset to its end.
 #[derive(Clone, Debug, Default)]
 pub struct Audit {
     pub log_start: i64,
     pub high_watermark: i64,
     pub batches: Vec<Found>,
-    /// Offsets that the log says are damaged.
+    /// The offset ranges that the log reports as damaged.
     pub damaged: Vec<(i64, i64)>,
-    /// What was gone when the reading began.
+    /// The batches that were durably removed when the read started.
     pub gone: BTreeSet<i64>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub sent: BTreeMap<BatchId, Sent>,
-    /// What the log took since it lives, and what a start has shown, by base offset.
+    /// The batches accepted since the last restart or found by recovery, by base offset.
     pub placed: BTreeMap<i64, Placed>,
-    /// Base offsets that acknowledgements named.
+    /// The acknowledged batches, by base offset.
     pub acked: BTreeMap<i64, BatchId>,
-    /// What readers were given.
+    /// The batches that readers received, by base offset.
     pub served: BTreeMap<i64, BatchId>,
-    /// The largest high watermark that anybody has seen.
+    /// The highest high watermark that any client has seen.
     pub high_watermark: i64,
-    /// How far the log start offset may have moved: what was trimmed or could expire.
+    /// The highest log start offset that trimming and retention justify.
     pub log_start_max: i64,
-    /// What was found damaged, by base offset. It may be read again, from another copy of it, but
-    /// nowhere else.
+    /// The batches reported as damaged, by base offset. One may become readable again from another
+    /// copy, but only at the same offset.
     pub damaged: BTreeMap<i64, BatchId>,
-    /// Batches that a start has dropped and nobody has sent again.
+    /// Batches that recovery dropped and that were not resent.
     pub dropped: BTreeSet<BatchId>,
-    /// Batches that were taken out of the log, by base offset.
+    /// Batches that were removed from the log, by base offset.
     pub removed: BTreeMap<i64, Removed>,
-    /// A truncation may be lost to damage: what it took may be back, or not. From then on only what
-    /// was acknowledged and not truncated is looked for.
+    /// Whether damage may have lost a truncation, so that its records may or may not be back. From
+    /// then on, only acknowledged and untruncated batches are checked.
     pub blurred: bool,
 }
 
-/// A batch in whose place a hole was put.
+/// A batch that was replaced by a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Removed {
     pub id: BatchId,
     pub end: i64,
-    /// The hole is durable. Until then the batch may be there or not.
+    /// Whether the hole is durable. Until then the batch may or may not be present.
     pub gone: bool,
 }
 
@@ -140,7 +140,7 @@ impl Producer {
         }
     }
 
-    /// Gives up what is pending, as a producer does that got an error it cannot repeat.
+    /// Abandons the pending batches, as a producer does after a non-retriable error.
     pub fn begin_new_epoch(&mut self) {
         if self.producer_epoch == i16::MAX {
             (self.producer_id, self.producer_epoch) = (self.producer_id + 1_000_000, 0);
@@ -153,7 +153,7 @@ impl Producer {
 }
 
 impl Found {
-    /// Recognises a batch that was read; says why it is not one that was sent.
+    /// Identifies a batch that was read. The error explains why it matches none that was sent.
     pub fn recognise(history: &History, batch: &Bytes) -> Result<Found, String> {
         let header = Header::parse(batch).map_err(|error| format!("not a batch: {error:?}"))?;
         let base_offset = header.base_offset.0;
@@ -182,9 +182,8 @@ impl Found {
 }
 
 impl History {
-    /// Notes what a restart has shown: unacknowledged batches that are gone must stay gone, and
-    /// what is there is served from now on. While a part is being `replaced`, what is there of it
-    /// may still go.
+    /// Records the result of a recovery: dropped unacknowledged batches must stay dropped, and the
+    /// others count as served. While a range is being `replaced`, its batches may still disappear.
     pub fn learn(&mut self, audit: &Audit, replaced: bool) {
         let there: BTreeSet<i64> = audit.batches.iter().map(|found| found.base_offset).collect();
         self.removed.retain(|base, _| replaced || !there.contains(base));
@@ -203,9 +202,8 @@ impl History {
         self.high_watermark = self.high_watermark.max(audit.high_watermark);
     }
 
-    /// A truncation may be lost. What is in the log is not known any more, but for what was
-    /// acknowledged.
-    /// What `may_be_gone` went with it, and what was truncated is in its place.
+    /// Handles a possibly lost truncation, after which only acknowledged batches are known. Those
+    /// matching `may_be_gone` may have been replaced by the truncated records.
     pub fn blur(&mut self, may_be_gone: impl Fn(i64) -> bool) {
         self.blurred = true;
         self.acked.retain(|base, _| !may_be_gone(*base));
@@ -220,7 +218,7 @@ impl History {
         self.served.extend(stays.map(|found| (found.base_offset, found.id)));
     }
 
-    /// A hole is to take the place of a batch.
+    /// Records that a hole will replace a batch.
     pub fn remove(&mut self, base: i64) {
         let Placed { id, end, .. } = self.placed[&base];
         self.removed.insert(base, Removed { id, end, gone: false });
@@ -228,7 +226,7 @@ impl History {
         self.served.remove(&base);
     }
 
-    /// Whether there may be nothing from `from` up to `until`, where some of it is `damaged`.
+    /// Whether the offsets `from..until` may be empty, given the `damaged` ranges.
     pub fn may_be_hole(&self, from: i64, until: i64, damaged: &[(i64, i64)]) -> bool {
         let mut at = from;
         while at < until {
@@ -242,15 +240,15 @@ impl History {
         from < until
     }
 
-    /// The log says that what stands from `from` up to `until` cannot be read. What nobody was told
-    /// of is there or not, like the rest: another copy of it may be read later.
+    /// Records that the log reports `from..until` as unreadable. Batches that no client has seen
+    /// count as damaged too, since another copy of them may be read later.
     pub fn name_damaged(&mut self, from: i64, until: i64) {
         let placed = self.placed.range(from..until).map(|(base, placed)| (*base, placed.id));
         self.damaged.extend(placed.filter(|(_, id)| !self.dropped.contains(id)));
         self.damage(from, until);
     }
 
-    /// Gives up what was acknowledged or served from `from` up to `until`: it is damaged.
+    /// Marks the acknowledged and served batches in `from..until` as damaged.
     pub fn damage(&mut self, from: i64, until: i64) {
         let known = self.acked.range(from..until).chain(self.served.range(from..until));
         self.damaged.extend(known.map(|(base, id)| (*base, *id)));
@@ -258,7 +256,7 @@ impl History {
         self.served.retain(|base, _| *base < from || *base >= until);
     }
 
-    /// Hands a batch to the broker once more.
+    /// Records that a batch is resent.
     pub fn send_again(&mut self, id: BatchId) -> Sent {
         self.dropped.remove(&id);
         let sent = self.sent.get_mut(&id).expect("only what was sent is sent again");
@@ -266,8 +264,8 @@ impl History {
         sent.clone()
     }
 
-    /// A start has shown where the log ends: what was placed beyond is gone. False when the end is
-    /// in the middle of a batch.
+    /// Drops the batches beyond the log end that recovery found. Returns false if that end is
+    /// inside a batch.
     pub fn ends_at(&mut self, end: i64) -> bool {
         self.placed.retain(|base, _| *base < end);
         let last = self.placed.last_key_value();

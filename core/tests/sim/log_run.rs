@@ -24,10 +24,10 @@ use weir_core::log::{
 };
 use weir_core::types::{Nanos, NodeId, Offset, OpId, PartitionNumber, Time};
 
-/// Recovery that takes longer, on a disk that stalls, has not ended.
+/// A recovery that takes longer counts as hung, even on a disk that stalls.
 const START_TIME_MAX: Nanos = Nanos(600_000_000_000);
 
-/// What happens in a run.
+/// An event of a run.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     Disk { boot: u32, op: OpId },
@@ -36,15 +36,15 @@ pub enum Event {
     Crash,
 }
 
-/// One partition of the run: its history and what its clients have in flight.
+/// One partition of the run: its history and its clients' batches in flight.
 #[derive(Clone)]
 pub struct Partition {
     pub history: History,
     pub producer: Producer,
-    /// Appended and not yet durable: where it ends, and what it is.
+    /// The offsets and ids of batches that are appended but not yet durable.
     pub in_flight: VecDeque<(i64, i64, BatchId)>,
     pub policy: Policy,
-    /// Of what is appended: another one after each restart and truncation.
+    /// The leader epoch of new batches, which increases with each restart and truncation.
     pub leader_epoch: i32,
     /// Truncations that are not on flash, in order.
     pub undone: Vec<Undone>,
@@ -58,39 +58,38 @@ pub struct LogRun {
     pub partitions: BTreeMap<PartitionNumber, Partition>,
     pub boot: u32,
     pub next_id: u64,
-    /// The log said `Ready`.
+    /// Whether the log has reported `Ready`.
     pub ready: bool,
-    /// It is known which truncations the start has found.
+    /// Whether it is known which truncations recovery has found.
     pub resolved: bool,
     pub formatted: bool,
     pub fenced: bool,
     pub crash_due: bool,
-    /// When the run began.
+    /// The start time of the run.
     pub began: Time,
-    /// The last life: nothing crashes any more.
+    /// Whether this is the last boot, which has no crashes.
     last: bool,
-    /// Answers that came for tickets.
+    /// The results of fetches, by ticket.
     pub answers: BTreeMap<Ticket, Result<Batches, FetchError>>,
-    /// An audit waits for its answer: the clients pause.
+    /// Whether an audit is waiting for a result, which pauses the clients.
     pub waiting: bool,
-    /// Reads and searches of the clients that are under way.
+    /// The clients' reads and searches in flight.
     pub reads: BTreeMap<Ticket, FetchSpec>,
     pub searches: BTreeMap<Ticket, (PartitionNumber, i64, i64)>,
-    /// What is being replaced.
+    /// The replacement in progress.
     pub replacing: Option<Replacing>,
     pub tick_at: Option<Time>,
-    /// How far the wall clock is ahead.
+    /// The error of the wall clock. Positive means ahead.
     pub wall_error_ms: i64,
     pub appended_bytes: u64,
     pub refused: u64,
-    /// What the scrub has found.
+    /// The damage that the scrub has found.
     pub damages: Vec<Damage>,
     pub slots_cleaned: u64,
     pub runs_gathered: u64,
     pub uncopied_writes: u64,
     pub thrift: KindToFlash,
-    /// What each moment at which the disk had done something would leave behind, where it is
-    /// wanted.
+    /// The state at each disk operation boundary, if crash points are being recorded.
     pub snapshots: Option<Vec<Snapshot>>,
 }
 
@@ -141,7 +140,7 @@ impl LogRun {
         }
     }
 
-    /// The whole run: boots, works, crashes, and in the end reads everything with a healthy disk.
+    /// Boots, works and crashes repeatedly, and finally reads everything with a healthy disk.
     pub fn run(&mut self) -> Verdict {
         self.world.after(Nanos(1), Event::Work);
         for boot in 1..=self.plan.boots {
@@ -169,7 +168,7 @@ impl LogRun {
         if self.world.rng.percent(30) {
             self.set_wall_clock();
         }
-        // As the driver does it: what has bytes is opened, what is empty is formatted.
+        // Like the driver, format an empty device and recover any other.
         let (slot_bytes, slots) = self.plan.geometry();
         let start = match self.disk.flash.len() {
             0 => Start::Format { store: self.world.rng.uuid(), slot_bytes, slots },
@@ -206,7 +205,7 @@ impl LogRun {
             self.formatted = true;
             self.disk.armed = true;
             let read_bytes = self.disk.stats.read_bytes - read_before;
-            // Recovery that finds its checkpoint harmed reads more, but each slot twice at most.
+            // Recovery from a damaged checkpoint reads more, but each slot at most twice.
             let read_bytes_max = match self.disk.harm.any() || self.plan.no_checkpoints {
                 true => 4 * self.plan.medium_bytes(),
                 false => self.plan.start_read_bytes_max(self.disk.stats.failed_writes),
@@ -217,7 +216,7 @@ impl LogRun {
         Ok(())
     }
 
-    /// What the node does after recovery: policies, and requests that clients send again.
+    /// Acts as the node does after recovery: sets policies, and handles resent requests.
     fn started(&mut self) -> Verdict {
         for (number, partition) in &mut self.partitions {
             let log = self.log.as_mut().expect("it is open");
@@ -270,7 +269,7 @@ impl LogRun {
         Ok(())
     }
 
-    /// The power goes, or only the process.
+    /// Cuts the power, or sometimes only kills the process.
     pub fn crash(&mut self) {
         if self.world.rng.percent(20) {
             return self.kill();
@@ -304,7 +303,7 @@ impl LogRun {
         self.tick_at = None;
     }
 
-    /// Lets the next event happen.
+    /// Runs the next event.
     pub fn step(&mut self) -> Verdict {
         let Some(event) = self.world.next() else {
             return Bounded::fails("the log waits for nothing".into());
@@ -337,7 +336,7 @@ impl LogRun {
         }
     }
 
-    /// Performs what the log asks for and takes in what it says, until it is quiet.
+    /// Performs the log's I/O and handles its events until there are no more.
     pub fn pump(&mut self) -> Verdict {
         loop {
             let now = self.world.now;
@@ -384,7 +383,7 @@ impl LogRun {
                 self.crash_due = true;
             }
             LogEvent::Refused(error) => {
-                // A device that cannot be read says so; the operator tries again.
+                // A read error is reported, and the operator tries again.
                 if !self.disk.faults.any() || self.last {
                     return AlwaysStarts::fails(format!("refused: {error:?}"));
                 }
@@ -420,7 +419,7 @@ impl LogRun {
             | LogEvent::Probed { .. }
             | LogEvent::Stable { .. } => {}
             LogEvent::Fenced => {
-                // Loud, and right if the disk failed twice; the operator restarts the node.
+                // Fencing is correct if the disk failed twice. The operator restarts the node.
                 if self.disk.stats.errors < 2 {
                     return Bounded::fails("the log is fenced though the disk is well".into());
                 }
@@ -431,7 +430,7 @@ impl LogRun {
         Ok(())
     }
 
-    /// The durable end of a partition has moved: everything below is acknowledged.
+    /// Acknowledges all batches below a partition's new durable end.
     fn acknowledge(&mut self, number: PartitionNumber) -> Verdict {
         let view = self.log.as_ref().and_then(|log| log.partition(number));
         let Some(durable) = view.map(|view| view.durable_end.0) else {
@@ -455,7 +454,7 @@ impl LogRun {
         Ok(())
     }
 
-    /// The log moved a log start offset by itself: the policy must allow it.
+    /// Checks that the policy allows the log's own move of a log start offset.
     fn trimmed(&mut self, number: PartitionNumber, log_start: Offset) -> Verdict {
         let partition = self.partitions.get_mut(&number).expect("only known ones are trimmed");
         let retention = partition.policy.retention;

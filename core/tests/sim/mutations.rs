@@ -31,7 +31,7 @@ fn node_must_find(bug: Bug, checkers: &[&str], change: impl Fn(&mut Plan)) {
 fn acknowledge_before_flush_is_found() {
     let checkers = &["AckedIsDurable", "CommittedStays"];
     log_must_find(Bug::AcknowledgeBeforeFlush, checkers, |_| {});
-    // A producer may be the first to see that its acknowledged batch is gone: its sequence gaps.
+    // A producer may notice the loss of its acknowledged batch first, as a gap in its sequence.
     let checkers = &["AckedIsDurable", "CommittedStays", "OrderKept"];
     node_must_find(Bug::AcknowledgeBeforeFlush, checkers, |_| {});
 }
@@ -61,13 +61,13 @@ fn a_forgotten_sequence_is_found() {
 
 #[test]
 fn serving_what_is_not_flushed_is_found() {
-    // A search by timestamp does not see what its client is served already.
+    // A search by timestamp misses records that its client has already received.
     log_must_find(Bug::ServeUnflushed, &["CommittedStays", "OrderKept"], |_| {});
 }
 
 #[test]
 fn a_forgotten_offset_commit_is_found() {
-    // Long lives: a group needs seconds to form.
+    // Use long lifetimes, since a group needs seconds to form.
     node_must_find(Bug::ForgetCommits, &["OffsetsNeverGoBack"], |plan| plan.life_us = 1_000_000);
 }
 
@@ -79,7 +79,7 @@ fn a_forgotten_assignment_is_found() {
 
 #[test]
 fn a_log_without_checkpoints_is_found() {
-    // Long lives and small checkpoints: there is much to read when there is none.
+    // With long lifetimes and frequent checkpoints, recovery without one has much more to read.
     log_must_find(Bug::NoCheckpoints, &["AlwaysStarts"], |plan| {
         plan.retention = false;
         plan.life_us = 1_000_000;
@@ -153,7 +153,7 @@ fn records_that_expire_before_their_time_are_found() {
             plan.faults = Faults::default();
             plan.retention = true;
             plan.truncates = bug == Bug::KeepArrivals;
-            // Long lives: a truncation, and what follows it, have to grow old.
+            // Use long lifetimes, so that a truncation and the records after it can age.
             (plan.life_us, plan.pause_us) = (1_000_000, 2_000);
         });
     }

@@ -13,21 +13,21 @@ use weir_core::rng::Rng;
 use weir_core::wire::metadata::MetadataRequest;
 use weir_core::wire::{Request, encode_request};
 
-/// Answers in a row that may say "try again" before that is a failure of the broker.
+/// The number of consecutive retriable errors that counts as a broker failure.
 const RETRIES_MAX: u32 = 20_000;
 
-/// What can be read from outside, and what is known of it.
+/// A system that can be read from outside, with the clients' knowledge of it.
 pub trait Audited {
     fn shared(&mut self) -> &mut Shared;
 
     fn rng(&mut self) -> &mut Rng;
 
-    /// Asks whoever has that partition, or anybody, and waits for the answer; `None` when a crash
-    /// came first.
+    /// Sends a request to the partition's leader, or to any broker, and waits for the response.
+    /// `None` if a crash came first.
     fn ask(&mut self, of: Option<&Target>, frame: Bytes) -> Result<Option<Bytes>, Violation>;
 }
 
-/// Reads everything and holds it against the histories; ends early when a crash is due.
+/// Reads all partitions and checks them against the histories. Stops early if a crash is due.
 pub fn audit(of: &mut impl Audited, targets: &[Target]) -> Result<Vec<(Target, Audit)>, Violation> {
     let mut audits = Vec::new();
     audit_topics(of)?;
@@ -45,8 +45,8 @@ pub fn audit(of: &mut impl Audited, targets: &[Target]) -> Result<Vec<(Target, A
     Ok(audits)
 }
 
-/// Topics whose creation was acknowledged are there, deleted ones are not. One gateway of a site
-/// may hear of it later than the one that acknowledged it, as in Kafka.
+/// Checks that created topics exist and deleted ones do not. As in Kafka, other gateways may learn
+/// of a change later than the one that acknowledged it.
 fn audit_topics(of: &mut impl Audited) -> Verdict {
     let request = MetadataRequest { topics: None, ..Default::default() };
     let mut wrong = None;
@@ -89,7 +89,8 @@ fn read_partition(of: &mut impl Audited, target: &Target) -> Result<Option<Audit
                 from = to;
             }
             None if data.error_code == ErrorCode::NONE && from >= data.high_watermark => break,
-            // Empty without an error: the gateway has begun the partition again while it read.
+            // An empty response without an error: the gateway restarted the partition during the
+            // read.
             None if retries < RETRIES_MAX => retries += 1,
             None => return lost(format!("{target:?} has nothing at {from}: {data:?}")),
         }
@@ -109,7 +110,7 @@ fn log_start(of: &mut impl Audited, target: &Target) -> Result<Option<i64>, Viol
     lost(format!("{target:?} never tells its start"))
 }
 
-/// Asks and waits for the answer; `None` when a crash came first.
+/// Sends a request and waits for the response. `None` if a crash came first.
 fn call<R: Request>(
     of: &mut impl Audited,
     target: Option<&Target>,
@@ -126,7 +127,7 @@ fn lost<T>(what: String) -> Result<T, Violation> {
 }
 
 impl NodeRun {
-    /// Reads everything, and notes what it shows.
+    /// Reads all partitions, and updates their histories.
     pub fn audit(&mut self) -> Verdict {
         self.paused = true;
         self.audit_conn = self.connect(None);
@@ -138,8 +139,8 @@ impl NodeRun {
         Ok(())
     }
 
-    /// Holds everything that a client can read against what users were acknowledged; ends early
-    /// when a crash is due. Only a start tells what became of what was not answered.
+    /// Checks all state that a client can read against the users' acknowledged changes. Stops early
+    /// if a crash is due. Only a restart resolves unacknowledged changes.
     pub fn compare_users(&mut self, started: bool) -> Verdict {
         self.paused = true;
         while !self.crash_due && self.clients.iter().any(|client| !client.asked.is_empty()) {

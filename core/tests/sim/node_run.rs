@@ -30,9 +30,9 @@ pub enum Event {
         boot: u32,
     },
     Second,
-    /// Somebody sets the wall clock.
+    /// The wall clock is set.
     SetClock,
-    /// What users were acknowledged is looked for, in the middle of a life.
+    /// The users' acknowledged changes are checked, between restarts.
     Compare,
     Crash,
     Wake(usize),
@@ -52,9 +52,9 @@ pub enum Event {
     },
 }
 
-/// A connection: whose it is, and when the last byte of each direction arrives.
+/// A connection: its client, and the arrival time of the last byte in each direction.
 struct Link {
-    /// `None`: the audit's.
+    /// `None` for the audit's connection.
     client: Option<usize>,
     to_node: Time,
     to_client: Time,
@@ -72,17 +72,17 @@ pub struct NodeRun {
     pub crash_due: bool,
     compare_due: bool,
     pub wall: WallClock,
-    /// The last life: nothing crashes any more.
+    /// Whether this is the last boot, which has no crashes.
     last: bool,
     tick_at: Option<Time>,
     pub clients: Vec<Client>,
     pub shared: Shared,
     links: BTreeMap<ConnId, Link>,
     next_conn: u64,
-    /// The audit asks: the clients pause.
+    /// Whether an audit is running, which pauses the clients.
     pub paused: bool,
     pub audit_conn: ConnId,
-    /// What the audit was answered.
+    /// The responses to the audit.
     pub heard: BTreeMap<ConnId, Vec<Bytes>>,
 }
 
@@ -127,7 +127,7 @@ impl NodeRun {
         }
     }
 
-    /// Boots, serves and crashes; in the end reads everything with a healthy disk.
+    /// Boots, serves and crashes repeatedly, and finally reads everything with a healthy disk.
     pub fn run(&mut self) -> Verdict {
         for boot in 1..=self.plan.boots {
             let life = self.world.delay_us(1, self.plan.life_us * 10);
@@ -177,7 +177,7 @@ impl NodeRun {
         if self.plan.quiet {
             self.wall.set(&mut self.world.rng, self.world.now);
         }
-        // As the driver does it: what has bytes is opened, what is empty is formatted.
+        // Like the driver, format an empty device and recover any other.
         let (slot_bytes, slots) = self.plan.geometry();
         let start = match self.disk.flash.len() {
             0 => Start::Format { store: self.world.rng.uuid(), slot_bytes, slots },
@@ -212,7 +212,7 @@ impl NodeRun {
         Ok(())
     }
 
-    /// The end of a life: an orderly stop, a kill, or the power goes.
+    /// Ends the process with a clean shutdown, a kill or a power cut.
     fn end(&mut self) -> Verdict {
         let orderly = self.ready && self.world.rng.percent(15);
         if orderly {
@@ -264,7 +264,7 @@ impl NodeRun {
                 self.wall.set(&mut self.world.rng, self.world.now);
                 let next = WallClock::next_set(&mut self.world.rng);
                 self.world.after(next, Event::SetClock);
-                // The driver looks at it before it says anything else.
+                // The driver reports the wall clock before any other input.
                 if self.plan.bug != Bug::TellTimeLate {
                     self.tell_time();
                 }
@@ -312,7 +312,7 @@ impl NodeRun {
         }
     }
 
-    /// Records may go before their time when the disk budget runs out.
+    /// Notes disk pressure, under which records may be deleted before their retention time.
     fn note_pressure(&mut self) {
         let free = self.node.as_ref().map(|node| node.status().log.slots_free);
         self.shared.short |= self.ready && free.is_some_and(|free| free <= self.plan.slots / 3 + 2);
@@ -389,7 +389,7 @@ impl NodeRun {
         }
     }
 
-    /// A client acts: connects, asks, or loses its connection.
+    /// Lets a client connect, send requests, or lose its connection.
     fn wake(&mut self, index: usize) -> Verdict {
         if self.paused || !self.ready {
             self.world.after(Nanos::from_ms(10), Event::Wake(index));
@@ -399,7 +399,7 @@ impl NodeRun {
             && !matches!(self.clients[index].role, Role::User(_))
             && self.world.rng.below(1000) < self.plan.resets
         {
-            // What is on its way to the node may still arrive, its answers do not.
+            // Requests in flight may still reach the node, but their responses are lost.
             let at = self.links.get(&conn).map_or(self.world.now, |link| link.to_node);
             if self.world.rng.percent(50) {
                 self.world.at(at, Event::Gone { conn });
@@ -449,7 +449,7 @@ impl NodeRun {
         }
     }
 
-    /// What clients know of the time.
+    /// Updates the clients' view of the time.
     fn read_clocks(&mut self) {
         self.shared.wall_ms = self.wall.shown(self.world.now).0;
         self.shared.true_ms = self.wall.true_ms(self.world.now);

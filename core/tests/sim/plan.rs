@@ -18,129 +18,129 @@ pub struct Plan {
     pub flush_cap: Option<FlushCap>,
     pub partitions: u32,
     pub value_bytes_max: u64,
-    /// Crashes of the run, and how long the log lives between two of them at most.
+    /// The number of crashes, and the maximum time between two of them.
     pub boots: u32,
     pub life_us: u64,
-    /// How long the clients pause between two actions at most.
+    /// The maximum pause between two client actions.
     pub pause_us: u64,
-    /// Whether idempotent producers repeat what was not acknowledged, or give it up.
+    /// Whether idempotent producers resend unacknowledged batches or abandon them.
     pub resend_at_start: bool,
     /// Whether records are trimmed and expire.
     pub retention: bool,
-    /// Whether batches are taken out, and written again.
+    /// Whether batches are removed and rewritten.
     pub replaces: bool,
-    /// How often a client's connection breaks, in actions of a thousand.
+    /// The rate at which a client's connection breaks, per thousand actions.
     pub resets: u64,
-    /// Slots that cuts leave with little in them before the next checkpoint: one of each lane that
-    /// is in use, each.
+    /// The number of barely used slots that power cuts can leave between checkpoints: one per cut
+    /// for each lane in use.
     pub slots_cut_max: u64,
     pub faults: Faults,
     pub bug: Bug,
-    /// Starts take every checkpoint for damaged.
+    /// Whether recovery treats every checkpoint as damaged.
     pub no_checkpoints: bool,
-    /// Partitions are truncated now and then.
+    /// Whether partitions are occasionally truncated.
     pub truncates: bool,
-    /// Users who ask for everything.
+    /// The number of users, which call every API.
     pub users: u32,
-    /// Transactional producers.
+    /// The number of transactional producers.
     pub transactors: u64,
-    /// Gateways are the coordinators of their transactions.
+    /// Whether gateways coordinate those producers' transactions.
     pub coordinated: bool,
-    /// They have the gateway for themselves, seldom act and live long, and its wall clock is wrong.
+    /// Whether the users are the only clients. They then act seldom, lifetimes are long, and the
+    /// wall clock is wrong.
     pub quiet: bool,
     /// The tail cache forgets its readers before each action, as it does after a quiet period.
     pub reads_rarely: bool,
 }
 
-/// Bugs of a broker that the simulator can play, because they show at its borders. Each must be
-/// found.
+/// Broker bugs that the simulator can inject at the core's boundary. The checkers must find each
+/// one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
     #[default]
     None,
-    /// The answer leaves when the write is done; the flush comes with the next one.
+    /// The response is sent after the write, and the flush only comes with the next write.
     AcknowledgeBeforeFlush,
-    /// A sync that failed is tried again, and the second answer is believed.
+    /// A failed sync is retried, and the second result is trusted.
     RetryFailedSync,
     /// A batch that an idempotent producer repeats is appended again.
     ForgetSequences,
     /// Readers see what is not flushed yet.
     ServeUnflushed,
-    /// A group's leader is told its assignment, which is not stored.
+    /// A group's leader receives an assignment that is not stored.
     ForgetAssignments,
-    /// Offset commits are answered and not stored.
+    /// Offset commits are acknowledged but not stored.
     ForgetCommits,
-    /// A topic's deletion takes all partitions with it that the metadata does not know yet.
+    /// A topic's deletion also drops all partitions that the metadata does not know yet.
     DropUnknown,
-    /// DeleteRecords is answered before the records are gone from the flash.
+    /// DeleteRecords is acknowledged before the deletion is durable.
     AnswerDeletionsEarly,
-    /// The driver says only each second what the wall clock shows, also when it is set.
+    /// The driver reports the wall clock only once a second, even when it is set.
     TellTimeLate,
     /// No checkpoint is ever written.
     NoCheckpoints,
-    /// Neither boot epoch nor chain nor sealing tells a stale tail from the log: the guards of a
-    /// start.
+    /// Recovery's guards against stale tails are off: boot epoch, chain and sealing.
     ResurrectTails,
-    /// Groups that an earlier use of a slot left behind count at a start.
+    /// Recovery accepts groups left over from an earlier use of a slot.
     ReuseWithoutSegSeq,
-    /// What one bad sector made fail is not read again in pieces.
+    /// A read that failed on one bad sector is not retried in smaller parts.
     FailWholeReads,
-    /// The scrub is answered from a cache, which does not rot.
+    /// The scrub reads from a cache, which has no bit rot.
     CachedScrub,
     /// A slot that is cleaned is reused before its copies are durable.
     FreeBeforeReplace,
-    /// Offsets that have no records any more have them again after a start.
+    /// Removed records return after a restart.
     ForgetHoles,
-    /// A start forgets where a partition was cut off at its begin.
+    /// Recovery forgets log start offsets.
     ForgetLogStarts,
     /// The driver's codec loses the last record of what it packs.
     LosePacked,
-    /// The log takes more of the disk than it was given.
+    /// The log uses more disk space than its budget.
     TooManySlots,
     /// Truncations are not logged.
     ForgetTruncations,
-    /// Without a checkpoint, what footers say of truncated records counts.
+    /// Without a checkpoint, recovery trusts footer entries for truncated records.
     ResurrectByFooters,
-    /// A hole that waits to be written is not cut where its partition is truncated.
+    /// A hole that waits to be written is not shortened when its partition is truncated.
     UncutHoles,
     /// The index has no cap.
     UncappedIndex,
-    /// A batch of what is gathered is forgotten.
+    /// Gathering loses a batch.
     ForgetGathered,
-    /// What is taken out while it is being gathered comes back.
+    /// A batch that is removed while it is being gathered returns.
     GatherStale,
-    /// How many bytes stay behind where a batch was moved is a guess by offsets.
+    /// The bytes that remain after a batch is moved are estimated from offsets.
     GuessMoved,
-    /// Without a checkpoint, old holes count though something newer was appended there: footers do
-    /// not say in which order groups were written.
+    /// Without a checkpoint, old holes hide newer records at the same offsets, because footers do
+    /// not record the order of groups.
     HideByHoles,
-    /// Where a truncation is lost to damage, what was appended behind it does not count.
+    /// If damage loses a truncation, the records appended after it are ignored.
     KeepStale,
-    /// What a torn use of a slot left of the one before counts though that was free.
+    /// Recovery salvages old data from a freed slot whose reuse was torn.
     SalvageFreed,
-    /// Without a checkpoint, what is lost at a partition's begin is taken for trimmed.
+    /// Without a checkpoint, records lost at a partition's start are treated as trimmed.
     TrimWhatIsLost,
-    /// Groups that a write has put elsewhere in their slot count there.
+    /// Recovery accepts groups that were misdirected within their slot.
     CountStrays,
     /// Each write has a flush of its own.
     FlushEachWrite,
     /// A commit is written block by block.
     WriteInPieces,
-    /// Everything that waits to be moved goes into one commit.
+    /// All pending moves go into one commit.
     MoveAllAtOnce,
-    /// Retention goes by the wall clock, which may be wrong or set.
+    /// Retention uses the wall clock, which may be wrong or jump.
     FollowWallClock,
-    /// What follows a truncation counts as arrived when what was truncated did.
+    /// Records appended after a truncation inherit the arrival times of the truncated ones.
     KeepArrivals,
-    /// A start forgets which transactions are open or were aborted.
+    /// Recovery forgets which transactions are open or aborted.
     ForgetTransactions,
-    /// Markers of transactions are answered and not stored.
+    /// Transaction markers are acknowledged but not stored.
     ForgetMarkers,
-    /// Who asks for committed records gets all.
+    /// `read_committed` consumers get all records.
     ReadUncommitted,
-    /// A producer is told that its transaction has ended, and its coordinator is not.
+    /// EndTxn is acknowledged without reaching the coordinator.
     ForgetEnds,
-    /// Leaders tell coordinators that they have written markers, and have not.
+    /// Leaders acknowledge markers without writing them.
     LoseMarkers,
     /// A power cut may keep records of a transaction and lose the coordinator's record before them.
     DisorderTransactions,
@@ -207,7 +207,7 @@ impl Plan {
         64 + 2 * large
     }
 
-    /// Bytes of a slot, and how many there are.
+    /// The slot size in bytes, and the number of slots.
     pub fn geometry(&self) -> (u32, u32) {
         match self.bug {
             Bug::TooManySlots => (self.slot_bytes, self.slots + 4),
@@ -266,8 +266,8 @@ impl Plan {
         if self.bug == Bug::NoCheckpoints { u64::MAX / 4 } else { self.checkpoint_bytes }
     }
 
-    /// What the index never has more of: its cap, a run for each slot that cleaning fills, and what
-    /// replacing twelve batches divides.
+    /// The bound on index runs: the cap, one run for each slot that cleaning fills, and the splits
+    /// from replacing twelve batches.
     pub fn index_runs_bound(&self) -> u64 {
         u64::from(self.index_runs_max + self.slots + 24)
     }
@@ -277,7 +277,7 @@ impl Plan {
         u64::from(self.slot_bytes) * u64::from(self.slots + 2)
     }
 
-    /// Bytes that the file system has for the log.
+    /// The space that the file system has for the log.
     pub fn room(&self, rng: &mut Rng) -> u64 {
         match rng.percent(self.faults.full) {
             true => self.medium_bytes() * (30 + rng.below(70)) / 100,
@@ -285,8 +285,9 @@ impl Plan {
         }
     }
 
-    /// Superblocks, headers of all slots, the checkpoint's root, and the slots written since: each
-    /// is read twice, and its footer once. Each failed write may have used up one more slot.
+    /// The bound on recovery's reads: superblocks, all slot headers, the checkpoint's root, and the
+    /// slots written since (each twice, and its footer once). Each failed write may have used one
+    /// more slot.
     pub fn start_read_bytes_max(&self, failed_writes: u64) -> u64 {
         let slot = u64::from(self.slot_bytes);
         let visited = 2 * self.checkpoint_bytes.div_ceil(slot) + self.slots_cut_max;
@@ -297,7 +298,7 @@ impl Plan {
         fixed + searched + visited * (2 * slot + slot.min(64 << 10))
     }
 
-    /// The wall clock of the run, right from the start.
+    /// The correct wall clock time.
     pub fn wall(&self, now: Time) -> WallTime {
         WallTime(1_750_000_000_000 + (now.0 / 1_000_000) as i64)
     }

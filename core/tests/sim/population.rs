@@ -11,7 +11,7 @@ use crate::transactor::{LEDGER, Transactor};
 use crate::vandal::Vandal;
 use weir_core::rng::Rng;
 
-/// The topics that are always there, with their partitions.
+/// The permanent topics, with their partition counts.
 pub const TOPICS: [(&str, i32); 2] = [("line", 1), ("plant", 3)];
 
 pub fn targets() -> Vec<Target> {

@@ -19,15 +19,15 @@ pub struct Producer {
     target: Target,
     acks: i16,
     idempotent: bool,
-    /// -1 until the broker gave an id.
+    /// The producer id is -1 until the broker has assigned one.
     ids: history::Producer,
-    /// A batch was acknowledged under this producer id.
+    /// Whether a batch was acknowledged under this producer id.
     known: bool,
-    /// How many of what is pending were sent on this connection.
+    /// The number of pending batches that were sent on this connection.
     sent: usize,
-    /// An answer said no: what follows it on this connection is void.
+    /// Whether a batch was rejected, which voids the later ones on this connection.
     stalled: bool,
-    /// Gives up instead of repeating, when a connection is lost.
+    /// Whether it abandons its batches after a lost connection, instead of resending them.
     gives_up: bool,
 }
 
@@ -62,9 +62,9 @@ impl Producer {
             return context.pause_ms(5, 50);
         }
         for _ in 0..1 + context.rng.below(3) {
-            // Until the broker knows the producer, one batch at a time: like Kafka it takes any
-            // sequence of one that it does not know, so a second batch could overtake a
-            // first that was refused.
+            // Send one batch at a time until the broker knows the producer. Like Kafka, it accepts
+            // any sequence from an unknown producer, so a second batch could overtake a rejected
+            // first one.
             let in_flight_max = if self.known { IN_FLIGHT_MAX } else { 1 };
             if self.sent < in_flight_max {
                 self.send_next(context);
@@ -145,8 +145,8 @@ impl Producer {
                 }
                 Ok(())
             }
-            // An error for the first in flight, when nothing before it was refused, is about this
-            // batch.
+            // With no earlier rejection, an error for the first batch in flight is about that batch
+            // itself.
             code if code.is_retriable() => {
                 context.shared.refused(code);
                 self.stalled = true;
@@ -174,7 +174,7 @@ impl Producer {
         if self.gives_up {
             self.ids.pending.clear();
             if self.idempotent {
-                // A new producer, as a program that is started again.
+                // Become a new producer, like a restarted program.
                 self.ids = history::Producer { producer_id: -1, ..Default::default() };
                 self.known = false;
             }

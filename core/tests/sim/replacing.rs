@@ -11,12 +11,12 @@ use weir_core::types::{Offset, PartitionNumber};
 /// A part of a partition that is being replaced.
 pub struct Replacing {
     pub number: PartitionNumber,
-    /// The batches that are taken out.
+    /// The base offsets of the removed batches.
     removed: Vec<i64>,
 }
 
 impl LogRun {
-    /// Replaces some batches in a row: most by holes, some by what they are.
+    /// Replaces some consecutive batches: most by holes, some by themselves.
     pub fn replace_some(&mut self, number: PartitionNumber) -> Verdict {
         let log = self.log.as_mut().expect("it is open");
         let view = log.partition(number).expect("it is known");
@@ -46,7 +46,7 @@ impl LogRun {
                 _ => {}
             }
         }
-        // It may have no room, or be fenced.
+        // The log may be full or fenced.
         if log.replace(self.world.now, number, replacements).is_ok() {
             log::trace!("{removed:?} of {number:?} are taken out");
             let partition = self.partitions.get_mut(&number).expect("it is known");
@@ -56,7 +56,7 @@ impl LogRun {
         self.pump()
     }
 
-    /// Notes when what is being replaced has become durable.
+    /// Records when the replacement has become durable.
     pub fn note_replaced(&mut self) {
         let log = self.log.as_ref();
         let view = |number| log.and_then(|log| log.partition(number));
@@ -69,7 +69,7 @@ impl LogRun {
         }
     }
 
-    /// What was being taken out from some offset on is truncated.
+    /// Drops the pending removals from `from` on, which were truncated.
     pub fn truncate_replacing(&mut self, of: PartitionNumber, from: i64) {
         if let Some(replacing) = self.replacing.as_mut().filter(|one| one.number == of) {
             replacing.removed.retain(|base| *base < from);
@@ -85,7 +85,7 @@ fn put_hole(replacements: &mut Vec<Replacement>, base: i64, end: i64, joins: boo
     }
 }
 
-/// A batch as it stands in the log.
+/// A batch as it is stored in the log.
 fn stored(sent: &Sent, base: i64, leader_epoch: i32) -> Bytes {
     let mut bytes = sent.bytes.to_vec();
     bytes[..8].copy_from_slice(&base.to_be_bytes());

@@ -10,21 +10,21 @@ use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-/// What a run, or many, came to.
+/// The statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub cuts: u64,
     pub crash_points: u64,
-    /// Of them, those while slots were cleaned, and while a topic was compacted.
+    /// The crash points during cleaning, and during compaction.
     pub cleaning_points: u64,
     pub compaction_points: u64,
-    /// Places where the medium was made to hold something else than what was flushed.
+    /// The number of times that flushed data was damaged.
     pub harms: u64,
     pub simulated_ns: u64,
     pub payload_bytes: u64,
     pub written_bytes: u64,
     pub acknowledged: u64,
-    /// What happened, as one number.
+    /// A hash of all events.
     pub trace: u64,
 }
 
@@ -47,7 +47,7 @@ impl Tally {
     }
 }
 
-/// Runs `runs` seeds, or those that the environment asks for, and reports all that fail.
+/// Runs `runs` seeds, or the seeds that the environment selects, and reports all failures.
 pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation>) -> Tally {
     let usual = runs * number("SIM_TIMES").unwrap_or(1);
     let (from, count) = match number("SIM_SEED") {
@@ -68,7 +68,7 @@ pub fn seeds(name: &str, runs: u64, run: impl Fn(u64) -> Result<Tally, Violation
     total
 }
 
-/// What went wrong in a seed, and how to see it again. Must be called on the test's own thread,
+/// Describes a seed's failure and how to reproduce it. Must be called on the test's own thread,
 /// which the test harness names after the test.
 pub fn repeat(seed: u64, violation: &Violation) -> String {
     let thread = std::thread::current();
@@ -79,7 +79,7 @@ pub fn repeat(seed: u64, violation: &Violation) -> String {
     )
 }
 
-/// Mutations that few seeds show, and one that does: it is tried before all others.
+/// Mutations that few seeds reveal, each with a known seed that is tried first.
 const KNOWN: &[(&str, u64)] = &[
     ("AcknowledgeAtDurableEnd of a site", 6),
     ("AskOnAndOn of a site", 2),
@@ -120,7 +120,7 @@ const KNOWN: &[(&str, u64)] = &[
     ("HideByHoles", 3),
 ];
 
-/// Looks for a seed in which one of `checkers` speaks up; none within 5,000 fails the test.
+/// Searches for a seed in which one of `checkers` fails. The test fails if there is none in 5,000.
 pub fn must_find(name: &str, checkers: &[&str], run: impl Fn(u64) -> Result<Tally, Violation>) {
     search(name, run, |seed, Violation { checker, what }| {
         assert!(
@@ -131,7 +131,7 @@ pub fn must_find(name: &str, checkers: &[&str], run: impl Fn(u64) -> Result<Tall
     });
 }
 
-/// Looks for a seed in which `checker` speaks up, whatever others say in other seeds.
+/// Searches for a seed in which `checker` fails, ignoring other checkers' failures.
 pub fn must_find_by(name: &str, checker: &str, run: impl Fn(u64) -> Result<Tally, Violation>) {
     search(name, run, |_, violation| violation.checker == checker);
 }
@@ -159,7 +159,7 @@ fn search(
     panic!("{name}: nobody noticed in 5,000 seeds: a checker is blind");
 }
 
-/// One line on the terminal about a test, also when it passes.
+/// Prints a one-line summary of a test, even if it passes.
 pub fn say(name: &str, what: &str, total: &Tally, began: Instant) {
     say_line(&format!(
         "sim {name}: {what}; {} cuts, {} crash points, {} harms, {:.1} simulated hours, \

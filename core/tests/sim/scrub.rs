@@ -26,7 +26,7 @@ impl RotIsFound {
 /// Works, starts again, lets bits rot, scrubs, and reads everything; then starts once more.
 fn rotten(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     let mut run = at_work(seed, bug)?;
-    // What was open is sealed by recovery, so that the scrub looks at it.
+    // Recovery seals the open slots, so that the scrub covers them.
     run.kill();
     run.boot()?;
     run.quiesce()?;

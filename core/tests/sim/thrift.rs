@@ -6,15 +6,15 @@ use crate::log_run::LogRun;
 use crate::plan::{Bug, Plan};
 use weir_core::log::{Io, MOVE_BYTES_MAX, Stats};
 
-/// Of a commit, however many partitions are in it, each lane has one group; one with a checkpoint
-/// leaves nothing over, and may end a slot in each lane and have more if they are of this size on
-/// average.
+/// A commit has one group per lane, however many partitions it covers. A commit with a checkpoint
+/// writes all pending data, so it may end a slot in each lane, and may have more groups if they
+/// average `GROUP_BYTES`.
 const GROUPS_MAX: u64 = 8;
 const GROUP_BYTES: u64 = 16 << 10;
 
-/// A commit is one flush for all partitions, with a write for each lane beside the headers and
-/// footers of slots; nothing is flushed that was not written; what is moved delays a commit by a
-/// stated number of bytes at most.
+/// A commit is one flush for all partitions, with one write per lane besides slot headers and
+/// footers. No flush happens without a write, and moved data adds a bounded number of bytes to a
+/// commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KindToFlash {
     /// Since the last flush.
@@ -24,7 +24,7 @@ pub struct KindToFlash {
     last: Option<Seen>,
 }
 
-/// What the log had counted when it asked for a flush.
+/// The log's counters when it requested a flush.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     commits: u64,
@@ -80,8 +80,8 @@ impl KindToFlash {
 }
 
 impl Plan {
-    /// What is moved in one commit: a quarter of a slot, or one batch of six records if that is
-    /// larger.
+    /// The bound on moved bytes per commit: a quarter of a slot, or one batch of six records if
+    /// that is larger.
     fn move_bytes_bound(&self) -> u64 {
         let quarter = (MOVE_BYTES_MAX as u64).min(u64::from(self.slot_bytes) / 4);
         quarter.max(self.batch_bytes_bound())
@@ -89,7 +89,7 @@ impl Plan {
 }
 
 impl LogRun {
-    /// The log asks for something; a start has its own flushes.
+    /// Checks an I/O request of the log. Recovery has its own flushes, and is exempt.
     pub fn weigh(&mut self, io: &Io) -> Verdict {
         let Some(log) = self.log.as_ref().filter(|_| self.ready) else {
             self.thrift = KindToFlash::default();

@@ -16,7 +16,7 @@ impl log::Log for Lines {
     fn flush(&self) {}
 }
 
-/// Prints log lines from now on, if the environment asks for it.
+/// Enables log output if `SIM_LOG` is set.
 pub fn begin() {
     static BEGUN: Once = Once::new();
     BEGUN.call_once(|| {
@@ -27,7 +27,7 @@ pub fn begin() {
     });
 }
 
-/// Everything that happened in a run, as one number: two runs of a seed have the same.
+/// A hash of all events of a run, which is equal for two runs of a seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Trace(pub u64);
 

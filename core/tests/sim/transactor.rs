@@ -25,34 +25,33 @@ use weir_core::wire::txn::{
 };
 use weir_core::wire::{self, ApiKey, Message as _};
 
-/// Its topic, of one partition.
+/// The transactors' topic, which has one partition.
 pub const LEDGER: &str = "ledger";
 const PRODUCE_VERSION: i16 = 9;
-/// The first version that makes partitions a part of the transaction.
+/// The first Produce version that adds partitions to the transaction.
 const ENROLLING_VERSION: i16 = 12;
 const FETCH_VERSION: i16 = 12;
 const MARKERS_VERSION: i16 = 1;
-/// Far from the ids that gateways give out.
+/// Far from the ids that gateways allocate.
 const FIRST_PRODUCER: i64 = 1 << 40;
 
 /// A transaction: producer id and epoch.
 type Id = (i64, i16);
 
-/// What all of them know of each transaction.
+/// The transactors' shared knowledge of each transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     /// Records of transactions that are, or will be, committed.
     committed: BTreeMap<Id, u32>,
-    /// Those whose end was acknowledged.
+    /// The transactions whose end was acknowledged.
     finished: BTreeSet<Id>,
     open: BTreeSet<Id>,
     begun: u64,
-    /// The last stable offset that was told in which leader epoch.
+    /// The last stable offset reported in each leader epoch.
     told: BTreeMap<i32, i64>,
-    /// The last stable offset that others than readers of committed records are past, and since
-    /// when.
+    /// The last stable offset that lags the high watermark, and the time since which it has.
     still: Option<(i64, Time)>,
-    /// Readers that have come to the end.
+    /// The number of reads that have reached the end.
     pub passes: u64,
 }
 
@@ -74,25 +73,26 @@ pub struct Transactor {
     pub coordinated: Option<Coordinated>,
 }
 
-/// How long a last stable offset may stay behind. Transactions are aborted after a second. Gateways
-/// of a site may be cut off for long; one by itself is back at once.
+/// The maximum time that a last stable offset may stall. Transactions are aborted after a second,
+/// and a standalone gateway restarts immediately, but a site's gateways may be cut off for long.
 const STILL_MAX: Nanos = Nanos(10_000_000_000);
 const STILL_MAX_AT_SITES: Nanos = Nanos(40_000_000_000);
 
-/// A way through the partition, from its begin to its end.
+/// One pass through the partition, from start to end.
 #[derive(Default)]
 struct Reader {
     at: i64,
     seen: BTreeMap<Id, u32>,
-    /// What must have been seen at the end.
+    /// The transactions that the pass must have seen by the end.
     due: Vec<(Id, u32)>,
-    /// When it asked: whether a transaction was open, how many had begun, and what was told.
+    /// At the time of the request: whether no transaction was open, how many had started, and the
+    /// highest reported stable offset.
     asked: (bool, u64, i64),
     epoch: i32,
 }
 
 impl Ledger {
-    /// Whether the last stable offset has stood behind for too long.
+    /// Checks that the last stable offset has not stalled for too long.
     fn check_still(
         &mut self,
         (now, is_site): (Time, bool),
@@ -118,7 +118,7 @@ pub fn target() -> Target {
 }
 
 impl Transactor {
-    /// `coordinated`: gateways are its coordinators.
+    /// With `coordinated`, gateways coordinate its transactions.
     pub fn new(index: u64, coordinated: bool) -> Transactor {
         Transactor {
             id: (FIRST_PRODUCER + index as i64, 0),
@@ -146,7 +146,7 @@ impl Transactor {
         context.pause_ms(1, 30)
     }
 
-    /// A transaction begins.
+    /// Starts a transaction.
     pub fn begin(&mut self, context: &mut Context<'_>) {
         match &self.coordinated {
             None => self.id.1 += 1,
@@ -279,7 +279,7 @@ impl Transactor {
         Ok(())
     }
 
-    /// Its transaction is aborted, by whom ever.
+    /// Records that its transaction was aborted, by itself or by its coordinator.
     pub fn give_up(&mut self, context: &mut Context<'_>) {
         let ledger = &mut context.shared.ledger;
         ledger.open.remove(&self.id);
@@ -310,7 +310,7 @@ impl Transactor {
         }
         let is_site = !context.leaders.is_empty();
         ledger.check_still((context.now, is_site), stable, high_watermark)?;
-        // A coordinator has answered before its markers are there.
+        // A coordinator responds before its markers are written.
         let none_open = none_open && self.coordinated.is_none();
         if none_open && begun == ledger.begun && stable < high_watermark {
             let what = format!("it is {stable} of {high_watermark}, and no transaction is open");
@@ -351,7 +351,7 @@ impl Transactor {
         if reader.at > before {
             return Ok(());
         }
-        // What others have open keeps readers from what has ended behind it.
+        // Other open transactions hide later completed ones from readers.
         let is_end = stable == high_watermark;
         let missing = |(id, count): &&(Id, u32)| reader.seen.get(id) != Some(count);
         if let Some((id, count)) = reader.due.iter().find(missing).filter(|_| is_end) {
@@ -363,7 +363,7 @@ impl Transactor {
             return fails("CommittedOnce", format!("{seen} records of {id:?}, not all"));
         }
         ledger.passes += u64::from(is_end);
-        // Now and then from the begin once more.
+        // Occasionally read from the start again.
         if context.rng.percent(20) {
             reader.at = 0;
         }
@@ -372,7 +372,7 @@ impl Transactor {
     }
 }
 
-/// The answer of a broker that forgets to store a marker, if the frame is one.
+/// Fakes the response to a WriteTxnMarkers frame, as a broker that does not store the marker.
 pub fn pretend_ended(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::WriteTxnMarkers as i16 {
@@ -391,7 +391,7 @@ pub fn pretend_ended(frame: &Bytes) -> Option<Bytes> {
     Some(unframed(&frame))
 }
 
-/// A fetch that asks for all records, whatever its client wants.
+/// Rewrites a fetch to request all records, regardless of the client's isolation level.
 pub fn uncommitted(frame: Bytes) -> Bytes {
     let asked = wire::decode_request_header(&frame).ok();
     let Some((header, mut reader)) = asked.filter(|(it, _)| it.api_key == ApiKey::Fetch as i16)
@@ -404,11 +404,11 @@ pub fn uncommitted(frame: Bytes) -> Bytes {
     unframed(&wire::encode_request(&request, version, correlation, Some("sim")))
 }
 
-/// A gateway by itself that has room for everything.
+/// A run of a standalone gateway with ample disk space.
 pub fn alone(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     node_tests::random(seed, |plan| {
         (plan.transactors, plan.retention) = (3, false);
-        // Nothing has to go for want of room.
+        // No records are deleted for lack of space.
         (plan.slots, plan.value_bytes_max, plan.life_us) = (400, 64, 1_000_000);
         change(plan);
     })

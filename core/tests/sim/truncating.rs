@@ -12,14 +12,14 @@ use weir_core::log::{Cleanup, Log, Policy, Retention, RetentionClass};
 use weir_core::rng::Rng;
 use weir_core::types::{LeaderEpoch, Offset, PartitionNumber};
 
-/// What a truncation took whose frame is not on flash.
+/// The batches removed by a truncation that is not durable yet.
 #[derive(Clone, Debug)]
 pub struct Undone {
-    /// Where the partition ends by it.
+    /// The partition's end offset after the truncation.
     end: i64,
-    /// It begins there, too.
+    /// Whether the partition also starts at that offset.
     restart: bool,
-    /// The leader epoch of what is appended behind.
+    /// The leader epoch of the batches appended afterwards.
     leader_epoch: i32,
     placed: BTreeMap<i64, Placed>,
     acked: BTreeMap<i64, BatchId>,
@@ -35,8 +35,8 @@ impl Undone {
 }
 
 impl LogRun {
-    /// The leader changes, and may change again soon. Checkpoints are taken at the same time: then
-    /// everything pending is written at once, in as many groups as it takes.
+    /// Simulates one or more leader changes, sometimes with a checkpoint, which writes all pending
+    /// data immediately in as many groups as it needs.
     pub fn truncate_some(&mut self, number: PartitionNumber) -> Verdict {
         for _ in 0..1 + self.world.rng.below(3) {
             self.truncate(number)?;
@@ -52,7 +52,8 @@ impl LogRun {
         self.pump()
     }
 
-    /// Its leader has other records from some offset on, or begins behind its end.
+    /// Truncates as if the new leader's log diverged at some offset, or started after this log's
+    /// end.
     fn truncate(&mut self, number: PartitionNumber) -> Verdict {
         let view = self.log.as_ref().and_then(|log| log.partition(number)).expect("it is known");
         let (start, end) = (view.log_start.0, view.log_end.0);
@@ -110,7 +111,7 @@ impl LogRun {
         self.pump()
     }
 
-    /// Truncations have become durable.
+    /// Applies the truncations that have become durable.
     pub fn settle_truncations(&mut self) {
         let Some(log) = self.log.as_ref().filter(|_| self.resolved) else { return };
         for (number, partition) in &mut self.partitions {
@@ -122,7 +123,7 @@ impl LogRun {
 }
 
 impl Partition {
-    /// Gives the batches that the producer sends again.
+    /// Truncates the history, and returns the batches that the producer resends.
     fn truncate(&mut self, end: i64, restart: bool, rng: &mut Rng) -> Vec<BatchId> {
         self.leader_epoch += 1;
         let history = &mut self.history;
@@ -188,7 +189,7 @@ impl Partition {
         }
     }
 
-    /// Recovery has shown which truncations were not on flash: what they took is back.
+    /// Restores the batches of the truncations that recovery shows were not durable.
     pub fn resolve_truncations(&mut self, number: PartitionNumber, log: &Log) {
         if self.history.blurred {
             return self.undone.clear();
@@ -197,13 +198,13 @@ impl Partition {
         let (start, end) = (view.log_start.0, view.log_end.0);
         let last = log.epoch_end(number, LeaderEpoch(i32::MAX)).map_or(-1, |(epoch, _)| epoch.0);
         while let Some(undone) = self.undone.pop() {
-            // Of what lies below the log start, the log may not know the epoch any more.
+            // The log may no longer know the epochs below its start offset.
             let before = self.history.placed.range(..undone.end).next_back();
             let before = before.filter(|(_, placed)| placed.end > start);
             let ends_there = end == undone.end
                 && match undone.restart {
                     true => start == end,
-                    // What is on flash of what was there before may end at the same offset.
+                    // The durable part of the earlier log may end at the same offset.
                     false => {
                         let same = |(_, placed): (_, &Placed)| placed.leader_epoch == last;
                         end < undone.high_watermark || before.map_or(start == end, same)
@@ -247,7 +248,7 @@ fn what_was_truncated_stays_away_when_footers_stand_for_the_log() {
     seeds("what_was_truncated", 60, |seed| by_footers(seed, Bug::None));
 }
 
-/// Footers that recovery has rebuilt know only what their own slot says of truncations.
+/// A footer that recovery has rebuilt knows only the truncations in its own slot.
 #[test]
 fn an_old_hole_in_a_rebuilt_footer_hides_nothing() {
     for seed in [114, 226, 304, 317] {
@@ -272,9 +273,8 @@ fn records_behind_an_old_hole_are_found() {
     must_find("HideByHoles", checkers, |seed| by_footers(seed, Bug::HideByHoles));
 }
 
-/// A slot in which everything was truncated is free, and the power goes when it is written to for
-/// the first time since: its header may still be the old one then, and behind what is new there are
-/// records of before.
+/// Cuts power during the first write to a slot that a truncation has freed. The slot may then keep
+/// its old header, with old records after the new ones.
 fn torn_reuse(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     let plan = Plan::small(&mut Rng::new(seed));
     let (partitions, value_bytes_max) = (2, 2_000);
@@ -299,7 +299,7 @@ fn torn_reuse(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     run.partitions.get_mut(&old).expect("it is known").producer.begin_new_epoch();
     run.truncate_to(old, 0, false)?;
     run.quiesce()?;
-    // The start seals the slot.
+    // Recovery seals the slot.
     run.kill();
     run.boot()?;
     for _ in 0..200 {

@@ -8,20 +8,19 @@ const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
 impl LogRun {
-    /// What the wall clock shows.
+    /// The wall clock's reading.
     pub fn wall(&self) -> WallTime {
         WallTime((self.plan.wall(self.world.now).0 + self.wall_error_ms).max(0))
     }
 
-    /// Somebody sets the wall clock, or it was wrong from the begin: right, a month behind, 1970,
-    /// two hours or a year ahead.
+    /// Sets the wall clock at random: correct, a month behind, 1970, or two hours or a year ahead.
     pub fn set_wall_clock(&mut self) {
         let errors = [0, -30 * DAY_MS, i64::MIN / 2, 2 * HOUR_MS, 365 * DAY_MS];
         self.wall_error_ms = errors[self.world.rng.below(5) as usize];
     }
 
-    /// What a device says of when its reading was taken: mostly a moment ago by the gateway's
-    /// clock, sometimes nothing, nine days ago, or next year.
+    /// A device's timestamp for a reading: usually just before the gateway's clock, but sometimes
+    /// missing, nine days old, or next year.
     pub fn timestamp(&mut self) -> i64 {
         let wall = self.wall().0;
         match self.world.rng.below(20) {

@@ -14,7 +14,7 @@ use weir_core::log::{
 use weir_core::rng::Rng;
 use weir_core::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 
-/// Batches of one partition that may be unacknowledged: clients wait then.
+/// The number of unacknowledged batches per partition at which clients wait.
 pub const IN_FLIGHT_MAX: usize = 24;
 
 impl Partition {
@@ -118,14 +118,14 @@ impl LogRun {
         self.pump()
     }
 
-    /// What a node does with a produced batch.
+    /// Appends a produced batch, as a node does.
     pub fn append(&mut self, number: PartitionNumber, sent: Sent) -> Verdict {
         let header = Header::parse(&sent.bytes).expect("the builder makes whole batches");
         log::trace!("append {:?} of {} to {number:?}", sent.id, sent.records_count);
         let in_flight = self.in_flight_bytes();
         let waiting: usize = self.partitions.values().map(|one| one.in_flight.len()).sum();
         let log = self.log.as_mut().expect("it is open");
-        // The node itself writes to the meta lane, and keeps what it has there small.
+        // Only the node itself writes to the meta lane, and it keeps that data small.
         let meta = self.partitions[&number].policy.lane == RetentionClass::Meta;
         if meta && log.stats().slots_free <= self.plan.slots / 2 {
             return self.partitions.get_mut(&number).expect("it is known").refuse(&sent);
@@ -143,7 +143,7 @@ impl LogRun {
             Ok(Sequence::Duplicate { base_offset }) => {
                 return partition.appended_before(number, &sent, base_offset.0, durable.0);
             }
-            // What the producer sent before is lost, and its sequence with it.
+            // The producer's earlier batches are lost, and its sequence with them.
             Err(_) if self.disk.harm.any() => return partition.refuse(&sent),
             Err(error) => {
                 return OrderKept::fails(format!("{:?} is in order and got {error:?}", sent.stamp));
@@ -166,10 +166,10 @@ impl LogRun {
                 let free = log.stats().slots_free;
                 let slots = 2 * (in_flight / u64::from(self.plan.slot_bytes)) as u32;
                 let index = log.stats().index;
-                // What waits may take a run each.
+                // Each waiting batch may need an index run.
                 let index_short = (index.runs + waiting as u64) * 2 >= index.runs_max;
-                // A truncation that was asked for while slots were short waits in the meta lane,
-                // and nothing is appended before it is on flash: also when slots are free again.
+                // A truncation requested while slots were short waits in the meta lane, and blocks
+                // appends until it is durable, even if slots are free again.
                 let waits = truncations > 0;
                 if free > self.plan.slots / 4 + 10 + slots && !index_short && !waits {
                     return Bounded::fails(format!("full with {free} free slots"));
@@ -225,7 +225,7 @@ impl LogRun {
         self.pump()
     }
 
-    /// Searches by timestamp, and looks whether the answer is the first record that fits.
+    /// Searches by timestamp, and checks that the result is the first matching record.
     fn find(&mut self, number: PartitionNumber) -> Verdict {
         let wanted = (self.wall().0 - 2_000 + self.world.rng.below(2_500) as i64).max(0);
         let (_, end) = self.bounds(number);
@@ -256,17 +256,17 @@ impl LogRun {
             (Some((offset, timestamp)), Some(hit)) => {
                 hit.offset.0 == offset && hit.timestamp == timestamp
             }
-            // It became durable or was trimmed while the search went on.
+            // The record became durable or was trimmed during the search.
             (Some((offset, _)), None) => offset >= end,
             (None, Some(hit)) => hit.offset.0 < start,
         };
         let trimmed_meanwhile = hit.is_some_and(|hit| hit.offset.0 < start);
-        // What is being taken out may be found or not.
+        // A record that is being removed may or may not be found.
         let mut removed = history.removed.iter();
         let may_go = removed.any(|(base, one)| {
             !one.gone || hit.is_some_and(|hit| (*base..one.end).contains(&hit.offset.0))
         });
-        // A search passes over what is damaged.
+        // A search skips damaged records.
         if right || may_go || trimmed_meanwhile || self.disk.harm.any() {
             return Ok(());
         }
@@ -308,7 +308,7 @@ impl Partition {
         self.in_flight.push_back((base, end, sent.id));
     }
 
-    /// The log knows the batch already; it is acknowledged if it is durable.
+    /// Handles a duplicate batch, which is acknowledged if the original is durable.
     fn appended_before(
         &mut self,
         number: PartitionNumber,
@@ -334,8 +334,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Nothing was appended: the producer gives the batch up and begins a new epoch. What the log
-    /// never took is as if it was never sent, and must not turn up: a full log refuses without end.
+    /// Handles a rejected append: the producer abandons the batch and starts a new epoch. A batch
+    /// that the log never accepted is forgotten, and must not turn up; a full log would otherwise
+    /// fill the history.
     fn refuse(&mut self, sent: &Sent) -> Verdict {
         if sent.attempts == 1 {
             self.history.sent.remove(&sent.id);

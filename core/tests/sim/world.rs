@@ -18,7 +18,7 @@ pub struct World<E> {
     pub trace: Trace,
 }
 
-/// An event and when it happens; events of one moment happen in the order of their scheduling.
+/// An event and its time. Simultaneous events run in the order in which they were scheduled.
 struct Scheduled<E> {
     at: Time,
     sequence: u64,
@@ -27,7 +27,7 @@ struct Scheduled<E> {
 
 impl<E> World<E> {
     pub fn new(seed: u64) -> World<E> {
-        // Not at zero: a clock that starts later finds confusions of times with spans.
+        // A clock that does not start at zero exposes code that confuses times with durations.
         let now = Time(1_000_000_000);
         let (rng, heap) = (Rng::new(seed), BinaryHeap::new());
         World { now, rng, heap, sequence: 0, trace: Trace::default() }
@@ -42,7 +42,7 @@ impl<E> World<E> {
         self.at(self.now + delay, event);
     }
 
-    /// Moves the clock to the next event and hands it out.
+    /// Advances the clock to the next event and returns it.
     pub fn next(&mut self) -> Option<E> {
         let Scheduled { at, event, sequence } = self.heap.pop()?;
         self.now = at;

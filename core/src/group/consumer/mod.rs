@@ -7,7 +7,7 @@
 //! | member epoch | a member | it has revoked partitions as required, and gets the others |
 //!
 //! A member keeps the partitions that are in both assignments and revokes the rest. Only then do
-//! the new owners receive them, so no member has to pause for a rebalance.
+//! the new owners receive them, so no member pauses for a rebalance.
 //!
 //! A heartbeat is processed on a [`Draft`] of the group. Each change is a [`Fact`]: a record of
 //! `__consumer_offsets`, which takes effect only through [`ConsumerGroup::apply`], both live and
@@ -20,8 +20,8 @@
 //! - Regular expressions are matched immediately, using the syntax of `regex-lite`, which has no
 //!   Unicode classes.
 //! - A static member may rejoin if it missed the response; Kafka rejects that.
-//! - The assignment is computed immediately (`consumer.assignment.interval.ms` is 0): a second
-//!   consumer should not have to wait for its next heartbeat.
+//! - The assignment is computed immediately (`consumer.assignment.interval.ms` is 0), so that a
+//!   second consumer need not wait for its next heartbeat.
 
 mod assign;
 mod classic;

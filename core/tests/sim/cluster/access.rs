@@ -29,7 +29,7 @@ use weir_core::wire::quotas::{
 use weir_core::wire::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use weir_core::wire::{self, ApiKey, Message as _, Request, encode_request};
 
-/// A user logs in, and is kept from a topic, on every gateway alike, as was answered last.
+/// On every gateway, logins and topic permissions follow the last acknowledged change.
 pub struct RightsHoldEverywhere;
 
 impl RightsHoldEverywhere {
@@ -38,16 +38,16 @@ impl RightsHoldEverywhere {
     }
 }
 
-/// So long after the answer a change holds on all gateways that are connected.
+/// The time after its response within which a change must apply on all connected gateways.
 const SPREAD_MS: u64 = 1_000;
 const ROUNDS: u64 = 5;
 const USERS: [&str; 3] = ["ann", "bob", "eve"];
 const SALTED: &[u8] = &[7; 32];
 
-/// What was answered.
+/// The acknowledged users and ACLs.
 #[derive(Default)]
 struct Known {
-    /// By user: how often the password has changed, which is a part of it.
+    /// Each user's password version, which is part of the password.
     users: BTreeMap<&'static str, u8>,
     denied: BTreeSet<&'static str>,
     changes: u8,
@@ -58,7 +58,7 @@ fn salted(password: u8) -> Vec<u8> {
 }
 
 impl Cluster {
-    /// Asks a gateway over a connection, and waits for the answer. `None`: there is none.
+    /// Sends a request on a connection and waits for the response, if one comes.
     pub fn ask<R: Request>(
         &mut self,
         conn: ConnId,
@@ -80,12 +80,12 @@ impl Cluster {
         Ok(None)
     }
 
-    /// A connection of the site's own, which may do everything.
+    /// Opens an internal connection, which has all permissions.
     pub fn own_conn(&mut self, index: usize) -> ConnId {
         self.crowd.connect(AUDIT, index, self.gateways[index].boot)
     }
 
-    /// Logs in on a gateway; the connection, if that goes well.
+    /// Logs in on a gateway, and returns the connection on success.
     fn log_in(
         &mut self,
         index: usize,
@@ -109,7 +109,7 @@ impl Cluster {
         Ok(answer.filter(|it| it.error_code == ErrorCode::NONE).map(|_| conn))
     }
 
-    /// The first administrator: without one everybody may do everything.
+    /// Creates the first administrator, without whom every client has all permissions.
     fn close_site(&mut self) -> Verdict {
         let conn = self.own_conn(0);
         let upsertions = vec![upsertion("root", 0)];
@@ -132,7 +132,7 @@ impl Cluster {
         }
     }
 
-    /// What a user finds on a gateway is what was answered.
+    /// Checks that each user's permissions on a gateway match the acknowledged changes.
     fn check_rights(&mut self, index: usize, known: &Known) -> Verdict {
         for user in USERS {
             let password = known.users.get(user).copied();
@@ -163,7 +163,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One change through any gateway but `beside`; says whether it was answered.
+    /// Makes one random change through any gateway except `beside`.
     fn change_rights(&mut self, beside: Option<usize>, known: &mut Known) -> Result<(), Violation> {
         let user = USERS[self.world.rng.below(3) as usize];
         let index = loop {
@@ -204,7 +204,7 @@ impl Cluster {
                 answer.map(|answer| answer.results[0].error_code)
             }
         };
-        // Nothing goes wrong between clients and the controller here.
+        // There are no faults between clients and the controller in this test.
         match code {
             Some(ErrorCode::NONE) => Ok(()),
             code => RightsHoldEverywhere::fails(format!("a change is answered with {code:?}")),
@@ -235,8 +235,8 @@ impl Cluster {
         self.check_rights(0, &known)
     }
 
-    /// One gateway hears no controller any more. It goes on with what it knows, and hears of the
-    /// rest when it is back.
+    /// Cuts one gateway off from the controller. It keeps enforcing the rules that it knows, and
+    /// catches up when it is reconnected.
     fn run_cut_off(&mut self, known: &mut Known) -> Verdict {
         let count = self.gateways.len();
         let index = self.world.rng.below(count as u64) as usize;
@@ -253,7 +253,7 @@ impl Cluster {
         self.check_rights(index, known)
     }
 
-    /// No gateway of a site writes what another one cannot read.
+    /// Checks that no gateway of a site writes records that another cannot read.
     fn run_upgraded(&mut self) -> Verdict {
         self.faulty = false;
         let older = 2 + self.world.rng.below(2) as u16;
@@ -308,7 +308,7 @@ fn denied(user: &str) -> CreateAclsRequest {
         operation: 2,
         permission_type: 2,
     };
-    // Others may go on.
+    // Other users keep their access.
     let others = AclCreation { principal: "User:*".into(), permission_type: 3, ..creation.clone() };
     CreateAclsRequest { creations: vec![creation, others] }
 }
@@ -325,7 +325,7 @@ fn allowed(user: &str) -> DeleteAclsRequest {
     DeleteAclsRequest { filters: vec![filter] }
 }
 
-/// The answer of a gateway that does not keep an ACL.
+/// Fakes the response to a CreateAcls frame, as a gateway that does not store the ACL.
 pub fn pretend_created(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::CreateAcls as i16 {

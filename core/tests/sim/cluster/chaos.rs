@@ -9,7 +9,7 @@ use weir_core::node::Input;
 use weir_core::peer::VERSION;
 use weir_core::types::Nanos;
 
-/// How long a healed site may take until everything is as it should be.
+/// The time that a healed site has to converge.
 const HEAL_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -18,21 +18,21 @@ pub enum Chaos {
     Boot(usize),
     Resume(usize),
     Unblock,
-    /// The power goes again while a gateway starts, or after its disk has lied for a while.
+    /// Another power cut, while a gateway starts or after its disk has faked flushes for a while.
     Cut {
         gateway: usize,
         boot: u32,
         away_ms: u64,
     },
     Operate,
-    /// A connection that is still silent by now ends.
+    /// Closes a connection if it is still silent.
     GiveUp {
         way: (usize, usize),
         link: u64,
     },
 }
 
-/// When the faults end, everybody serves, all that was acknowledged can be read, and the in-sync
+/// Once the faults end, all gateways serve, all acknowledged records are readable, and the in-sync
 /// sets are full.
 pub struct Converges;
 
@@ -55,7 +55,7 @@ impl Cluster {
                 self.something_happens()
             }
             Chaos::Next => Ok(()),
-            // What has healed is not touched any more.
+            // No more faults once the site has healed.
             Chaos::Boot(_) | Chaos::Cut { .. } if !self.faulty => Ok(()),
             Chaos::Boot(index) => {
                 if self.gateways[index].stopping {
@@ -163,17 +163,17 @@ impl Cluster {
         self.world.after(delay, Event::Chaos(Chaos::Boot(index)));
     }
 
-    /// One store is lost at a time, and the next only when the site is whole again: a new store
-    /// has everything and votes. Two voters have nobody to replace one of them. Where topics have
-    /// two replicas, nothing else goes wrong meanwhile: `min.insync.replicas` is 1 for some, so
-    /// that a wiped one may be the last that counts as in sync while the other starts over. It
-    /// takes the partition with it, until somebody asks for an unclean election.
+    /// Whether a store may be wiped. Only one is lost at a time, and the next only once its
+    /// replacement has all data and votes. Two voters are too few to replace one. If topics have
+    /// two replicas, no other fault happens meanwhile: some have `min.insync.replicas` 1, so the
+    /// wiped replica could be the last in sync while the other restarts, and the partition would
+    /// stay offline until an unclean election.
     fn may_wipe(&self) -> bool {
         self.operator.voters() >= 3 && self.is_whole().is_ok()
     }
 
-    /// A voter whose flash lies may help to forget what it has confirmed, once the others who have
-    /// it are away. So these stay until it is whole again.
+    /// Whether a disk may fake flushes. Its voter could then help to forget confirmed entries if
+    /// the other voters that have them went offline, so those must stay up until it has recovered.
     fn may_lie(&self) -> bool {
         self.may_wipe()
             && self.net.is_free()
@@ -227,7 +227,7 @@ impl Cluster {
         self.unblock_later();
     }
 
-    /// Nothing gets from one to the other. Sooner or later somebody takes the connection for dead.
+    /// Blocks one direction between two gateways. The connection eventually times out.
     pub fn cut_way(&mut self, way: (usize, usize), low_us: u64, high_us: u64) {
         self.net.block(way);
         let link = self.net.link(way);
@@ -251,7 +251,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Nothing goes wrong any more.
+    /// Ends all faults.
     pub fn heal(&mut self) -> Verdict {
         log::debug!("{:?} all heals", self.world.now);
         self.faulty = false;
@@ -264,7 +264,7 @@ impl Cluster {
             if self.gateways[index].paused {
                 self.resume(index)?;
             }
-            // Some have given up and wait for a person who starts them again.
+            // Some gateways have given up, and wait for an operator to restart them.
             if self.gateways[index].is_ill() && self.gateways[index].is_up() {
                 self.end(index, End::Kill);
             }
@@ -273,7 +273,8 @@ impl Cluster {
                 self.boot(index)?;
             }
         }
-        // What a flash that lied has lost, the others have: they stay until it is back.
+        // The other gateways have the data that a faulty disk lost, and must stay up until it is
+        // restored.
         if core::mem::take(&mut self.fragile) {
             self.converge()?;
         }
@@ -287,17 +288,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all is as it should be.
+    /// Waits until the site is fully healthy.
     pub fn converge(&mut self) -> Verdict {
         self.converge_watched(200, |_| ())
     }
 
-    /// The same, with a look at each step of the way.
+    /// Like `converge`, but calls `look` after each step.
     pub fn converge_watched(&mut self, step_ms: u64, mut look: impl FnMut(&Cluster)) -> Verdict {
         look(self);
         let until = self.world.now + Nanos::from_ms(HEAL_MS);
         while let Err(why) = self.is_whole() {
-            // What failed before may be noticed only now.
+            // An earlier failure may be noticed only now.
             for index in 0..self.gateways.len() {
                 if self.gateways[index].is_ill() && !self.gateways[index].stopping {
                     self.end(index, End::Kill);
@@ -317,7 +318,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// All is well: whoever is killed now, the others have everything, and take more.
+    /// Checks that a healthy site keeps all data and accepts writes when any one gateway is killed.
     pub fn hand_over(&mut self) -> Verdict {
         for _ in 0..2 {
             let before = self.crowd.acknowledged();
@@ -338,8 +339,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Everybody serves, and every partition has all its replicas in sync, without damage, and each
-    /// answers consumers.
+    /// Checks that all gateways serve, and that all replicas are in sync, undamaged and readable by
+    /// consumers.
     pub fn is_whole(&self) -> Result<(), String> {
         if let Some(gateway) = self.gateways.iter().find(|gateway| !gateway.serves) {
             return Err(format!("gateway {} does not serve", gateway.id.0));

@@ -24,30 +24,30 @@ use weir_core::wire::encode_request;
 use weir_core::wire::group::FindCoordinatorRequest;
 use weir_core::wire::metadata::MetadataRequest;
 
-/// The topics that are always there, with their partitions.
+/// The permanent topics, with their partition counts.
 pub const TOPICS: [(&str, i32); 2] = [("line", 1), ("plant", 3)];
 const METADATA_VERSION: i16 = 9;
-/// How long a client waits for an answer.
+/// The clients' request timeout.
 const TIMEOUT: Nanos = Nanos(5_000_000_000);
 
 /// A connection of a client to a gateway.
 pub struct Link {
     pub client: usize,
     pub gateway: usize,
-    /// Which start of the gateway it is with.
+    /// The boot of the gateway that it is connected to.
     boot: u32,
     to_node: Time,
     to_client: Time,
 }
 
-/// A client and what it knows of the site.
+/// A client and its view of the site.
 pub struct Traveller {
     client: Client,
     conns: BTreeMap<usize, ConnId>,
     coordinator: Option<NodeId>,
-    /// It has to ask for the metadata; when it may.
+    /// Set if it must refresh its metadata, to the earliest time for that.
     lost: Option<Time>,
-    /// Since when it waits for something.
+    /// The time since which it has been waiting for a response.
     since: Time,
     looking: Option<ConnId>,
 }
@@ -57,9 +57,9 @@ pub struct Crowd {
     travellers: Vec<Traveller>,
     pub links: BTreeMap<ConnId, Link>,
     next_conn: u64,
-    /// The audit asks: the clients pause.
+    /// Whether an audit is running, which pauses the clients.
     pub paused: bool,
-    /// What the audit was answered.
+    /// The responses to the audit.
     pub heard: BTreeMap<ConnId, Vec<Bytes>>,
 }
 
@@ -120,7 +120,7 @@ impl Crowd {
         self.travellers.len()
     }
 
-    /// How many batches were acknowledged.
+    /// The number of acknowledged batches.
     pub fn acknowledged(&self) -> usize {
         self.shared.histories.values().map(|history| history.acked.len()).sum()
     }
@@ -147,9 +147,9 @@ impl Crowd {
     }
 }
 
-/// The connections of the audit and of operators are of no client.
+/// The pseudo client that owns the connections of the audit and of operators.
 pub const AUDIT: usize = usize::MAX;
-/// How often the audit looks for whoever leads a partition.
+/// The number of attempts that the audit makes to find a partition's leader.
 const LOOKS_MAX: u32 = 300;
 
 impl Audited for Cluster {
@@ -182,7 +182,7 @@ impl Audited for Cluster {
 }
 
 impl Cluster {
-    /// Who leads a partition, or the first that serves.
+    /// The leader of a partition or, without a target, the first gateway that serves.
     pub fn leader_of(&self, target: Option<&Target>) -> Option<usize> {
         let Some((name, partition)) = target else {
             let serves =
@@ -214,7 +214,7 @@ impl Traveller {
 }
 
 impl Cluster {
-    /// A client acts: finds its way, asks, or gives a connection up.
+    /// Lets a client refresh its metadata, send requests, or time out a connection.
     pub fn wake(&mut self, index: usize) -> Verdict {
         let now = self.world.now;
         let is_admin = matches!(self.crowd.travellers[index].client.role, Role::Admin(_));
@@ -242,7 +242,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A client hears that a connection has ended.
+    /// Notifies a client that a connection has closed.
     pub fn hang_up_client(&mut self, conn: ConnId) {
         let crowd = &mut self.crowd;
         let Some(link) = crowd.links.remove(&conn) else { return };
@@ -253,8 +253,8 @@ impl Cluster {
         }
     }
 
-    /// Ends all connections of a client: what was asked may have been done or not, and the way has
-    /// to be found again.
+    /// Closes all of a client's connections. Its requests may or may not have taken effect, and it
+    /// must refresh its metadata.
     fn leave(&mut self, index: usize) {
         let conns = std::mem::take(&mut self.crowd.travellers[index].conns);
         for (gateway, conn) in conns {
@@ -269,7 +269,7 @@ impl Cluster {
         traveller.lost = Some(traveller.lost.unwrap_or(Time::ZERO));
     }
 
-    /// Asks some gateway for the metadata.
+    /// Requests metadata from a random gateway.
     fn look(&mut self, index: usize) -> Nanos {
         if self.crowd.travellers[index].looking.is_some() {
             return Nanos::from_ms(20);
@@ -287,7 +287,7 @@ impl Cluster {
         Nanos::from_ms(20)
     }
 
-    /// The connection to a gateway; `None` when nobody is there.
+    /// The client's connection to a gateway, or `None` if the gateway is down.
     fn conn_to(&mut self, index: usize, gateway: usize) -> Option<ConnId> {
         if let Some(conn) = self.crowd.travellers[index].conns.get(&gateway) {
             return Some(*conn);

@@ -19,7 +19,7 @@ use weir_core::wire::topics::{
     CreatableTopic, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
 };
 
-/// The topic that is there before all others.
+/// The state of the topic that is created and deleted before all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum First {
     Wanted,
@@ -34,7 +34,7 @@ impl Operator {
         self.first == First::Gone
     }
 
-    /// The answer to a request that should make the first topic be there, or gone.
+    /// Handles the response to a request that creates or deletes the first topic.
     pub fn prepared(&mut self, wanted: First, frame: &Bytes) -> Verdict {
         let code = match wanted {
             First::Gone => read::<DeleteTopicsRequest>(frame, 5)?.responses[0].error_code,
@@ -70,7 +70,7 @@ impl Cluster {
         self.ask_any(Asked::First(First::There), &request, 5);
     }
 
-    /// A client was told that records are deleted.
+    /// Records an acknowledged deletion of records.
     pub fn note_deleted(&mut self, (name, index): &Target, below: i64) {
         let nodes = self.gateways.iter().filter_map(|gateway| gateway.node.as_ref());
         let topics = nodes.flat_map(|node| node.status().topics);
@@ -82,7 +82,7 @@ impl Cluster {
     }
 }
 
-/// What an answer says is deleted: below which offset.
+/// The partition and offset below which a response confirms deletion.
 pub fn deleted_records(target: &Target, frame: &Bytes) -> Result<Option<(Target, i64)>, Violation> {
     let response = read::<DeleteRecordsRequest>(frame, 2)?;
     let partition = response.topics.first().and_then(|topic| topic.partitions.first());
@@ -90,8 +90,8 @@ pub fn deleted_records(target: &Target, frame: &Bytes) -> Result<Option<(Target,
     Ok(done.map(|it| (target.clone(), it.low_watermark)))
 }
 
-/// By partition: up to which leader epoch a deletion was answered at the latest, and what is below
-/// which offset is gone.
+/// The acknowledged deletions of each partition: the latest possible leader epoch of the response,
+/// and the offset below which records are deleted.
 #[derive(Default)]
 pub struct Deleted(BTreeMap<u32, Vec<(i32, i64)>>);
 
@@ -100,7 +100,7 @@ impl Deleted {
         self.0.entry(number).or_default().push((epoch, below));
     }
 
-    /// Records whose deletion was answered are with no leader that begins its epoch later.
+    /// Checks that a leader of a later epoch has no records whose deletion was acknowledged.
     pub fn check(&self, leader: &ReplicaStatus) -> Verdict {
         let all = self.0.get(&leader.number).into_iter().flatten();
         let before = all.filter(|(epoch, _)| *epoch < leader.epoch).map(|(_, below)| *below);

@@ -14,43 +14,43 @@ use weir_core::quorum::Directory;
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, NodeId, Time, WallTime};
 
-/// How a gateway's process ends.
+/// The way in which a gateway's process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// What it wrote stays.
+    /// Written data survives.
     Kill,
-    /// What it did not flush may be lost.
+    /// Unflushed data may be lost.
     Cut,
-    /// The store is gone, too.
+    /// The entire store is lost.
     Wipe,
 }
 
-/// How long all gateways know a level before it is used.
+/// The time for which all gateways must support a feature level before it is used.
 const SETTLE: Nanos = Nanos(1_000_000_000);
 
 pub struct Gateway {
     pub id: NodeId,
     pub disk: Disk,
-    /// A copy of the store, of an earlier start.
+    /// A copy of the store from an earlier boot.
     image: Option<Flash>,
-    /// The store was there some time: it cannot be empty any more.
+    /// Whether the store has been formatted, so that it can no longer be empty.
     pub formatted: bool,
     pub node: Option<Node>,
-    /// Counts the starts.
+    /// The number of boots.
     pub boot: u32,
     pub serves: bool,
-    /// It was told to stop.
+    /// Whether it was asked to stop.
     pub stopping: bool,
-    /// The process is frozen: nothing reaches it.
+    /// Whether the process is frozen, so that no input reaches it.
     pub paused: bool,
     pub tick_at: Option<Time>,
-    /// What the wall clock is wrong by.
+    /// The error of its wall clock.
     pub skew_ms: i64,
     /// The newest version of the peer protocol that it speaks, and the level of its release.
     pub version: u16,
-    /// It has an older release than it had.
+    /// Whether it has been downgraded to an older release.
     pub went_back: bool,
-    /// What others are told at a connection's start.
+    /// The hello that it sends on new connections.
     pub hello: Option<Hello>,
 }
 
@@ -78,7 +78,7 @@ impl Gateway {
         }
     }
 
-    /// Which store it has, once it has read that.
+    /// The id of its store, once it has read it.
     pub fn directory(&self) -> Option<Directory> {
         self.hello.as_ref().map(|hello| Directory(hello.directory))
     }
@@ -87,13 +87,13 @@ impl Gateway {
         self.node.is_some()
     }
 
-    /// Whether only a new start helps.
+    /// Whether it needs a restart.
     pub fn is_ill(&self) -> bool {
         let phase = self.node.as_ref().map(|node| node.status().phase);
         self.stopping || phase == Some(Phase::Fenced)
     }
 
-    /// Starts the process, on what the disk has.
+    /// Starts the process on the disk's current contents.
     pub fn start(&mut self, now: Time, plan: &Plan, index: usize, rng: &mut Rng) {
         self.boot += 1;
         if plan.bug == Bug::OldImage && self.disk.flash.len() > 0 {
@@ -144,12 +144,12 @@ impl Gateway {
         self.node = Some(Node::new(now, settings));
     }
 
-    /// The process is gone.
+    /// Ends the process.
     pub fn end(&mut self, rng: &mut Rng, end: End) {
         self.node = None;
         (self.serves, self.stopping, self.paused) = (false, false, false);
         (self.tick_at, self.hello) = (None, None);
-        // What goes wrong while a log is opened is simulated with one gateway alone.
+        // Disk faults during recovery are covered by the single-gateway simulations.
         self.disk.faults = Faults::default();
         match end {
             End::Kill => self.disk.kill(),
@@ -176,7 +176,7 @@ impl Gateway {
         }
     }
 
-    /// Everything that the node wants done, and when it wants to be woken.
+    /// Returns all of the node's outputs, and its next deadline.
     pub fn outputs(&mut self, now: Time) -> (Vec<Output>, Option<Time>) {
         let Some(node) = &mut self.node else { return (Vec::new(), None) };
         let outputs = std::iter::from_fn(|| node.poll(now)).collect();
@@ -184,7 +184,7 @@ impl Gateway {
     }
 
     pub fn tell_time(&mut self, now: Time, wall: WallTime) {
-        // A clock that has jumped is not one that was set by NTP.
+        // A clock that has jumped does not count as synchronised by NTP.
         let (said, trusted) = (WallTime(wall.0 + self.skew_ms), self.skew_ms == 0);
         self.handle(now, Input::WallClock { now: said, trusted });
     }

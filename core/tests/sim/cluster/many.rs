@@ -11,7 +11,7 @@ use weir_core::types::Nanos;
 use weir_core::wire::topics::{CreatableTopic, CreateTopicsRequest};
 
 const PARTITIONS: i32 = 150;
-/// Of a death, a registration, and what else goes on meanwhile.
+/// Enough entries for fencing, a registration, and concurrent changes.
 const ENTRIES_MAX: u64 = 40;
 
 impl Cluster {
@@ -51,7 +51,7 @@ impl Cluster {
         nodes.any(|node| node.status().topics.iter().any(|topic| topic.name == "many"))
     }
 
-    /// The last entry of the metadata that anybody has.
+    /// The highest metadata index that any gateway has applied.
     fn applied(&self) -> u64 {
         let nodes = self.gateways.iter().filter_map(|gateway| gateway.node.as_ref());
         nodes.map(|node| node.site_status(self.world.now).applied).max().unwrap_or(0)

@@ -53,8 +53,8 @@ fn groups_keep_their_offsets_when_gateways_fail() {
     seeds("groups_keep_their_offsets", 3, |seed| random(seed, |plan| plan.groups = true));
 }
 
-/// A gateway waited for good for entries of the metadata log that were cut before they were on its
-/// flash, and sent no vote meanwhile: no controller was elected.
+/// A gateway waited forever for metadata entries that were truncated before they were flushed. It
+/// sent no vote meanwhile, so no controller was elected.
 #[test]
 fn a_voter_does_not_wait_for_entries_that_were_cut() {
     random(40, |plan| plan.groups = true).unwrap_or_else(|violation| panic!("{violation:?}"));

@@ -20,7 +20,7 @@ use weir_core::wire::topics::{CreatableTopicConfig, CreateTopicsRequest};
 use weir_core::wire::{self, ApiKey, Message as _};
 
 impl Bug {
-    /// A client's request as the node gets it.
+    /// Alters a client's request before the node gets it.
     pub fn request(self, frame: Bytes) -> Bytes {
         match self {
             Bug::AcknowledgeAtDurableEnd => with_one_ack(&frame).unwrap_or(frame),
@@ -29,7 +29,7 @@ impl Bug {
         }
     }
 
-    /// The answer of a gateway that does not do what it was asked.
+    /// Fakes the response of a gateway that does not execute the request.
     pub fn pretends(self, frame: &Bytes) -> Option<Bytes> {
         match self {
             Bug::ForgetAssignments => pretend_assigned(frame),
@@ -40,7 +40,7 @@ impl Bug {
         }
     }
 
-    /// What a gateway says to another, as that one hears it.
+    /// Alters a peer message before it is delivered.
     pub fn message(self, message: Message) -> Message {
         match (self, message) {
             (Bug::UndurableEnds, Message::Fetch(bytes)) => {
@@ -83,7 +83,7 @@ impl Bug {
     }
 }
 
-/// A produce request that asks for the leader's acknowledgement only.
+/// Rewrites a produce request to `acks=1`.
 fn with_one_ack(frame: &Bytes) -> Option<Bytes> {
     let (header, mut reader) = wire::decode_request_header(frame).ok()?;
     if header.api_key != ApiKey::Produce as i16 {
@@ -112,8 +112,8 @@ fn with_unclean_elections(frame: &Bytes) -> Option<Bytes> {
     Some(crate::client::unframed(&frame))
 }
 
-/// A request for votes, or for the promise of one, whose sender has an entry far behind all others.
-/// As the quorum writes it: a mark, the kind, and what the kind has.
+/// Rewrites a vote or pre-vote request to claim a log far longer than any other. The quorum encodes
+/// it as a mark, the kind, and the kind's fields.
 fn boasting(bytes: &Bytes) -> Option<Bytes> {
     let ((mark, kind), rest) = postcard::take_from_bytes::<([u8; 8], u8)>(bytes).ok()?;
     let last = |term| Position { index: 1 << 40, term };
@@ -131,7 +131,7 @@ fn boasting(bytes: &Bytes) -> Option<Bytes> {
     said.ok().map(Bytes::from)
 }
 
-/// A question's number comes first, then its kind.
+/// A controller request starts with its number, followed by its kind.
 fn says_what_is_lost(bytes: &Bytes) -> bool {
     postcard::take_from_bytes::<(u64, u8)>(bytes).is_ok_and(|((_, kind), _)| kind == 4)
 }
@@ -169,7 +169,8 @@ fn end_of(records: &[Bytes]) -> Offset {
 fn another(records: &Bytes) -> Bytes {
     let all = headers(std::slice::from_ref(records)).flat_map(|(_, batch)| {
         let mut batch = batch.to_vec();
-        // Behind the value there is the count of the headers; the checksum is of all behind it.
+        // The header count follows the value, and the checksum covers all bytes after its own
+        // field.
         let last = batch.len() - 2;
         batch[last] ^= 1;
         let crc = crc32c::crc32c(&batch[21..]);
@@ -188,7 +189,7 @@ fn site_must_find(bug: Bug, checkers: &[&str], change: impl Fn(&mut Plan)) {
     });
 }
 
-/// Others may notice, too, in other seeds: the search goes on until this checker has.
+/// Searches until this particular checker fails, even if others fail in other seeds.
 fn site_must_find_by(bug: Bug, checker: &str, change: impl Fn(&mut Plan)) {
     must_find_by(&format!("{bug:?} of a site"), checker, |seed| {
         random(seed, |plan| {
@@ -198,7 +199,7 @@ fn site_must_find_by(bug: Bug, checker: &str, change: impl Fn(&mut Plan)) {
     });
 }
 
-/// Where records are lost, any of these may be the first to see it.
+/// The checkers that may be the first to notice lost records.
 const LOSS: &[&str] =
     &["AckedIsDurable", "NoCommittedRecordLostGlobally", "CommittedStays", "StrongIsr"];
 

@@ -10,10 +10,10 @@ use weir_core::peer::Message;
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, Time};
 
-/// From one gateway to another, by their places.
+/// A direction between two gateways, by their indexes.
 pub type Way = (usize, usize);
 
-/// What arrives at the second gateway of a way.
+/// An event for the receiving gateway of a [`Way`].
 #[derive(Clone, Debug)]
 pub enum Arrival {
     Up,
@@ -21,14 +21,14 @@ pub enum Arrival {
     Message(Message),
 }
 
-/// Half a connection: what goes one way.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 struct Half {
-    /// Which connection the receiver has open; 0: none.
+    /// The connection that the receiver has open, or 0.
     open: u64,
-    /// When the last byte arrives.
+    /// The arrival time of the last byte.
     last: Time,
-    /// What waits for the end of a partition.
+    /// Arrivals that wait for a network partition to end.
     stuck: Vec<(u64, Arrival)>,
 }
 
@@ -57,12 +57,12 @@ impl Net {
         self.blocked.contains(&way)
     }
 
-    /// Nothing is cut or slow.
+    /// Whether no direction is blocked or slow.
     pub fn is_free(&self) -> bool {
         self.blocked.is_empty() && self.slow.is_empty()
     }
 
-    /// A new connection's name, if both ways are free.
+    /// The id of a new connection, if neither direction is blocked.
     pub fn dial(&mut self, (one, other): Way) -> Option<u64> {
         let free = !self.is_blocked((one, other)) && !self.is_blocked((other, one));
         let same = self.link((one, other)) == self.link((other, one));
@@ -73,7 +73,7 @@ impl Net {
         Some(self.last_link)
     }
 
-    /// When something that is sent now arrives: never, once, or twice.
+    /// The arrival times of something sent now: none, one or two.
     pub fn send(&mut self, now: Time, rng: &mut Rng, way: Way, what: &Arrival) -> Vec<Time> {
         let slow = if self.slow.contains(&way) { 300_000 } else { 0 };
         let (delay_us, loss, duplication) = (self.delay_us, self.loss, self.duplication);
@@ -94,7 +94,7 @@ impl Net {
         vec![half.last]
     }
 
-    /// What the receiver is told, if the connection still is what it was.
+    /// The events to deliver to the receiver, if the connection is still the same.
     pub fn arrive(&mut self, way: Way, link: u64, what: Arrival) -> Vec<Arrival> {
         let blocked = self.is_blocked(way);
         let half = self.halves.entry(way).or_default();
@@ -117,7 +117,7 @@ impl Net {
         }
     }
 
-    /// The process at `gateway` is gone; its peers will hear of it.
+    /// Drops the connections of a gateway whose process has ended. Its peers notice later.
     pub fn forget(&mut self, gateway: usize) {
         for (_, half) in self.halves.iter_mut().filter(|((_, to), _)| *to == gateway) {
             half.open = 0;
@@ -135,7 +135,7 @@ impl Net {
         self.slow.insert(way);
     }
 
-    /// The partitions end: what waited comes through, in order.
+    /// Ends all network partitions, and returns the delayed arrivals in order.
     pub fn unblock(&mut self) -> Vec<(Way, u64, Arrival)> {
         self.slow.clear();
         let mut freed = Vec::new();
