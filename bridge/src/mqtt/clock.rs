@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// What the clocks say when something happens.
+/// Monotonic time and wall-clock time of an event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     pub now: Instant,
@@ -11,7 +11,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// What the clocks say at a later time, of which only the monotonic one is known.
+    /// Advances both clocks to the monotonic time `now`.
     pub fn go_on(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.now);
         self.now += passed;
@@ -19,7 +19,7 @@ impl Clock {
     }
 }
 
-/// The earlier of two times, as far as there are any.
+/// Returns the earlier of two optional times.
 pub(crate) fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

@@ -7,7 +7,7 @@ use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The longest time that a request takes.
+/// Timeout of a request.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client identifier under which an administrator's messages are published.
@@ -24,7 +24,7 @@ pub enum Error {
     NotRetained,
     /// The session is on the gateway with this node id.
     Elsewhere(i32),
-    /// The ACLs keep the user from the topic.
+    /// The ACLs deny the user access to the topic.
     Denied,
     Invalid(String),
     Failed(String),
@@ -52,7 +52,7 @@ pub struct Search {
     pub state: Option<State>,
     /// The last identifier of the previous page.
     pub after: Option<String>,
-    /// The most clients of each state.
+    /// Maximum number of clients per state.
     pub limit: usize,
 }
 
@@ -95,7 +95,7 @@ pub struct Details {
     /// `TCP`, `TLS`, `WebSocket` or `WebSocket over TLS`, while it is connected.
     pub transport: Option<String>,
     pub keep_alive_seconds: Option<u32>,
-    /// How long the session outlives its connection. `None` if this gateway has no session.
+    /// Time for which the session outlives its connection. `None` if this gateway has no session.
     pub session_expiry_seconds: Option<u32>,
     /// Messages that were sent and are not acknowledged yet.
     pub in_flight: u64,
@@ -150,7 +150,7 @@ pub struct Event {
     /// The topic or filter that was denied.
     pub topic: Option<String>,
     pub address: Option<String>,
-    /// How often it has happened in a row. The time is that of the last.
+    /// Number of consecutive occurrences. The time is that of the last.
     pub count: u32,
 }
 

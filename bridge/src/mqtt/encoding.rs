@@ -19,7 +19,7 @@ use crate::headers;
 use crate::schema::{Latest, Registry, Version};
 use std::time::{Duration, Instant};
 
-/// How long publishes wait for a registry that is still loading.
+/// Time that publishes wait for a registry that is still loading.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A reason may quote the payload, and must leave room for it in the record.
@@ -30,7 +30,7 @@ const MAGIC: u8 = 0;
 
 pub(crate) type Header<'a> = (&'a str, Option<&'a [u8]>);
 
-/// How a message is stored in its Kafka topic.
+/// The form in which a message is stored in its Kafka topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Plain,

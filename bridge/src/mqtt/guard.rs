@@ -1,17 +1,17 @@
-//! Guards that the simulation removes, one at a time, to prove that its checkers notice. In the
-//! gateway they are constants.
+//! Safeguards that the simulation disables, one at a time, to prove that its checkers notice. In
+//! the gateway they are always enabled.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guard {
     /// Unacknowledged messages are remembered when the connection ends.
     Window,
-    /// A backlog begins with the message that found no room.
+    /// A backlog starts with the message that did not fit.
     Cursor,
     /// A new message waits behind those in the queue.
     Behind,
     /// A subscription gets no message from before it was made.
     Since,
-    /// A retained message that finds no room is sent later.
+    /// A retained message that does not fit is sent later.
     Room,
     /// Each retained message replaces the previous one of its topic.
     Newest,
@@ -39,7 +39,7 @@ pub(crate) enum Guard {
     Pin,
     /// A subscription waits until the other gateways log its messages.
     Announced,
-    /// What a restart needs from the delivery log is saved before a full disk can delete it.
+    /// State that a restart needs from the delivery log is saved before a full disk can delete it.
     Safekeeping,
 }
 
@@ -49,7 +49,7 @@ thread_local! {
 }
 
 impl Guard {
-    /// Removes one guard from all gateways of this thread, or puts it back.
+    /// Disables one safeguard in all gateways of this thread. `None` enables it again.
     #[cfg(test)]
     pub fn remove(guard: Option<Guard>) {
         REMOVED.set(guard);

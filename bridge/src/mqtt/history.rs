@@ -1,8 +1,9 @@
 //! The recent connects, disconnects and errors of each client, in bounded memory.
 //!
-//! Nothing is recorded for a publish that is accepted, nor for a connection while it lasts: its
-//! start is recorded with its end. At the limit, the clients with a session or those without one
-//! make room, whichever take more. So a flood of invented identifiers mostly displaces itself.
+//! Nothing is recorded for an accepted publish, nor for a connection while it is open: its start is
+//! recorded with its end. At the limit, eviction affects either the clients with a session or the
+//! clients without one, whichever use more space. So a flood of made-up identifiers mostly
+//! displaces itself.
 
 use super::clock::Clock;
 use super::devices;
@@ -16,10 +17,10 @@ use std::time::Instant;
 const CLIENTS_MAX: usize = 1_000;
 const EVENTS_MAX: usize = 4_000;
 
-/// The events of one client. Refusals and denials take half of them at most.
+/// Maximum number of events per client. At most half of them may be rejections and denials.
 const CLIENT_EVENTS_MAX: usize = 20;
 
-/// Longer topics and user names are cut.
+/// Longer topics and user names are truncated.
 const NAME_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Default)]
@@ -103,8 +104,8 @@ impl History {
         self.events_count += trail.events.len();
     }
 
-    /// Forgets the oldest quarter of the clients with a session, or of those without one,
-    /// whichever take more of the room.
+    /// Evicts the oldest quarter of the clients with a session, or of those without one, whichever
+    /// use more space.
     fn make_room(&mut self, has_session: &dyn Fn(&str) -> bool) {
         let (mut sequences, mut events) = ([Vec::new(), Vec::new()], [0, 0]);
         for (client_id, trail) in &self.trails {
@@ -243,7 +244,7 @@ impl Cause {
     }
 }
 
-/// The start of a name, up to the limit.
+/// Truncates a name to the limit.
 pub(crate) fn cut(name: &str) -> &str {
     let end = (0..=NAME_BYTES_MAX.min(name.len())).rfind(|end| name.is_char_boundary(*end));
     &name[..end.unwrap_or(0)]

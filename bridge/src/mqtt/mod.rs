@@ -77,17 +77,18 @@ use std::time::Duration;
 use std::{fmt, io};
 use weir_core::client_ids::MQTT_CLIENT_ID;
 
-/// How long a stop waits for what was taken to become durable, and for the clients to be told.
+/// Time that a shutdown waits for accepted messages to become durable and for clients to be
+/// notified.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long somebody who looks waits for the thread.
+/// Time that a status query waits for the MQTT thread.
 const LOOK_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Connections that the kernel keeps until they are accepted.
-/// Beyond it a device sends its SYN again a second later. Linux caps it at `net.core.somaxconn`.
+/// Length of the kernel's accept queue. When it is full, a device resends its SYN a second later.
+/// Linux caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 16_384;
 
-/// The running MQTT side: one thread that owns every MQTT connection, session and source.
+/// The running MQTT broker: one thread that owns every MQTT connection, session and source.
 #[derive(Debug)]
 pub struct Mqtt {
     counters: Arc<Counters>,
@@ -98,7 +99,7 @@ pub struct Mqtt {
     thread: JoinHandle<()>,
 }
 
-/// An address that is taken; whether anybody may connect yet is the socket's to know.
+/// A bound socket, which does not listen until [`Mqtt::serve`].
 #[derive(Debug)]
 struct Bound {
     transport: Transport,
@@ -106,7 +107,7 @@ struct Bound {
     socket: TcpListener,
 }
 
-/// Why the MQTT side did not start: a sentence for the operator.
+/// An error message for the operator, explaining why the MQTT broker did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartError(pub String);
 
@@ -116,7 +117,7 @@ impl fmt::Display for StartError {
     }
 }
 
-/// What the thread begins with.
+/// The initial state of the MQTT thread.
 struct Setup {
     settings: settings::Mqtt,
     rules: Rules,
@@ -135,10 +136,11 @@ struct Setup {
 }
 
 impl Mqtt {
-    /// Binds the listeners, checks rules and sources, and starts. Nobody can connect before
-    /// [`Mqtt::serve`]: a device that knows several gateways goes to one that serves. `guard` looks
-    /// at those who ask for a WebSocket, `authority` knows users and their rights, and `acceptor`
-    /// answers on the listeners that speak TLS. Rules with a subject need the `registry`.
+    /// Binds the listeners, validates rules and sources, and starts the thread. Clients cannot
+    /// connect before [`Mqtt::serve`], so a device that knows several gateways picks one that is
+    /// ready.\n`guard` checks WebSocket upgrade requests, `authority` has the users and their
+    /// permissions, and `acceptor` serves the TLS listeners. Rules with a subject need the
+    /// `registry`.
     pub fn start(
         settings: &settings::Mqtt,
         guard: Guard,
@@ -196,7 +198,7 @@ impl Mqtt {
         Ok(Mqtt { counters, bound, serve, looks, stop, thread })
     }
 
-    /// Lets devices connect: the local node serves.
+    /// Starts listening. Call it once the local node is ready.
     pub fn serve(&self) -> Result<(), StartError> {
         for Bound { address, socket, .. } in &self.bound {
             rustix::net::listen(socket, BACKLOG)
@@ -206,22 +208,22 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Where devices connect; `None` without a listener.
+    /// Returns the address of the TCP listener, if there is one.
     pub fn listens(&self) -> Option<SocketAddr> {
         self.address(Transport::Tcp)
     }
 
-    /// Where they do so over WebSocket.
+    /// Returns the address of the WebSocket listener, if there is one.
     pub fn websocket_listens(&self) -> Option<SocketAddr> {
         self.address(Transport::WebSocket)
     }
 
-    /// Where they do so over TLS.
+    /// Returns the address of the TLS listener, if there is one.
     pub fn tls_listens(&self) -> Option<SocketAddr> {
         self.address(Transport::Tls)
     }
 
-    /// Where they do so over WebSocket and TLS.
+    /// Returns the address of the listener for WebSocket over TLS, if there is one.
     pub fn websocket_tls_listens(&self) -> Option<SocketAddr> {
         self.address(Transport::WebSocketTls)
     }
@@ -234,7 +236,7 @@ impl Mqtt {
         self.counters.status()
     }
 
-    /// Has the thread count what it does not count all the time, for the next [`Mqtt::status`].
+    /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
     pub fn look(&self) -> impl Future<Output = ()> + use<> {
         let answer = self.ask(Look::Status);
         async {
@@ -242,7 +244,7 @@ impl Mqtt {
         }
     }
 
-    /// The clients that are connected, by name; 2,000 at most.
+    /// Lists up to 2,000 connected clients, sorted by identifier.
     pub fn clients(&self) -> impl Future<Output = Vec<ClientStatus>> + use<> {
         let answer = self.ask(Look::Clients);
         async { answer.await.unwrap_or_default() }
@@ -267,8 +269,8 @@ impl Mqtt {
         }
     }
 
-    /// Ends every connection after what was taken is durable and acknowledged, a second at most.
-    /// Blocks until then; stop the node after it.
+    /// Closes all connections once accepted messages are durable and acknowledged, waiting at most
+    /// a second. Blocks until then. Stop the node afterwards.
     pub fn stop(self) {
         self.stop.close();
         if self.thread.join().is_err() {
@@ -277,7 +279,7 @@ impl Mqtt {
     }
 }
 
-/// Has the registry load the rules' subjects. Returns it if any rule has one.
+/// Makes the registry load the rules' subjects. Returns it if any rule has one.
 fn track_subjects(
     settings: &settings::Mqtt,
     registry: Option<Registry>,
@@ -305,7 +307,7 @@ async fn watch_schemas(context: Rc<Context>, registry: Registry) {
     }
 }
 
-/// Takes the addresses, but lets nobody connect yet.
+/// Binds the configured addresses without listening on them.
 fn bind_all(settings: &settings::Mqtt, has_tls: bool) -> Result<Vec<Bound>, StartError> {
     let all = [
         (Transport::Tcp, &settings.listen, "mqtt.listen"),
@@ -356,7 +358,7 @@ fn bind_to(address: SocketAddr) -> rustix::io::Result<TcpListener> {
     };
     let flags = SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
-    // As the standard library does: the last run's connections may not be over yet.
+    // As in the standard library, since connections of the previous run may still be in TIME_WAIT.
     sockopt::set_socket_reuseaddr(&socket, true)?;
     rustix::net::bind(&socket, &address)?;
     Ok(socket.into())
@@ -404,14 +406,14 @@ fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
     }));
 }
 
-/// Makes the hub, with what an earlier run has left. The flag is set if that run was a release that
-/// did not remember its sources.
+/// Creates the hub and restores the state of the previous run. The flag is set if that run was a
+/// release that did not store its sources.
 async fn begin(
     setup: &Setup,
     executor: Weak<LocalExecutor<'static>>,
 ) -> Option<(Rc<Context>, bool)> {
     let mut settings = ClientSettings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
-    // Whoever asks something of the cluster asks again after a failure.
+    // All users of this client retry after a failure.
     settings.retry_for = Duration::from_secs(5);
     settings.connect_timeout = Duration::from_secs(3);
     let (node, is_site) = (setup.local.node(), !setup.local.is_standalone());
@@ -423,7 +425,7 @@ async fn begin(
     let producer = loop {
         match client.init_producer_id(None).await {
             Ok(producer) => break producer,
-            // The node answers nobody before it serves, and logs what it waits for.
+            // The node does not respond until it is ready, and logs why it is waiting.
             Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
                 log::debug!("mqtt: {error}");
             }
@@ -452,8 +454,8 @@ async fn begin(
     Some((context, upgraded))
 }
 
-/// Stops reading, finishes what was accepted, tells the clients and publishes their wills. Wills
-/// for which there is no time are published after the next start.
+/// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
+/// Wills for which there is no time are published after the next start.
 async fn wind_down(context: &Context) {
     let finish = async {
         context.hub().connections().stop_reading();

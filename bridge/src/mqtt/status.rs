@@ -5,32 +5,32 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Doubling buckets from 64 microseconds up: the last one has no upper end.
+/// Number of histogram buckets. They double from 64 microseconds, and the last is unbounded.
 const BUCKETS: usize = 20;
 
-/// The state of the MQTT side at one moment.
+/// A snapshot of the MQTT broker's state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
     pub connections: u64,
     /// Connections since the start.
     pub connected: u64,
-    /// Connections that were refused or ended for what they sent, since the start.
+    /// Connections that were rejected or closed for an error, since the start.
     pub refused: u64,
-    /// Sessions that outlive their connection.
+    /// Persistent sessions.
     pub sessions: u64,
-    /// Publishes taken since the start, by QoS.
+    /// Publishes accepted since the start, by QoS.
     pub publishes: [u64; 3],
     /// PUBACK, PUBREC and PUBCOMP packets that were sent since the start.
     pub acks: u64,
-    /// Publishes answered with a failure since the start.
+    /// Publishes rejected since the start.
     pub publishes_refused: u64,
-    /// Publishes to topics that their clients have no right to, since the start.
+    /// Publishes denied by the ACLs since the start.
     pub publishes_denied: u64,
     /// Repeated QoS 2 publishes that were recognised since the start.
     pub duplicates: u64,
-    /// Messages in the default topic whose rule names another one: because rules had made
-    /// `topics_max` topics, and because theirs could not be used.
+    /// Messages diverted to the default topic: because rules had created `topics_max` topics, and
+    /// because their own topic was unusable.
     pub diverted_topics_max: u64,
     pub diverted_unusable: u64,
     /// Messages that were too large: their headers are stored without the payload.
@@ -41,29 +41,29 @@ pub struct Status {
     pub subjects: Vec<SubjectStatus>,
     /// Clients that have subscribed to something, connected or not.
     pub subscribers: u64,
-    /// MQTT topics with a retained message. Counted as soon as anybody has subscribed.
+    /// MQTT topics with a retained message.
     pub retained: u64,
     /// Messages to subscribers since the start.
     pub delivered: u64,
-    /// Messages with QoS 0 that a slow subscriber did not take, since the start.
+    /// QoS 0 messages dropped for slow subscribers since the start.
     pub dropped: u64,
-    /// Messages that were larger than a subscriber takes, since the start.
+    /// Messages that exceeded a subscriber's maximum packet size, since the start.
     pub too_large: u64,
-    /// Messages that a subscription matches and its client has no right to, since the start.
+    /// Messages that matched a subscription but were denied by the ACLs, since the start.
     pub withheld: u64,
     /// Messages that were dropped while they waited for a session, since the start.
     pub overtaken: u64,
-    /// The ten subscribers that are furthest behind, the furthest first; as of the last
+    /// The ten subscribers with the highest lag, in descending order, as of the last
     /// [`super::Mqtt::look`].
     pub behind: Vec<Behind>,
-    /// The ten sessions that have lost most messages, in descending order; as of the last look.
+    /// The ten sessions that have lost most messages, in descending order, as of the same time.
     pub missed: Vec<Missed>,
     /// Records of `[[mqtt.downlink]]` that have no valid MQTT topic, since the start.
     pub downlink_nameless: u64,
-    /// Bytes that wait for the log, and how many there may be.
+    /// Bytes queued for the log, and their limit.
     pub queued_bytes: u64,
     pub queued_bytes_max: u64,
-    /// From the arrival of a publish until its record was durable.
+    /// Time from the arrival of a publish until its record was durable.
     pub durable: Histogram,
     pub sources: Vec<SourceStatus>,
 }
@@ -84,18 +84,18 @@ pub struct ClientStatus {
     pub user: Option<String>,
     pub address: String,
     pub connected_seconds: u64,
-    /// Since its last packet, a PINGREQ included.
+    /// Time since its last packet, including PINGREQ.
     pub silent_seconds: u64,
 }
 
-/// A subscriber that has not got everything yet.
+/// A subscriber with undelivered messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Behind {
     pub client_id: String,
-    /// It is behind because it is slow; else because it is away.
+    /// Whether it lags because it is slow, rather than offline.
     pub connected: bool,
-    /// Records between its place and the ends of the partitions; not all of them are for it.
+    /// Number of messages in its queue. After a restart this may include other clients' messages.
     pub lag: u64,
 }
 
@@ -104,7 +104,7 @@ pub struct Behind {
 #[serde(default)]
 pub struct Missed {
     pub client_id: String,
-    /// Not all of them were for it.
+    /// May include messages that were meant for other clients.
     pub records: u64,
 }
 
@@ -112,7 +112,7 @@ pub struct Missed {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Histogram {
-    /// Upper ends in microseconds; the last bucket has none, so there is one count more.
+    /// Upper bounds in microseconds. The last bucket has none, so `counts` has one more element.
     pub le_micros: Vec<u64>,
     pub counts: Vec<u64>,
     pub sum_micros: u64,
@@ -130,24 +130,24 @@ pub struct SourceStatus {
     pub reconnects: u64,
     /// Messages that the broker has acknowledged, or was sent with QoS 0.
     pub published: u64,
-    /// Messages that the broker has rejected for good, or that exceed its limits.
+    /// Messages that the broker has permanently rejected, or that exceed its limits.
     pub dropped: u64,
-    /// Times that a message was over the broker's quota and had to be sent again.
+    /// Times that a message exceeded the broker's quota and was resent.
     pub retried: u64,
     /// Times that the broker had lost the session, and with it the messages that waited there.
     pub sessions_lost: u64,
-    /// Another gateway of the site reads it.
+    /// Another gateway of the site runs this source.
     pub standby: bool,
-    /// Why it is not connected.
+    /// The reason why it is not connected.
     pub error: Option<String>,
 }
 
-/// Why a message goes to the default topic though its rule names another one.
+/// The reason why a message goes to the default topic instead of its rule's topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Diverted {
-    /// Rules have brought as many topics into being as they may.
+    /// Rules have already created `topics_max` topics.
     TopicsMax,
-    /// The topic cannot be created, or refuses the record.
+    /// The topic cannot be created, or rejects the record.
     Unusable,
 }
 
@@ -166,7 +166,7 @@ impl Tally {
     }
 }
 
-/// What the MQTT thread counts.
+/// The counters of the MQTT thread.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub connections: AtomicU64,
@@ -200,7 +200,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// `records` became durable `after` the first of them arrived.
+    /// Counts `records` records that became durable `after` the first of them arrived.
     pub fn durable(&self, after: Duration, records: u64) {
         let micros = after.as_micros().min(u128::from(u64::MAX)) as u64;
         let bucket = (u64::BITS - (micros >> 6).leading_zeros()) as usize;
@@ -256,7 +256,7 @@ impl Counters {
         change(&mut all[at]);
     }
 
-    /// Changes what is known about a source; unknown numbers are ignored.
+    /// Updates the status of a source. Unknown numbers are ignored.
     pub fn source(&self, number: usize, change: impl FnOnce(&mut SourceStatus)) {
         if let Ok(mut sources) = self.sources.lock()
             && let Some(source) = sources.get_mut(number)

@@ -23,7 +23,7 @@ pub(crate) struct TopicMap {
     default: TopicNumber,
     /// Indexed by [`Internal`].
     internal: [TopicNumber; 4],
-    /// Topics that rules with captures have created. Those that existed at the start stay in use
+    /// Topics that rules with captures have created. Topics that existed at startup stay in use
     /// beyond `made_max`, so that a name keeps its topic across a restart.
     made: HashSet<String>,
     made_max: usize,
@@ -43,11 +43,11 @@ pub(crate) enum Internal {
     Log,
 }
 
-/// Where a message goes, and as what.
+/// The partition and form in which a message is stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     pub place: PartitionHandle,
-    /// Why it goes to the default topic although its rule names another one.
+    /// Set if it goes to the default topic instead of its rule's topic.
     pub diverted: Option<Diverted>,
     /// An empty retained message clears the one before (MQTT-3.3.1-10). In a compacted topic that
     /// is a record without a value.
@@ -107,7 +107,7 @@ impl TopicMap {
         ingest.places(self.internal[topic as usize]).next().expect("it was opened at the start")
     }
 
-    /// The topics of the rules that always name the same one, and the dead-letter topics.
+    /// Returns the rules' topics that have fixed names, and the dead-letter topics.
     pub fn fixed(&self) -> impl Iterator<Item = TopicNumber> {
         self.fixed.iter().chain(&self.dead_letters).flatten().copied()
     }
@@ -147,7 +147,8 @@ impl TopicMap {
         self.rules.map(&Message { topic, client_id, properties }, &mut self.mapped);
     }
 
-    /// Chooses the partition of the message that was mapped last, or says why it has to wait.
+    /// Chooses the partition of the message that was mapped last, or returns the reason why it must
+    /// wait.
     pub fn route(
         &mut self,
         message: &Incoming,
@@ -229,7 +230,7 @@ impl TopicMap {
         }
     }
 
-    /// The topic of the rule that matched, or `None` if it would be one too many.
+    /// Returns the topic of the rule that matched, or `None` if it would exceed `topics_max`.
     fn mapped_topic(&mut self, ingest: &mut Ingest) -> Option<TopicNumber> {
         let (rule, name) = (self.mapped.rule, self.mapped.topic.as_str());
         if let Some(topic) = self.fixed[rule] {

@@ -1,4 +1,5 @@
-//! How sources, rules, Kafka topics and downlinks are connected, for the console's flow diagram.
+//! The connections between sources, rules, Kafka topics and downlinks, for the console's flow
+//! diagram.
 
 use crate::mqtt::packet::Properties;
 use crate::mqtt::rules::settings::{Downlink, Mqtt, Source};
@@ -28,7 +29,7 @@ impl Wiring {
         self.0.makes(rule, topic)
     }
 
-    /// The rules for the messages that a source receives, and for those that it forwards.
+    /// Returns the rules for a source's incoming messages, and for its outgoing ones.
     pub fn rules_of(&self, source: &Source) -> (Vec<usize>, Vec<usize>) {
         let Ok(source) = sources::Source::new(source) else { return Default::default() };
         let (mut incoming, mut outgoing) = (Vec::new(), Vec::new());

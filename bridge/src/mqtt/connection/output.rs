@@ -30,7 +30,7 @@ impl Connection {
     }
 
     /// Appends a payload to the output. A large one is offered to the socket first, so that only
-    /// the rest has to be copied.
+    /// the rest is copied.
     #[inline]
     pub fn send_payload(&mut self, payload: &[u8]) {
         let sent = if payload.len() >= DIRECT_BYTES_MIN { self.write_through(payload) } else { 0 };

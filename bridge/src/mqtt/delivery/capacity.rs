@@ -1,5 +1,5 @@
 //! The limits on the memory of all subscribers together: their filters, the messages in their
-//! queues, and packets that their sockets have not taken yet.
+//! queues, and their unsent output.
 
 use super::entry::Origin;
 use super::filters::memory_bytes;
@@ -116,7 +116,7 @@ impl Capacity {
             return size <= self.offline_room()
                 && subscriber.memory().1 + size <= OFFLINE_BYTES_MAX;
         }
-        // An empty queue takes a message of any size, or its subscriber could never continue.
+        // An empty queue accepts a message of any size, or its subscriber could never continue.
         let all = self.queues_bytes_max() + self.memory.mqtt_large_output_bytes();
         let is_first =
             held == 0 && (self.queued_bytes[1] + size <= all || self.queued_bytes[1] == 0);
@@ -169,8 +169,8 @@ impl Capacity {
         }
     }
 
-    /// Frees what a connection's buffer has beyond its unwritten bytes and an equal share of spare
-    /// room, because only the unwritten bytes are counted.
+    /// Shrinks a connection's buffer if its spare capacity exceeds an equal share, because only the
+    /// unwritten bytes are counted.
     pub fn trim_output(&self, connection: &mut Connection) {
         let share = self.memory.mqtt_output_bytes() / self.connected_count.max(1);
         if connection.out.capacity() > 2 * connection.out.len() + share.max(OUTPUT_BYTES_MIN) {
@@ -182,8 +182,8 @@ impl Capacity {
         self.connected_count
     }
 
-    /// Whether a client may have a filter besides those that it has and those in `granted`. A
-    /// client may always subscribe to one of its filters again.
+    /// Whether a client may have a filter in addition to its existing ones and `granted`. A client
+    /// may always subscribe to one of its filters again.
     pub fn grant(
         &self,
         subscriber: Option<&Subscriber>,

@@ -24,7 +24,7 @@ pub(super) struct Commands {
     end: i64,
     /// The first command that the stored offset has not passed.
     uncommitted: Option<i64>,
-    /// Where clients begin that subscribe now.
+    /// The offset at which new subscriptions start while clients are expected to return.
     returning: Option<i64>,
 }
 
@@ -60,8 +60,8 @@ impl Delivery {
         self.commands.uncommitted = (offset < self.commands.end).then_some(offset);
     }
 
-    /// Lets clients of a lost gateway begin at its offset: those that subscribe from now on, and
-    /// those whose connection `is_new`.
+    /// Makes the clients of a lost gateway start at its offset: clients that subscribe from now on,
+    /// and clients whose connection `is_new`.
     pub fn clients_return(
         &mut self,
         from: i64,

@@ -26,7 +26,7 @@ impl Delivery {
         self.subscribers.len() > 0 || self.groups.has_filters() || self.commands.return_now()
     }
 
-    /// Delivers a message on a standalone gateway. Returns its entry if the log has to keep it; the
+    /// Delivers a message on a standalone gateway. Returns its entry if the log must keep it. The
     /// caller appends these in order.
     pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Entry> {
         if !self.has_audience() {

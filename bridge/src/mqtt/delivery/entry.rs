@@ -156,7 +156,7 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
     bytes
 }
 
-/// Reverses [`encode`]. Returns `None` for other records, such as those that fence a producer.
+/// Reverses [`encode`]. Returns `None` for other records, such as the ones that fence a producer.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Message<'_>> {
     let (head, rest) = postcard::take_from_bytes::<Head>(bytes.strip_prefix(&[FORMAT])?).ok()?;
     let (properties, payload) = rest.split_at_checked(head.properties_bytes as usize)?;

@@ -10,7 +10,7 @@ use crate::mqtt::packet::is_sys;
 use crate::mqtt::status::{Behind, Missed};
 use crate::slab::Key;
 
-/// How many subscribers the status names.
+/// Number of subscribers that the status lists.
 const BEHIND_MAX: usize = 10;
 
 impl Delivery {
@@ -66,7 +66,8 @@ impl Delivery {
         connected.any(|(_, one)| one.subscriptions.iter().any(|one| is_sys(&one.path)))
     }
 
-    /// Sends a `$SYS` value to all connected subscribers that have room. It passes their queues.
+    /// Sends a `$SYS` value to all connected subscribers that have capacity, bypassing their
+    /// queues.
     pub fn tell(&mut self, topic: &str, value: &str, outputs: &mut Outputs) {
         let (message, mut found) = (figure(topic, value, outputs), Vec::new());
         self.filters.matches(topic, &mut found);

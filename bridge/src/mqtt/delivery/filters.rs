@@ -5,17 +5,17 @@ use crate::slab::Key;
 use std::collections::HashMap;
 pub(crate) use weir_core::auth::matches as is_match;
 
-/// Levels of a filter. Each costs a step of a walk; names of devices have a dozen at most.
+/// Maximum number of levels in a filter. Each costs a traversal step, and device topics have a
+/// dozen at most.
 pub(crate) const LEVELS_MAX: usize = 128;
 
-/// About what a filter takes up in memory: its text with the subscriber, and its levels in the
-/// tree.
+/// Estimates a filter's memory: its text in the subscriber, and its levels in the tree.
 pub(crate) fn memory_bytes(filter: &str) -> usize {
     const LEVEL_BYTES: usize = 200;
     2 * filter.len() + LEVEL_BYTES * filter.split('/').count()
 }
 
-/// A subscription, as its subscriber asked for it.
+/// A subscriber's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Subscription {
     pub subscriber: Key,
@@ -26,11 +26,11 @@ pub(crate) struct Subscription {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     pub qos: u8,
-    /// What the subscriber itself publishes is not for it.
+    /// The subscriber does not receive its own publishes.
     pub no_local: bool,
     /// The retain flag stays as it was published.
     pub as_published: bool,
-    /// Comes back with each message; 0: there is none.
+    /// Subscription Identifier to send with each message, or 0 if there is none.
     pub identifier: u32,
     /// The offset in the delivery log at which the subscription begins.
     pub from: i64,
@@ -45,7 +45,7 @@ impl Subscription {
     }
 }
 
-/// The tree. A node stands for the levels that lead to it.
+/// The tree. Each node represents the levels on the path to it.
 #[derive(Debug, Default)]
 pub(crate) struct Filters {
     root: Node,
@@ -54,7 +54,7 @@ pub(crate) struct Filters {
 #[derive(Debug, Default)]
 struct Node {
     levels: Levels,
-    /// Behind a `+`.
+    /// The child for a `+` level.
     any: Option<Box<Node>>,
     /// Filters that end here.
     here: Vec<Subscription>,
@@ -118,7 +118,7 @@ impl Levels {
 }
 
 impl Filters {
-    /// Adds a subscription, or takes the place of the subscriber's last one with this filter.
+    /// Adds a subscription, replacing the subscriber's previous one for this filter.
     pub fn insert(&mut self, filter: &str, subscription: Subscription) {
         let mut node = &mut self.root;
         let mut levels = filter.split('/').peekable();
@@ -134,7 +134,7 @@ impl Filters {
         put(&mut node.here, subscription);
     }
 
-    /// Takes a subscriber's subscription away, and what only it needed of the tree.
+    /// Removes a subscription, and prunes the nodes that only it needed.
     pub fn remove(&mut self, filter: &str, id: (Key, bool)) {
         remove(&mut self.root, Some(filter), id);
     }
@@ -147,7 +147,7 @@ impl Filters {
     }
 }
 
-/// Filters of which it only matters whether any matches. Wildcards match `$` topics too.
+/// A set of filters that only reports whether any matches. Wildcards match `$` topics too.
 #[derive(Debug, Default)]
 pub(crate) struct FilterSet(Filters);
 
@@ -197,14 +197,14 @@ fn put(subscriptions: &mut Vec<Subscription>, new: Subscription) {
     }
 }
 
-/// The first level, and what follows it.
+/// Splits off the first level.
 fn split(text: &str) -> (&str, Option<&str>) {
     text.split_once('/').map_or((text, None), |(level, rest)| (level, Some(rest)))
 }
 
 fn walk(node: &Node, topic: Option<&str>, wild: bool, found: &mut Vec<Subscription>) {
     if wild {
-        // `#` stands for the level above it, too.
+        // `#` also matches its parent level.
         found.extend_from_slice(&node.rest);
     }
     let Some(topic) = topic else { return found.extend_from_slice(&node.here) };
@@ -217,7 +217,7 @@ fn walk(node: &Node, topic: Option<&str>, wild: bool, found: &mut Vec<Subscripti
     }
 }
 
-/// Whether the node is of no use any more.
+/// Removes a subscription below `node`. Returns whether the node is now empty.
 fn remove(node: &mut Node, filter: Option<&str>, id: (Key, bool)) -> bool {
     let gone = |subscriptions: &mut Vec<Subscription>| {
         subscriptions.retain(|subscription| subscription.id() != id);

@@ -11,10 +11,10 @@ use crate::mqtt::status::Missed;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Sessions that are remembered. Those of clients that have ended theirs are not.
+/// Maximum number of sessions tracked. Sessions that have ended are removed.
 const SESSIONS_MAX: usize = 1_000;
 
-/// How many of them are named in the status, those that missed most.
+/// Number of sessions that the status lists, by most messages lost.
 const NAMED_MAX: usize = 10;
 
 /// The user property that tells a client how many records it has missed.
@@ -26,11 +26,11 @@ pub(crate) struct Gaps(BTreeMap<Rc<str>, Gap>);
 
 #[derive(Debug, Default)]
 struct Gap {
-    /// Since the gateway started.
+    /// Messages lost since the gateway started.
     records: u64,
-    /// Those that its client does not know of.
+    /// Losses that the client has not been notified of.
     untold: u64,
-    /// The packet identifiers of unacknowledged messages that tell it, and what each says.
+    /// The unacknowledged messages that report losses: packet identifier and count.
     telling: Vec<(u16, u64)>,
 }
 
@@ -43,18 +43,18 @@ impl Gaps {
         }
     }
 
-    /// The losses that a session's record has to keep until its client knows of them.
+    /// Returns the losses that a session's record must keep until its client is notified.
     #[inline]
     pub fn untold(&self, client_id: &str) -> u64 {
         self.0.get(client_id).map_or(0, |gap| gap.untold)
     }
 
-    /// The session is over, or goes on at another gateway.
+    /// Forgets a session that has ended or moved to another gateway.
     pub fn forget(&mut self, client_id: &str) {
         self.0.remove(client_id);
     }
 
-    /// The properties of a message that is the first one behind a gap.
+    /// Returns the properties for the first message after a gap.
     pub fn properties(
         &mut self,
         client_id: &str,
@@ -80,7 +80,7 @@ impl Gaps {
         Some(properties)
     }
 
-    /// A client has a message.
+    /// Notes that a client has acknowledged a message, and any loss that it reported.
     pub fn acknowledged(&mut self, client_id: &str, packet_identifier: u16) {
         if let Some(gap) = self.0.get_mut(client_id)
             && let Some(at) = gap.telling.iter().position(|(it, _)| *it == packet_identifier)
@@ -89,7 +89,7 @@ impl Gaps {
         }
     }
 
-    /// What a client did not acknowledge it is told once more.
+    /// Forgets the unacknowledged loss reports, so that they are sent again.
     pub fn disconnected(&mut self, client_id: &str) {
         if let Some(gap) = self.0.get_mut(client_id) {
             gap.telling.clear();
@@ -101,7 +101,7 @@ impl Gaps {
         self.0.iter().map(|(client_id, gap)| (&**client_id, gap.records))
     }
 
-    /// Who has missed most, the first one first.
+    /// Returns the sessions that have lost most messages, in descending order.
     pub fn most(&self) -> Vec<Missed> {
         let mut all: Vec<(&str, u64)> = self.iter().collect();
         all.sort_unstable_by_key(|(_, records)| std::cmp::Reverse(*records));

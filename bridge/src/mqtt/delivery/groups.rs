@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 const PREFIX: &str = "$share/";
 
-/// Groups with members on one gateway.
+/// Maximum number of groups with members on one gateway.
 const GROUPS_MAX: usize = 100;
 
 /// The memory of a group's waiting messages, at which it stops reading.
@@ -59,11 +59,11 @@ pub(crate) fn is_shared(path: &str) -> bool {
 pub(crate) struct Groups {
     /// Groups with members on this gateway, by the whole text of the subscription.
     pub(super) by_name: BTreeMap<Rc<str>, Group>,
-    /// The group and offset of each message that is out, by subscriber and packet identifier.
+    /// The group and offset of each message in flight, by subscriber and packet identifier.
     pub(super) out: BTreeMap<(Key, u16), (Rc<str>, i64)>,
-    /// Groups whose consumer group this gateway has to join.
+    /// Groups whose consumer group this gateway must join.
     new: Vec<Rc<str>>,
-    /// The names of all groups that keep their place, with or without members.
+    /// The names of all groups that have a stored offset, with or without members.
     stored: Vec<String>,
     /// The filters of these and of `by_name`.
     filters: FilterSet,
@@ -79,13 +79,13 @@ pub(super) struct Group {
     /// Whether its coordinator has reached a limit.
     is_rejected: bool,
     has_had_members: bool,
-    /// Set while its messages are being divided again.
+    /// Set during a rebalance.
     pub is_paused: bool,
     /// `None` until this gateway has its stripes.
     pub progress: Option<Progress>,
     pub waiting: VecDeque<Entry>,
     pub held_bytes: usize,
-    /// Since when messages have waited without any member having room.
+    /// Time since which messages have waited without any member having capacity.
     pub held_up: Option<Instant>,
     pub withheld: Withheld,
 }
@@ -100,7 +100,7 @@ impl Group {
         !self.members.is_empty() && !self.is_paused && !is_full
     }
 
-    /// Has the withheld messages read again.
+    /// Schedules the withheld messages to be read again.
     pub fn retry_withheld(&mut self) {
         self.withheld.clear();
         if let Some(progress) = &mut self.progress {
@@ -130,7 +130,7 @@ impl Groups {
         self.by_name.len() < GROUPS_MAX
     }
 
-    /// Rejects the subscribers of a group for which the coordinator has no room.
+    /// Rejects the subscribers of a group whose coordinator has reached a limit.
     pub fn reject(&mut self, name: &str) {
         self.by_name.get_mut(name).into_iter().for_each(|group| group.is_rejected = true);
     }
@@ -149,7 +149,7 @@ impl Groups {
         Some(false)
     }
 
-    /// Takes a group whose consumer group this gateway has to join.
+    /// Takes a group whose consumer group this gateway must join.
     pub fn next_new(&mut self) -> Option<Rc<str>> {
         self.new.pop()
     }
@@ -229,8 +229,8 @@ impl Groups {
         self.by_name.get(name).map_or(0, |group| group.members.len())
     }
 
-    /// The number of members for which this gateway asks for a share. A new group is about to have
-    /// one.
+    /// Returns the member count with which this gateway joins the group. A new group is about to
+    /// have one member.
     pub fn weight(&self, name: &str, now: Instant) -> usize {
         let Some(group) = self.by_name.get(name) else { return 0 };
         let is_held_up =
@@ -247,15 +247,15 @@ impl Groups {
         self.by_name.is_empty()
     }
 
-    /// Stops handing out a group's messages while they are divided again. Returns whether none is
-    /// out, so that another gateway can continue without sending any twice.
+    /// Stops delivering a group's messages for a rebalance. Returns whether none is in flight, so
+    /// that another gateway can continue without sending any twice.
     pub fn pause(&mut self, name: &str) -> bool {
         self.by_name.get_mut(name).into_iter().for_each(|group| group.is_paused = true);
         !self.out.values().any(|(group, _)| **group == *name)
     }
 
-    /// Gives this gateway its stripes of a group, with what is done of them. Messages of stripes
-    /// that it keeps stay where they are.
+    /// Assigns this gateway its stripes of a group, with their committed progress. Messages of
+    /// stripes that it keeps stay where they are.
     pub fn divided(&mut self, name: &str, stripes: Stripes, committed: &CommittedOffset) {
         let Some(group) = self.by_name.get_mut(name) else { return };
         group.is_paused = false;
@@ -271,12 +271,12 @@ impl Groups {
         group.progress = Some(progress);
     }
 
-    /// Whether messages of a group are done that were not at its last commit.
+    /// Whether a group has completed messages since its last commit.
     pub fn has_news(&self, name: &str) -> bool {
         self.by_name.get(name).and_then(|it| it.progress.as_ref()).is_some_and(Progress::has_news)
     }
 
-    /// The offset to commit for a group, given the one that is. It counts as committed.
+    /// Returns the offset to commit for a group, given the stored one, and marks it as committed.
     pub fn uncommitted(
         &mut self,
         name: &str,
@@ -300,7 +300,7 @@ impl Groups {
         groups.filter_map(|group| Some(group.progress.as_ref()?.first())).min()
     }
 
-    /// Begins a pass at an offset. Returns whether any group takes part.
+    /// Starts a pass at an offset. Returns whether any group takes part.
     pub(super) fn begin_reading(&mut self, from: i64) -> bool {
         self.progresses().for_each(|it| it.reads_from = (it.next >= from).then_some(from));
         self.progresses().any(|progress| progress.reads_from.is_some())
@@ -323,7 +323,7 @@ impl Groups {
             }
             progress.left.insert(offset);
             group.held_bytes += message.size() + ITEM_BYTES;
-            // A message that was out before comes before newer ones.
+            // A message that is redelivered comes before newer ones.
             let at = group.waiting.partition_point(|entry| entry.origin().offset < offset);
             group.waiting.insert(at, arrival.entry());
         }

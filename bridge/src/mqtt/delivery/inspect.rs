@@ -12,10 +12,10 @@ use crate::slab::Key;
 use base64ct::{Base64, Encoding};
 use std::ops::{ControlFlow, Range};
 
-/// The most messages that are listed as waiting, and as in flight.
+/// Maximum number of messages listed as waiting, and as in flight.
 const MESSAGES_MAX: usize = 20;
 
-/// The most subscriptions that are listed, and the most bytes of their filters.
+/// Limits on the number of subscriptions listed, and on the size of their filters.
 const SUBSCRIPTIONS_MAX: usize = 500;
 const FILTERS_BYTES_MAX: usize = 256 << 10;
 
@@ -103,7 +103,7 @@ impl Delivery {
         Some(BacklogRead { subscriber: key, offsets, count })
     }
 
-    /// Adds the waiting messages among those that were fetched from the start of `read.offsets`.
+    /// Adds the waiting messages in a response that was fetched from the start of `read.offsets`.
     pub fn describe_backlog(
         &self,
         (read, fetched): (&mut BacklogRead, &Fetched),

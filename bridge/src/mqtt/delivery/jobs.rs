@@ -49,11 +49,11 @@ pub(super) struct History {
     pub ranges: VecDeque<(Source, Range<i64>)>,
 }
 
-/// Which messages of a [`History`] are sent.
+/// Selects the messages of a [`History`] that are sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Scope {
-    /// Those of a `$replay` subscription, except for the ones stamped in `live`: these were
-    /// published after it was made, and come through the delivery log.
+    /// The messages of a `$replay` subscription, except for the ones with a timestamp in `live`:
+    /// these were published after it was made, and come through the delivery log.
     Replay { path: String, live: Range<i64> },
     /// Records of downlinks, for one subscription or for all: see [`super::commands`].
     Commands { path: Option<String> },
@@ -62,7 +62,7 @@ pub(super) enum Scope {
     Upgrade { since: Vec<(String, Origin)> },
 }
 
-/// What a `$replay` subscription asks for.
+/// The parameters of a `$replay` subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplayPlan {
     pub path: String,

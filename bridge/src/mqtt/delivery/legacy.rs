@@ -12,7 +12,7 @@ use super::replay;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where the partitions of the users' topics end, by topic and index.
+/// End offsets of the partitions of the users' topics, by topic and index.
 pub(crate) type Ends = BTreeMap<(String, i32), i64>;
 
 const PAGE_SIZE: usize = super::subscriptions::PAGE_SIZE as usize;

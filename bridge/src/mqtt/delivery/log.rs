@@ -42,7 +42,7 @@ impl Log {
         self.appended_bytes
     }
 
-    /// Appends an entry that is on its way to the flash.
+    /// Appends an entry that is not durable yet.
     pub fn push(&mut self, entry: Entry) {
         self.end += 1;
         self.appended_bytes += entry.bytes().len() as u64;

@@ -17,24 +17,24 @@ use weir_core::batch::Record;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
     pub topic: &'a str,
-    /// The client identifier of who published it.
+    /// The client identifier of its publisher.
     pub publisher: &'a str,
-    /// With which it was published.
+    /// The QoS with which it was published.
     pub qos: u8,
     pub retain: bool,
     pub payload: &'a [u8],
-    /// When it was published, in milliseconds since 1970.
+    /// Time of publication, in milliseconds since 1970.
     pub time: i64,
     /// Its Message Expiry Interval: seconds from `time` on.
     pub expiry: Option<u32>,
-    /// MQTT 5's other properties, as they stand in a packet.
+    /// The other MQTT 5 properties, in wire format.
     pub properties: &'a [u8],
     /// The Kafka topic that has it as a record, for ACLs. `None`: the topic of its rule.
     pub stored_in: Option<&'a str>,
     pub audience: Audience<'a>,
 }
 
-/// Which subscribers a message is meant for. The variants are stored by their position.
+/// The subscribers that a message is meant for. The variants are stored by their position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Audience<'a> {
     /// All that match.
@@ -49,7 +49,7 @@ pub(crate) enum Audience<'a> {
     BirthReaders,
 }
 
-/// One of the packets that a message becomes.
+/// The per-subscriber fields of a message's packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Copy<'a> {
     pub version: Version,
@@ -58,7 +58,7 @@ pub(crate) struct Copy<'a> {
     pub retain: bool,
     /// 0 with QoS 0.
     pub packet_identifier: u16,
-    /// Of the subscriptions that it is sent for.
+    /// Identifiers of the subscriptions that it is sent for.
     pub subscriptions: &'a [u32],
 }
 
@@ -112,9 +112,9 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// A record that was a message, as [`crate::mqtt::hub::publish`] has written it at a time.
-    /// `None`: it was none, or another broker's `$SYS` or certificate, or its payload was
-    /// left out or not kept.
+    /// Converts a record that [`crate::mqtt::hub::publish`] wrote at `time` back to a message.
+    /// Returns `None` for other records, for another broker's `$SYS` or certificate, and if the
+    /// payload was dropped or not kept.
     pub fn stored(
         record: &Record<'a>,
         time: i64,
@@ -182,7 +182,7 @@ impl<'a> Message<'a> {
         (!is_gateways(topic)).then_some(message)
     }
 
-    /// Whether it comes too late for those who were not sent it before (MQTT-3.3.2-5, -4.3.3-7).
+    /// Whether it has expired, and so must not be sent to further clients (MQTT-3.3.2-5, -4.3.3-7).
     pub fn has_expired(&self, wall_ms: i64) -> bool {
         self.aged(wall_ms).expiry == Some(0)
     }
@@ -193,7 +193,7 @@ impl<'a> Message<'a> {
         Message { expiry: self.expiry.map(|seconds| seconds.saturating_sub(age)), ..*self }
     }
 
-    /// Bytes of the packet.
+    /// Returns the size of the packet.
     pub fn packet_bytes(&self, copy: &Copy) -> usize {
         let len = self.body_bytes(copy, self.numbers(copy, None, &mut [0; NUMBERS_BYTES]).len());
         1 + length_bytes(len) + len
@@ -215,7 +215,7 @@ impl<'a> Message<'a> {
         out.extend_from_slice(self.payload);
     }
 
-    /// Appends the packet up to its payload. An alias comes with whether the client knows it.
+    /// Appends the packet up to its payload. `alias` includes whether the client already knows it.
     pub fn write_head(&self, copy: &Copy, alias: Option<(u16, bool)>, out: &mut Vec<u8>) {
         match alias {
             Some((alias, true)) => {
@@ -241,7 +241,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The properties that each copy has of its own.
+    /// Encodes the properties that differ between subscribers.
     fn numbers<'b>(
         &self,
         copy: &Copy,
@@ -277,13 +277,13 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Subscriptions of one client that match the same topic, as far as their identifiers are told.
+/// Maximum number of subscription identifiers in one packet.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 16;
 
-/// A message's expiry, an alias, and the identifiers of subscriptions, as properties.
+/// Maximum size of the expiry, alias and subscription identifier properties.
 const NUMBERS_BYTES: usize = 5 + 3 + 5 * SUBSCRIPTIONS_MAX;
 
-/// Bytes that a length takes up.
+/// Returns the size of a length as a Variable Byte Integer.
 fn length_bytes(len: usize) -> usize {
     match len {
         0..=0x7f => 1,
@@ -293,7 +293,7 @@ fn length_bytes(len: usize) -> usize {
     }
 }
 
-/// Those of a PUBLISH that are for subscribers as they are.
+/// Copies the properties of a PUBLISH that are forwarded to subscribers unchanged.
 fn copy_properties(properties: Properties, out: &mut Vec<u8>) {
     for (id, value) in properties.iter() {
         match (id, value) {

@@ -110,7 +110,7 @@ pub(crate) struct Delivery {
     broadcast: Broadcast,
 }
 
-/// The most that may wait for one session.
+/// The limits on the messages that wait for one session.
 #[derive(Clone, Copy, Debug)]
 struct QueueLimits {
     bytes: u64,
@@ -189,7 +189,7 @@ impl Delivery {
         self.converter.downlinks()
     }
 
-    /// Takes a session whose record has to be written now.
+    /// Takes a session whose record must be written now.
     pub fn next_unwritten(&mut self) -> Option<Key> {
         self.outlet.unwritten.pop()
     }

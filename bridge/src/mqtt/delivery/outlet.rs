@@ -22,7 +22,7 @@ pub(super) struct Outlet {
     pub capacity: Capacity,
     pub gaps: Gaps,
     pub counts: Counts,
-    /// Sessions whose record has to be written now.
+    /// Sessions whose record must be written now.
     pub unwritten: Vec<Key>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Outlet {
 pub(crate) struct Counts {
     pub delivered: u64,
     pub delivered_bytes: u64,
-    /// QoS 0 messages that a slow client did not take.
+    /// QoS 0 messages dropped for slow clients.
     pub dropped: u64,
     /// Messages that are larger than a client accepts.
     pub too_large: u64,
@@ -45,9 +45,10 @@ pub(crate) struct Counts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room {
     Free,
-    /// An acknowledgement, its socket or its session's record: an event of its own.
+    /// It waits for an acknowledgement, the socket or the session's record, each of which triggers
+    /// a flush.
     Client,
-    /// Memory that other subscribers hold, or a flush of the delivery log.
+    /// It waits for memory that other subscribers hold, or for a flush of the delivery log.
     Gateway,
 }
 
@@ -113,8 +114,8 @@ impl Outlet {
         subscriber.window.resend(|_| keeps);
     }
 
-    /// Abandons messages that were to be sent again. With QoS 2 the client may have the message and
-    /// be waiting for its PUBREL; it would take the next one with that identifier for a repetition.
+    /// Abandons messages that were to be resent. With QoS 2 the client may have the message and be
+    /// waiting for its PUBREL, and would mistake the next one with that identifier for a duplicate.
     pub fn give_up(
         &mut self,
         subscriber: &mut Subscriber,

@@ -28,7 +28,7 @@ pub(super) struct Pass {
 struct Reader {
     key: Key,
     role: Role,
-    /// The offset of the first message that found no room.
+    /// The offset of the first message that did not fit.
     stopped_at: Option<i64>,
     is_active: bool,
     /// Messages that were dropped because the queue exceeds its limit.
@@ -40,7 +40,7 @@ enum Role {
     Resend,
     /// Collects messages for the job whose turn it is, and their memory.
     Job(Vec<Item>, usize),
-    /// Moves messages from the backlog to memory, and counts those that are not counted yet.
+    /// Moves messages from the backlog to memory, and counts the uncounted ones.
     Backlog { refills: bool, counts: bool },
 }
 
@@ -55,7 +55,7 @@ impl Pass {
 }
 
 impl Delivery {
-    /// Begins a pass over a range. Records in it that are not offered count as gone.
+    /// Starts a pass over a range. Records in it that are not offered count as deleted.
     pub(super) fn begin_pass(&mut self, source: Source, offsets: Range<i64>) -> Pass {
         let (mut readers, mut subscriptions_count) = (Vec::new(), 0);
         for key in self.reads.wanting(&source, &offsets) {
@@ -72,7 +72,8 @@ impl Delivery {
                     refills: offsets.start <= backlog.offsets.start,
                     counts: offsets.start <= backlog.uncounted.start,
                 },
-                // Other sessions have taken the memory for its copy. The pass withdraws its wish.
+                // Other sessions have used the memory for its copy. The pass cancels its read
+                // request.
                 (None, None) => Role::Backlog { refills: false, counts: false },
             };
             readers.push(Reader { key, role, stopped_at: None, is_active: true, dropped: 0 });

@@ -79,7 +79,7 @@ pub(super) fn put_binary(id: u8, bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// A user property. What is too long for one is left out.
+/// Appends a user property, unless its name or value is too long.
 pub(super) fn put_pair(name: &str, value: &str, out: &mut Vec<u8>) {
     if name.len().max(value.len()) <= usize::from(u16::MAX) {
         out.push(property::USER);

@@ -19,7 +19,8 @@ use std::ops::Range;
 /// The memory of a message in a queue besides its [size](Message::size).
 pub(super) const ITEM_BYTES: usize = 160;
 
-/// How a subscriber gets a message, by all of its subscriptions that match.
+/// The QoS, retain flag and identifiers with which a subscriber gets a message, combined from all
+/// of its matching subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Terms {
     pub qos: u8,
@@ -129,7 +130,7 @@ impl Queue {
         self.held.bytes as usize + self.held.count as usize * ITEM_BYTES
     }
 
-    /// All waiting messages. Offsets that are not counted yet are taken for one message each.
+    /// Counts all waiting messages. Each offset that has not been read yet counts as one message.
     pub fn tally(&self) -> Tally {
         let Some(backlog) = self.backlog() else { return self.held };
         let uncounted = (backlog.uncounted.end - backlog.uncounted.start).max(0) as u64;

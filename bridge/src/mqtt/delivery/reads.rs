@@ -12,7 +12,7 @@ use crate::slab::Key;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
-/// The bytes of one read. A larger batch comes whole.
+/// Size limit of one read. A larger batch is still returned in full.
 const READ_BYTES: i32 = 256 << 10;
 
 /// A read of retained messages, which are scattered among those of other topics.
@@ -41,7 +41,7 @@ struct Lane {
     is_in_flight: bool,
     is_lowest_next: bool,
     last_served: Option<Key>,
-    /// Nothing could be read when the log was durable up to here, and no wish has changed since.
+    /// Nothing could be read when the log was durable up to here, and no request has changed since.
     idle_at: Option<i64>,
 }
 
@@ -62,7 +62,7 @@ impl Reads {
         within.map(|(key, _)| *key)
     }
 
-    /// Chooses among the subscribers' wishes and that of the shared subscriptions.
+    /// Chooses among the offsets that subscribers and shared subscriptions need.
     fn choose(&mut self, is_log: bool, durable: i64, groups: Option<i64>) -> Option<Origin> {
         let lane = &mut self.lanes[usize::from(is_log)];
         if lane.is_in_flight || lane.idle_at == Some(durable) && groups.is_none() {
@@ -169,7 +169,7 @@ impl Delivery {
         }
     }
 
-    /// Takes a replay whose offsets have to be looked up. Then call [`Delivery::planned`].
+    /// Takes a replay whose offsets must be looked up. Then call [`Delivery::planned`].
     pub fn next_plan(&mut self) -> Option<(Key, ReplayPlan)> {
         self.reads.plans.pop()
     }

@@ -26,9 +26,9 @@ pub(crate) struct SubscriberRecord {
     pub(super) parked: Vec<(i64, Terms, Vec<u8>)>,
     /// Filters whose retained messages are still to be sent, each from an offset on.
     pub(super) owed: Vec<(String, i64)>,
-    /// What is left of the messages that waited before an upgrade.
+    /// The remaining messages that were queued before an upgrade.
     pub(super) history: Option<History>,
-    /// Lost messages that its client has not been told of.
+    /// Lost messages that its client has not been notified of.
     pub(super) untold: u64,
     /// The further pages that are to be written with it, or that were found.
     #[serde(skip)]
@@ -77,7 +77,7 @@ impl SubscriberRecord {
 }
 
 impl Delivery {
-    /// A subscriber at this moment, with the pages that have changed.
+    /// Builds a subscriber's record, with the pages that have changed.
     pub fn record(&self, key: Key) -> Option<SubscriberRecord> {
         let subscriber = self.subscribers.get(key)?;
         let durable = if Guard::Durable.holds() { self.log.durable() } else { self.log.end() };
@@ -128,7 +128,7 @@ impl Delivery {
         self.subscribers.get(key).is_some_and(|one| one.sent_below > self.log.durable())
     }
 
-    /// Has all pages of a subscriber written with its next record.
+    /// Schedules all pages of a subscriber to be written with its next record.
     pub fn rewrite_pages(&mut self, key: Key) {
         if let Some(subscriber) = self.subscribers.get_mut(key) {
             subscriber.subscriptions.set_dirty(true);

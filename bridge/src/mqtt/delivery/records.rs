@@ -191,8 +191,8 @@ impl Delivery {
         self.end_pass(pass, outputs);
     }
 
-    /// When a message that is read from the log arrived. A wall clock that says it is past its age
-    /// limit is not believed: the log would have deleted it.
+    /// Returns the arrival time of a message that is read from the log. A wall clock that puts it
+    /// past its age limit is not trusted, since the log would have deleted it.
     pub(super) fn arrival_time(&self, source: &Source, message: &Message, clock: Clock) -> Instant {
         let age = u64::try_from(clock.wall_ms.saturating_sub(message.time)).unwrap_or(0);
         let age = Duration::from_millis(age);

@@ -6,8 +6,8 @@
 
 const PREFIX: &str = "$replay/";
 
-/// The filter that a subscription is for, and since when it is to be sent what is stored.
-/// `None`: that cannot be read.
+/// Splits a subscription into its filter and the start time of its replay, if any. Returns `None`
+/// if the prefix is malformed.
 pub(crate) fn split(path: &str, wall_ms: i64) -> Option<(&str, Option<i64>)> {
     let Some(rest) = path.strip_prefix(PREFIX) else { return Some((path, None)) };
     let (since, filter) = rest.split_once('/')?;
@@ -25,7 +25,7 @@ pub(crate) fn split(path: &str, wall_ms: i64) -> Option<(&str, Option<i64>)> {
     (!filter.is_empty()).then_some((filter, Some(since)))
 }
 
-/// The filter alone.
+/// Returns the filter without any replay prefix.
 pub(crate) fn filter(path: &str) -> &str {
     let rest = path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/'));
     rest.map_or(path, |(_, filter)| filter)

@@ -27,7 +27,7 @@ pub(super) fn room_for(
 }
 
 impl Delivery {
-    /// Sends a subscriber as much as it has room for.
+    /// Sends a subscriber as many messages as its limits allow.
     pub fn flush(&mut self, key: Key, outputs: &mut Outputs) {
         let Some(subscriber) = self.subscribers.get(key) else { return };
         if subscriber.queue.is_empty() && subscriber.window.first_again().is_none() {
@@ -166,7 +166,7 @@ impl Delivery {
         self.flush(key, outputs);
     }
 
-    /// Has a message in flight sent again, as soon as there is room.
+    /// Schedules a message in flight to be resent as soon as the window allows.
     pub fn retry(&mut self, key: Key, packet_identifier: u16, outputs: &mut Outputs) {
         self.change(key, |subscriber, outlet| {
             outlet.gaps.disconnected(&subscriber.client_id);

@@ -8,14 +8,14 @@ use super::queue::{ITEM_BYTES, Terms};
 use super::{Delivery, Outputs};
 use crate::slab::Key;
 
-/// What became of a message whose turn it was.
+/// The result of offering a message to a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     /// It waits for the acknowledgement of this subscriber and packet identifier.
     Out(Key, u16),
     /// It was sent with QoS 0, or has expired.
     Done,
-    /// No member has room.
+    /// No member has capacity.
     Waits,
     /// It is larger than any member accepts.
     TooLarge,
@@ -66,7 +66,7 @@ impl Delivery {
         self.groups.by_name = by_name;
     }
 
-    /// Sends a message to the next member that has room.
+    /// Sends a message to the next member that has capacity.
     fn give_to_one(&mut self, group: &mut Group, entry: &Entry, outputs: &mut Outputs) -> Turn {
         if entry.message().has_expired(outputs.clock.wall_ms) {
             return Turn::Done;

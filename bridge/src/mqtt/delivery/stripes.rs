@@ -10,10 +10,10 @@
 use crate::client::CommittedOffset;
 use std::collections::BTreeSet;
 
-/// It can be divided by 2, 3, 4, 5 and 6.
+/// Divisible by 2, 3, 4, 5 and 6.
 const STRIPES: usize = 60;
 
-/// Some of the stripes.
+/// A set of stripes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stripes(u64);
 
@@ -41,13 +41,13 @@ impl Stripes {
         (0..STRIPES).filter(move |stripe| self.has(*stripe))
     }
 
-    /// Divides all of them among gateways with so many members. One with none gets some only where
-    /// nobody has any.
+    /// Divides all stripes among gateways in proportion to their member counts. A gateway without
+    /// members gets stripes only if no gateway has any.
     pub fn divide(members: &[u32]) -> Vec<Stripes> {
         let mut counts = vec![0_u64; members.len()];
         let is_empty = members.iter().all(|count| *count == 0);
         for _ in 0..STRIPES {
-            // To whoever has the fewest for its members.
+            // Give the stripe to the gateway with the fewest per member.
             let fill = |at: &usize| (counts[*at] << 32) / u64::from(members[*at].max(1));
             let takes_part = (0..members.len()).filter(|at| is_empty || members[*at] > 0);
             let Some(next) = takes_part.min_by_key(fill) else { break };
@@ -63,8 +63,8 @@ impl Stripes {
     }
 }
 
-/// The stripe of an offset. Multiples of the golden ratio are spread evenly, also those of each
-/// second offset, if the others are not for the group.
+/// Maps an offset to its stripe. Multiples of the golden ratio spread evenly, even if only every
+/// second offset belongs to the group.
 fn stripe_of(offset: i64) -> usize {
     const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
     let spread = offset as u64;
@@ -72,16 +72,17 @@ fn stripe_of(offset: i64) -> usize {
     ((spread * STRIPES as u64) >> 32) as usize
 }
 
-/// Messages that a group's metadata names one by one. With more, the stripes of the newest ones
-/// count as done only up to there. Kafka's brokers take 4,096 bytes of metadata.
+/// Maximum number of unfinished offsets listed in a commit's metadata. Beyond it, the stripes of
+/// the newest ones count as done only up to those offsets. Kafka's brokers accept 4,096 bytes of
+/// metadata.
 const LEFT_MAX: usize = 200;
 
-/// What is done.
+/// The set of a group's completed messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Done {
-    /// Of each stripe, everything below this offset is,
+    /// For each stripe, the offset below which all messages are done, except for `left`.
     below: [i64; STRIPES],
-    /// but for these.
+    /// Unfinished offsets below those.
     left: BTreeSet<i64>,
 }
 
@@ -90,14 +91,15 @@ impl Done {
         Done { below: [offset; STRIPES], left: BTreeSet::new() }
     }
 
-    /// As a group has committed it, or a tool has moved it.
+    /// Decodes an offset that the group has committed, or that a tool has reset.
     pub fn committed(committed: &CommittedOffset) -> Done {
         let offset = committed.offset;
         Done::parse(offset, &committed.metadata).unwrap_or(Done::below(offset))
     }
 
-    /// Reads runs such as `40+0 20+17`: 40 stripes end at the offset, and 20 are 17 further. Then
-    /// may follow what is left, as `0,3,9`. A gateway that does not know that begins at the offset.
+    /// Parses runs such as `40+0 20+17`: 40 stripes end at the offset, and 20 end 17 later. The
+    /// unfinished offsets may follow, as in `0,3,9`. A gateway that cannot parse this starts at the
+    /// offset.
     fn parse(offset: i64, metadata: &str) -> Option<Done> {
         let further = |text: &str| offset.checked_add(text.parse::<u32>().ok()?.into());
         let (mut done, mut from) = (Done::below(offset), 0);
@@ -130,13 +132,13 @@ impl Done {
         self.below.iter().chain(self.left.first()).copied().min().unwrap_or(0)
     }
 
-    /// What is left of some stripes.
+    /// Returns the unfinished offsets in some stripes.
     fn left_in(&self, stripes: Stripes) -> impl Iterator<Item = i64> {
         let left = self.left.iter().copied();
         left.filter(move |offset| stripes.has(stripe_of(*offset)))
     }
 
-    /// Takes over what another one says of some stripes.
+    /// Copies the state of some stripes from `other`.
     fn take(&mut self, other: &Done, stripes: Stripes) {
         stripes.iter().for_each(|stripe| self.below[stripe] = other.below[stripe]);
         self.left.retain(|offset| !stripes.has(stripe_of(*offset)));
@@ -152,7 +154,7 @@ impl Done {
         CommittedOffset { topic, partition: 0, offset, leader_epoch: -1, metadata }
     }
 
-    /// Whether two say the same of some stripes.
+    /// Whether both agree on the state of some stripes.
     fn is_same(&self, other: &Done, stripes: Stripes) -> bool {
         stripes.iter().all(|stripe| self.below[stripe] == other.below[stripe])
             && self.left_in(stripes).eq(other.left_in(stripes))
@@ -167,24 +169,24 @@ pub(crate) fn merge(one: &CommittedOffset, other: &CommittedOffset) -> Committed
     Done { below, left: left.copied().collect() }.to_offset()
 }
 
-/// How far a gateway is with a group.
+/// A gateway's progress in a group.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The gateway's own.
+    /// The stripes assigned to this gateway.
     pub stripes: Stripes,
-    /// Everything below was read.
+    /// Offset below which all records have been read.
     pub next: i64,
-    /// What of that is not done.
+    /// Offsets that were read and are not done.
     pub left: BTreeSet<i64>,
-    /// What of that is to be read once more: whoever had it is gone.
+    /// The offsets in `left` that must be read again because their member has disconnected.
     pub again: BTreeSet<i64>,
     /// The offsets in `left` that no connected member may read.
     pub withheld: Vec<i64>,
-    /// From where on it takes part in what is being read of the partition.
+    /// Start offset of the current read, if the group takes part in it.
     pub reads_from: Option<i64>,
-    /// What was done when it began to read: some stripes were further than others.
+    /// Each stripe's position when reading started. Some may be ahead of others.
     begun: [i64; STRIPES],
-    /// What was committed last.
+    /// The last commit.
     committed: Done,
 }
 
@@ -197,8 +199,8 @@ impl Progress {
         Progress { stripes, next, left, again, withheld, reads_from, begun, committed }
     }
 
-    /// The stripes are divided again. Those that the gateway keeps go on as they are, unless
-    /// somebody else was further with them meanwhile.
+    /// Applies a new assignment. Stripes that the gateway keeps retain their state, unless another
+    /// gateway has advanced them meanwhile.
     pub fn divided(self, stripes: Stripes, mut done: Done) -> Progress {
         let kept = stripes.iter().filter(|stripe| {
             self.stripes.has(*stripe) && done.below[*stripe] <= self.committed.below[*stripe]
@@ -214,12 +216,12 @@ impl Progress {
         new
     }
 
-    /// From where on there is something to read for it.
+    /// Returns the lowest offset that must be read.
     pub fn first(&self) -> i64 {
         self.again.first().map_or(self.next, |again| self.next.min(*again))
     }
 
-    /// Whether a record that is being read is to be handed out here, and is not yet.
+    /// Whether a record being read must be delivered here and has not been yet.
     pub fn reads(&mut self, offset: i64) -> bool {
         let comes_again = self.again.remove(&offset);
         if offset < self.next {
@@ -230,8 +232,8 @@ impl Progress {
         comes_again || self.stripes.has(stripe) && offset >= self.begun[stripe]
     }
 
-    /// Everything below `next` was read. What was to be read again and did not come is not there
-    /// any more.
+    /// Notes that everything below `next` was read. Offsets that were to be read again and did not
+    /// appear have been deleted.
     pub fn read_to(&mut self, next: i64) {
         let Some(from) = self.reads_from else { return };
         let gone: Vec<i64> = self.again.range(from..next.max(from)).copied().collect();
@@ -239,7 +241,7 @@ impl Progress {
         self.next = self.next.max(next);
     }
 
-    /// Retention took what lies below an offset.
+    /// Notes that retention has deleted the records below `offset`.
     pub fn begins(&mut self, offset: i64) {
         let gone: Vec<i64> = self.again.range(..offset).copied().collect();
         gone.iter().for_each(|offset| self.gone(offset));
@@ -261,8 +263,8 @@ impl Progress {
         done
     }
 
-    /// What is to be committed: its own stripes as they are now, and the others as `known` says,
-    /// which may be further by now. `None`: nothing is new.
+    /// Returns the offset to commit, or `None` if nothing has changed. It combines the current
+    /// state of this gateway's stripes with the other stripes in `known`, which may have advanced.
     pub fn uncommitted(&mut self, known: Option<&CommittedOffset>) -> Option<CommittedOffset> {
         let (done, stripes) = (self.done(), self.stripes);
         if done.is_same(&self.committed, stripes) {

@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// The messages that an offline session keeps in memory, and at most in its record.
 pub(super) const OFFLINE_BYTES_MAX: usize = 64 << 10;
 
-/// The most messages in flight, whatever a client allows.
+/// Maximum number of messages in flight, even if a client allows more.
 const WINDOW_MAX: u16 = 100;
 
 /// Topics that are remembered as superseded. Beyond it a client may get a retained message, then
@@ -73,7 +73,7 @@ pub(crate) trait Bridge: std::fmt::Debug {
     fn qos_max(&self) -> u8;
     /// Whether messages may carry the retain flag.
     fn retains(&self) -> bool;
-    /// The most messages that may be in flight now.
+    /// Returns the current limit on messages in flight.
     fn window(&self) -> u16;
     /// Reports a PUBLISH that was written.
     fn sent(&self, topic: &str, packet_identifier: Option<u16>, bytes: usize);
@@ -137,7 +137,7 @@ impl Subscriber {
         stored.into_iter().chain(backlog).min()
     }
 
-    /// The record that has to be read before anything more can be sent.
+    /// Returns the record that must be read before anything more can be sent.
     pub fn blocking_read(&self) -> Option<Origin> {
         self.online.as_ref()?;
         if let Some(again) = self.window.first_again() {

@@ -22,11 +22,11 @@ const OVER_AGE: &str = "they are older than mqtt.session_queue_seconds";
 pub(super) const DELETED: &str =
     "the log has deleted them because the disk is full or mqtt.session_queue_seconds has passed";
 
-/// How long the log is still held for a session that has moved to another gateway.
+/// Time for which the log is still held for a session that has moved to another gateway.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(60);
 
-/// Parking waits until the log has grown by this multiple of what it has to write, but no longer
-/// than the node protects the messages.
+/// Parking waits until the log has grown by this multiple of the bytes that parking would write,
+/// but no longer than the node protects the messages.
 const PARKING_RATIO: u64 = 4;
 
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ pub(super) struct Upkeep {
     /// The end of the log at the start. How many bytes follow an older message is not known, so
     /// it is parked without delay.
     opened_at: i64,
-    /// Offsets that sessions on their way to other gateways need, each until a time.
+    /// Offsets needed by sessions that are moving to other gateways, each with an expiry time.
     handed_over: VecDeque<(Instant, i64)>,
 }
 
@@ -76,7 +76,7 @@ impl Delivery {
         self.subscribers.iter().any(|(_, subscriber)| !subscriber.queue.is_empty())
     }
 
-    /// Expires old messages, and parks those that have held the log since the previous round.
+    /// Expires old messages, and parks the ones that have pinned the log since the previous round.
     pub fn run_upkeep(&mut self, outputs: &mut Outputs) {
         let (now, age_max) = (outputs.clock.now, self.limits.age);
         let busy = self.subscribers.iter().filter(|(_, subscriber)| !subscriber.is_drained());

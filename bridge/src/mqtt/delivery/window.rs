@@ -72,7 +72,7 @@ impl Window {
         self.shared.len() + self.sent.len() - usize::from(self.again_count)
     }
 
-    /// The number of unacknowledged messages, including those that are to be sent again.
+    /// The number of unacknowledged messages, including the ones to be resent.
     pub fn len(&self) -> usize {
         self.shared.len() + self.sent.len()
     }

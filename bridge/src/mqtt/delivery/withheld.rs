@@ -15,7 +15,7 @@ const COUNT_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
     count: usize,
-    /// When the first message was withheld, and under which permissions.
+    /// Time at which the first message was withheld, and the permissions then.
     first: Option<(Instant, Arc<Rights>)>,
     /// Whether the warning about withheld messages has been logged.
     is_logged: bool,

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Instant;
 use weir_core::types::NodeId;
 
-/// Each is performed by [`crate::mqtt::net::actions::perform`], at the same time as the others.
+/// An I/O request. [`crate::mqtt::net::actions::perform`] runs them concurrently.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Create a topic if it is missing, and find its partitions.
@@ -38,7 +38,7 @@ pub(crate) enum Action {
     TrimSessions(i64),
     /// Serve a shared subscription for as long as it has members here.
     JoinGroup(Rc<str>),
-    /// Read what a session needs to move here.
+    /// Read the records needed to move a session here.
     MoveSession(Rc<str>, Box<ToRead>),
     /// Read the other gateways' sessions to their ends.
     CheckSessions,
@@ -72,7 +72,7 @@ impl Hub {
             .or_else(|| self.remote.checks().begin(self.clock.now).then_some(Action::CheckSessions))
     }
 
-    /// Takes the result of an [`Action::Open`]. Returns `false` if it has to be tried again.
+    /// Handles the result of an [`Action::Open`]. Returns `false` if it must be retried.
     pub fn opened(&mut self, wanted: &Wanted, result: Result<Found, Error>, now: Instant) -> bool {
         self.clock.go_on(now);
         let topic = wanted.topic;
@@ -95,12 +95,12 @@ impl Hub {
         is_done
     }
 
-    /// Takes the result of an [`Action::Seek`].
+    /// Handles the result of an [`Action::Seek`].
     pub fn leaders_found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
         self.ingest.found(topic, leaders, now);
     }
 
-    /// Takes the result of an [`Action::Read`]. Returns whether it had records or a gap.
+    /// Handles the result of an [`Action::Read`]. Returns whether it had records or a gap.
     pub fn read_result(&mut self, read: &Read, result: &ReadResult, clock: Clock) -> bool {
         self.clock = clock;
         let (delivery, mut outputs) = self.outputs();
@@ -118,7 +118,7 @@ impl Hub {
         self.delivery.read_done(read);
     }
 
-    /// Takes the result of an [`Action::PlanReplay`].
+    /// Handles the result of an [`Action::PlanReplay`].
     pub fn replay_planned(
         &mut self,
         replay: (Key, &ReplayPlan),

@@ -11,12 +11,12 @@ use weir_core::limit_reached;
 const SMALL_WILL_BYTES: usize = 512;
 
 impl Hub {
-    /// Whether a publish may keep its retain flag; if so, there is room for it from now on.
+    /// Whether a publish may keep its retain flag. If so, capacity is reserved for it.
     ///
     /// At the limit only new topics are affected, as with EMQX's `max_retained_messages`. An MQTT 5
-    /// publisher gets "quota exceeded" (MQTT 5, 3.4.2.1). Other publishers cannot be told, and
-    /// would resend forever if they were disconnected: their message is stored and delivered, but
-    /// not retained.
+    /// publisher gets "quota exceeded" (MQTT 5, 3.4.2.1). Other publishers cannot be notified, and
+    /// would resend forever if they were disconnected, so their message is stored and delivered,
+    /// but not retained.
     pub(crate) fn may_retain(&mut self, topic: &str, publish: &Publish) -> bool {
         if !publish.retain || publish.payload.is_empty() {
             return true;
@@ -47,7 +47,7 @@ impl Hub {
         true
     }
 
-    /// Answers an MQTT 5 publish of QoS 1 or 2 with "quota exceeded".
+    /// Rejects an MQTT 5 publish of QoS 1 or 2 with "quota exceeded".
     pub(super) fn reject_over_quota(&mut self, key: Key, publish: &Publish) {
         self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
         let Some(connection) = self.connections.get_mut(key) else { return };
@@ -88,8 +88,9 @@ impl Hub {
         Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why))
     }
 
-    /// Whether one more session may be kept. At the limit an offline session makes room if no
-    /// message waits for it: the oldest without subscriptions, or else the oldest with some.
+    /// Whether another persistent session may be created. At the limit, this evicts an offline
+    /// session with no queued messages: the oldest without subscriptions, or else the oldest with
+    /// some.
     pub(super) fn has_place_for_session(&mut self) -> bool {
         if self.sessions.persistent_count() < self.settings.sessions_max {
             return true;
@@ -112,7 +113,7 @@ impl Hub {
         oldest.map(|(key, _)| key).inspect(|key| self.forget(*key)).is_some()
     }
 
-    /// Checks that there is memory for a client's will, which replaces the one that it has.
+    /// Checks that there is memory for a client's will, which replaces its previous one.
     pub(super) fn check_will(&mut self, client_id: &str, connect: &Connect) -> Result<(), Refusal> {
         let bytes = connect.will.as_ref().map_or(0, |will| will.packet.len());
         if bytes <= SMALL_WILL_BYTES {

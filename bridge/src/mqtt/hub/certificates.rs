@@ -54,8 +54,8 @@ impl Hub {
         Certified { records: u8::from(copy.is_some()) + u8::from(is_logged), copy }
     }
 
-    /// The same for a message that is copied from a user's topic. Unless it `is_live`, the
-    /// certificate is only retained.
+    /// Like [`Hub::certify`], for a message that is copied from a user's topic. Unless it
+    /// `is_live`, the certificate is only retained.
     pub(super) fn certify_forwarded(
         &mut self,
         birth: Message,
@@ -97,7 +97,7 @@ impl Hub {
         }
     }
 
-    /// Whether the limits on retained messages have room for a certificate. Its birth is accepted
+    /// Whether a certificate fits within the limits on retained messages. Its birth is accepted
     /// either way.
     fn may_certify(&mut self, topic: &str, birth: &Incoming) -> bool {
         self.may_retain(topic, &Publish { retain: true, ..*birth.publish })

@@ -12,10 +12,10 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Client identifiers stand in every record. The protocol asks for 23 bytes at least.
+/// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
-/// Topics whose names a client is sent once: each costs the gateway its name.
+/// Maximum number of outgoing topic aliases per client. Each keeps a topic name in memory.
 const GIVEN_ALIASES_MAX: u16 = 32;
 
 impl Hub {
@@ -87,12 +87,12 @@ impl Hub {
         Ok(Step::Taken)
     }
 
-    /// Rejects a new persistent session for which there is no room.
+    /// Rejects a new persistent session that exceeds a limit.
     fn check_room(&mut self, expiry: u32, now: Instant) -> Result<(), Refusal> {
         if expiry > 0 && !self.has_place_for_session() {
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
         }
-        // Its record would wait for room, and the device for an answer.
+        // Its record would wait for disk space, and the device would get no response.
         if expiry > 0 && self.ingest.is_full(now) {
             let why = "there is no disk space for a persistent session";
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
@@ -100,7 +100,7 @@ impl Hub {
         Ok(())
     }
 
-    /// A CONNECT has to wait, and is the first packet again then, or the AUTH that ends its login.
+    /// Blocks a CONNECT. That packet, or the AUTH that completed its login, is handled again later.
     fn comes_again(&mut self, key: Key, why: Blocked, client_id: Option<Rc<str>>) -> Step {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.version.take_if(|_| connection.peer.scram.is_none());
@@ -109,8 +109,8 @@ impl Hub {
         Step::Wait(why)
     }
 
-    /// Whether a client has to wait because it and another one keep taking the same session over:
-    /// then both connect once in a while only, and the log names them.
+    /// Whether a CONNECT must be delayed because two clients keep taking over the same session. The
+    /// delay slows their reconnects down, and a warning names both.
     fn is_rival(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
         const OFTEN: u32 = 5;
         const PAUSE: Duration = Duration::from_secs(2);
@@ -145,9 +145,9 @@ impl Hub {
         true
     }
 
-    /// Ends the client's older connection, and its session if it wants a new one. What it has to
-    /// wait for: its next session's record takes the place of the one with its last will, so that
-    /// has to be in the log first.
+    /// Ends the client's older connection, and also its session if it requests a clean start.
+    /// Returns the reason if the CONNECT must wait. The new session's record replaces the one that
+    /// holds the previous will, so that will must be in the log first.
     fn older_ends(
         &mut self,
         key: Key,
@@ -184,7 +184,7 @@ impl Hub {
         waits.then_some(Blocked::Will)
     }
 
-    /// A client's session that was to last is over; until that is durable, it is not told.
+    /// Notes that a client's persistent session has ended. Its CONNACK waits until that is durable.
     fn begins_anew(&mut self, key: Key, client_id: &Rc<str>) {
         if let Some(connection) = self.connections.get_mut(key) {
             connection.begins_anew = true;
@@ -193,7 +193,7 @@ impl Hub {
         self.sessions.note_ended(client_id, self.ingest.pushed(place), self.ingest.done(place));
     }
 
-    /// The client's identifier, or one that is made for it.
+    /// Returns the client's identifier, and whether the broker generated it.
     fn client_id(&mut self, connect: &Connect) -> Result<(Rc<str>, bool), Refusal> {
         if connect.client_id.len() > CLIENT_ID_BYTES_MAX {
             let why = "its client identifier is longer than 256 bytes";
@@ -220,7 +220,8 @@ impl Hub {
         self.sessions.insert(Session { epoch, ..Session::new(client_id.clone(), id) })
     }
 
-    /// Gives a session its connection; whether the session needs no record that is not durable yet.
+    /// Attaches a connection to a session. Returns `false` if the CONNACK must wait for a record to
+    /// become durable.
     fn attach(
         &mut self,
         session_key: Key,
@@ -240,8 +241,8 @@ impl Hub {
         (session.owner, session.address) = (owner, connection.peer.address);
         (session.connection, session.ended, session.will) = (Some(key), None, will);
         session.expiry = expiry;
-        // While the log is full a will alone is not worth waiting for. And a client that was told
-        // that its session is over must not find it again after a cut.
+        // While the log is full, a will alone is not worth waiting for. A client that was told that
+        // its session has ended must not find it again after a power cut.
         if first && (expiry > 0 || (has_will || begins_anew) && !is_full) {
             self.sessions.store(session_key);
         }
@@ -258,7 +259,7 @@ impl Hub {
         durable
     }
 
-    /// Lets a client in: its session is durable, or needs not be.
+    /// Sends the CONNACK, once the session is as durable as it needs to be.
     pub(crate) fn connected(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Phase::Connecting(answer) = &mut connection.phase else { return };
@@ -275,7 +276,7 @@ impl Hub {
         self.resume(key);
     }
 
-    /// Another connection has the same client identifier: the older one ends.
+    /// Ends a connection because a newer one has the same client identifier.
     fn take_over(&mut self, old: Key, by: &Connect, now: Instant) {
         let Some(connection) = self.connections.get(old) else { return };
         let version = connection.version.unwrap_or(Version::V4);
@@ -285,7 +286,7 @@ impl Hub {
             && session.expiry > 0
             && session.will.as_ref().is_some_and(|will| will.will.delay > 0)
         {
-            // The session goes on before the will's delay is over, so the will is off.
+            // The session resumes before the will delay expires, which cancels the will.
             session.will = None;
             self.sessions.mark_dirty(session_key);
         }
@@ -293,7 +294,7 @@ impl Hub {
         self.end_because(old, Cause::TakenOver, now);
     }
 
-    /// The client has connected to another gateway, where its session goes on.
+    /// Ends a connection whose client and session have moved to another gateway.
     pub(crate) fn end_taken_over(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
         let version = connection.version.unwrap_or(Version::V4);
@@ -331,7 +332,7 @@ impl Hub {
         Ok(())
     }
 
-    /// MQTT 5 lets a client change its mind when it goes, but not from "no session" to one.
+    /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
     fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
         let expiry = expiry.min(self.settings.session_expiry_max);
         let session_key = self.connections.get(key).and_then(|connection| connection.session);
@@ -358,8 +359,8 @@ impl Hub {
         self.end_because(key, Cause::Lost, now);
     }
 
-    /// Ends a connection as far as MQTT goes. What it is owed is still written, then its socket
-    /// closed.
+    /// Ends a connection at the MQTT level. Its pending output is still written before the socket
+    /// is closed.
     pub(super) fn end_because(&mut self, key: Key, cause: Cause, now: Instant) {
         self.clock.go_on(now);
         self.record_end(key, cause);
@@ -384,7 +385,7 @@ impl Hub {
         let (expiry, subscriber, lasts) = (session.expiry, session.subscriber, session.lasts());
         let mut due = now + Duration::from_secs(expiry.into());
         if !was_let_in && session.will.take().is_some() {
-            // Its client was never told that there is a will.
+            // The client never received a CONNACK, so its will was never accepted.
             self.sessions.mark_dirty(Some(session_key));
         } else if let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() {
             due = now + Duration::from_secs(will.delay.min(expiry).into());
@@ -402,7 +403,7 @@ impl Hub {
         self.come_to_rest(Some(session_key));
     }
 
-    /// The socket is closed, too.
+    /// Ends and removes a connection whose socket is being closed.
     pub fn closed(&mut self, key: Key, now: Instant) {
         self.end(key, now);
         self.release_room(key);
@@ -414,7 +415,8 @@ impl Hub {
         }
     }
 
-    /// Once nothing of a session without connection is in flight, a start need not look for it.
+    /// Clears the positions of an offline session once none of its records is in flight, so that a
+    /// restart need not search for them.
     pub(super) fn come_to_rest(&mut self, session_key: Option<Key>) {
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         if let Some(session) = session
@@ -443,19 +445,19 @@ impl Hub {
         }
     }
 
-    /// Takes a session out of memory; returns whether it has a record.
+    /// Removes a session from memory. Returns whether it has a record.
     pub(super) fn drop_session(&mut self, session_key: Key) -> bool {
         let Some(session) = self.sessions.remove(session_key) else { return false };
         session.subscriber.into_iter().for_each(|subscriber| self.delivery.remove(subscriber));
         session.stored
     }
 
-    /// Whether everything that was taken is in the log, wills included.
+    /// Whether all accepted messages, including wills, are in the log.
     pub fn is_idle(&self) -> bool {
         self.wills.is_empty() && !self.has_unwritten() && self.ingest.is_idle()
     }
 
-    /// Everybody is told that the gateway stops. Nobody has taken a will back, so they are
+    /// Disconnects all clients for shutdown. They have not withdrawn their wills, so those are
     /// published (MQTT 3.1.1, 3.1.2.5), as Mosquitto does.
     pub fn shut_down(&mut self, now: Instant) {
         let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();

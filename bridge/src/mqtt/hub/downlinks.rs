@@ -11,7 +11,7 @@ use crate::mqtt::packet::{Incoming, Properties, Publish, property};
 use crate::mqtt::topics::Internal;
 use weir_core::batch::Builder;
 
-/// Copies are written when they have this many bytes.
+/// Size at which a batch of copies is written.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// A message to copy.
@@ -20,12 +20,13 @@ pub(crate) struct Forward<'a> {
     pub message: Message<'a>,
     /// The value of [`headers::DOWNLINK_FROM`] for its retained copy, if it gets one.
     pub retained_from: Option<&'a str>,
-    /// The same for its entry. `None`: it is older than its downlink, and only retained.
+    /// The same header for its entry. `None` if the message predates its downlink and is only
+    /// retained.
     pub logged_from: Option<&'a str>,
 }
 
-/// The batches that a gateway of a site writes for some messages. A standalone gateway delivers
-/// them at once and leaves these empty.
+/// The batches that a gateway of a site writes for copied messages. A standalone gateway delivers
+/// the messages directly and leaves these empty.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     pub retained: Builder,
@@ -101,8 +102,8 @@ impl Hub {
             && self.ingest.done(self.place(Internal::Retained)) >= retained
     }
 
-    /// Repeats the commands from an offset on for the clients of a lost gateway. Those that have
-    /// connected here since `since` may be among them.
+    /// Redelivers the commands from an offset onward to the clients of a lost gateway, which may
+    /// include any client that has connected here since `since`.
     pub fn clients_return(&mut self, from: i64, since: Option<std::time::Instant>) {
         let new =
             self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since >= since));

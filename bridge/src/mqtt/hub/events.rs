@@ -31,7 +31,7 @@ impl Hub {
             return self.record((&client_id, user), event(now, cause));
         }
         let why = match cause {
-            // A client may give up before the answer to a wrong password, which is delayed.
+            // A client may disconnect before the delayed response to a wrong password.
             _ if matches!(peer.login, Login::Wrong | Login::Refused) => WRONG.why,
             Cause::Ended(refusal) => refusal.why,
             // Health checks connect and leave without sending anything.

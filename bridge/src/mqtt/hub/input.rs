@@ -14,8 +14,8 @@ use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 
 impl Hub {
-    /// Bytes of a connection; returns how many were used. The rest comes again, with more behind
-    /// it, or as it is once the connection is no longer blocked.
+    /// Handles a connection's input and returns the number of bytes consumed. The caller passes the
+    /// rest again when more input arrives or the connection is unblocked.
     pub fn bytes(&mut self, key: Key, bytes: &[u8], clock: Clock) -> usize {
         self.clock = clock;
         if let Some(connection) = self.connections.get_mut(key) {
@@ -40,8 +40,8 @@ impl Hub {
         }
     }
 
-    /// Takes a packet, or a piece of one that is too large; says how many bytes that were. `None`:
-    /// more are needed.
+    /// Handles one packet, or one chunk of an oversized packet, and returns its length. Returns
+    /// `None` if more bytes are needed.
     fn next_packet(
         &mut self,
         key: Key,
@@ -58,7 +58,7 @@ impl Hub {
         }
         let (version, source) = (connection.version, connection.extras.source);
         if version.is_none() && first >> 4 != 1 {
-            // Who does not speak MQTT is not asked for the rest of a packet.
+            // Reject non-MQTT clients without waiting for a full packet.
             return Err(Refusal::protocol("the first packet is not a CONNECT"));
         }
         let is_new = matches!(connection.phase, Phase::New) && source.is_none();
@@ -110,8 +110,8 @@ impl Hub {
         }
     }
 
-    /// Takes the header of a PUBLISH that is too large. Returns `refusal` if the header alone
-    /// exceeds the limit.
+    /// Handles the header of an oversized PUBLISH. Returns `refusal` if the header alone exceeds
+    /// the limit.
     fn begin_oversize(
         &mut self,
         key: Key,
@@ -129,7 +129,7 @@ impl Hub {
         Ok(Some((Step::Taken, len)))
     }
 
-    /// Goes on with a PUBLISH that is too large.
+    /// Continues with an oversized PUBLISH.
     fn oversize(
         &mut self,
         key: Key,
@@ -155,8 +155,8 @@ impl Hub {
         Ok((is_over || skipped > 0).then_some((step, skipped)))
     }
 
-    /// How much to read at once, where so many bytes are kept: little of those that may have to
-    /// wait.
+    /// Returns the size limit of a connection's next read, given `kept` buffered bytes. It is small
+    /// if the input may need to wait for memory.
     pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
         const FEW: usize = 4 << 10;
         if let Some(max) = self.connections.get(key).and_then(|one| one.peer.bytes_max()) {
@@ -167,7 +167,7 @@ impl Hub {
         if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
     }
 
-    /// The packet has been taken, or never will be.
+    /// Releases the input memory of a packet that has been handled or abandoned.
     pub(super) fn release_room(&mut self, key: Key) {
         if self.connections.release_input(key) {
             self.unblock();

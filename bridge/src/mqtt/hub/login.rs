@@ -12,8 +12,8 @@
 //!
 //! A password check takes milliseconds, so checks run on background threads, a few at a time. An
 //! unknown user takes as long to reject as a wrong password. Waiting clients are looked up by key,
-//! since 10,000 devices may wait at once. With [`super::scram`], a client can log in without
-//! sending its password.
+//! since 10,000 devices may be waiting. With [`super::scram`], a client can log in without sending
+//! its password.
 
 use super::Hub;
 use crate::auth::Authority;
@@ -32,13 +32,13 @@ use std::sync::Arc;
 use std::time::Instant;
 use weir_core::auth::{Client, Principal};
 
-/// Passwords that are checked at the same time. Each takes a processor.
+/// Maximum number of concurrent password checks. Each occupies a CPU core.
 const CHECKS_MAX: usize = 2;
 
 pub(crate) const WRONG: Refusal =
     Refusal::new(reason::BAD_USER_NAME_OR_PASSWORD, "its user name or password is wrong");
 
-/// A password that is to be checked.
+/// A pending password check.
 #[derive(Debug)]
 pub(crate) struct Ask {
     pub connection: Key,
@@ -84,14 +84,14 @@ impl Hub {
         self.auth.authority()
     }
 
-    /// Whether everybody has to log in. On the gateway itself, too: there may be a proxy, through
-    /// which everybody comes.
+    /// Whether all clients must log in. This includes local ones, since remote clients may connect
+    /// through a local proxy.
     pub fn wants_logins(&self) -> bool {
         let rights = self.auth.authority().rights();
         !rights.lets_in(&Client { principal: &Principal::Anonymous, host: "" })
     }
 
-    /// A new connection's socket, and where it comes from.
+    /// Stores the address and TLS state of a new connection.
     pub fn arrived(&mut self, key: Key, address: IpAddr, admitted: Admitted) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let peer = &mut connection.peer;
@@ -99,7 +99,8 @@ impl Hub {
         (peer.place, connection.tls) = (admitted.place.map(Box::new), admitted.tls);
     }
 
-    /// Whether it is known who wants to connect; if not, the packet comes again when it is.
+    /// Authenticates a CONNECT. Returns `false` if the result is not known yet, in which case the
+    /// packet is handled again later.
     pub(crate) fn logs_in(
         &mut self,
         key: Key,
@@ -126,7 +127,7 @@ impl Hub {
                 }
                 _ => _ = self.judged(key, user, false, now),
             },
-            // Names that are no user's were always taken: who is one of many may be anybody.
+            // If anonymous clients are allowed, an unknown user name counts as anonymous.
             _ if is_let_in => {
                 connection.peer.login = Login::Known;
                 return Ok(true);
@@ -139,7 +140,7 @@ impl Hub {
         Ok(false)
     }
 
-    /// Whether the session of a client identifier belongs to a user, and that is not who connects.
+    /// Whether the session of a client identifier belongs to a user other than the connecting one.
     pub(crate) fn is_of_another(&mut self, key: Key, client_id: &str) -> bool {
         let rights = self.auth.access().rights();
         let session = self.sessions.of_client(client_id);
@@ -151,8 +152,8 @@ impl Hub {
         })
     }
 
-    /// The next password to check; then [`Hub::checked`]. Nobody waits for those of clients that
-    /// have given up: after a power cut all devices try again and again.
+    /// Returns the next password to check. The result goes to [`Hub::checked`]. Checks for clients
+    /// that have disconnected are skipped, since all devices retry repeatedly after a power cut.
     pub fn next_login(&mut self) -> Option<Ask> {
         while let Some(ask) = self.auth.next() {
             if self.connections.get(ask.connection).is_some_and(|one| !one.has_ended()) {
@@ -163,7 +164,7 @@ impl Hub {
         None
     }
 
-    /// A password was checked.
+    /// Handles the result of a password check.
     pub fn checked(&mut self, ask: &Ask, is_right: bool, now: Instant) {
         self.auth.checks_count -= 1;
         let connection = self.connections.get_mut(ask.connection);
@@ -174,8 +175,8 @@ impl Hub {
         }
     }
 
-    /// A client has said all that it has to prove who it is. Whether it is known now; if not, the
-    /// answer waits.
+    /// Records the result of a login attempt. Returns `true` if the client is logged in
+    /// immediately, and `false` if the response is delayed.
     pub(crate) fn judged(&mut self, key: Key, user: &str, is_right: bool, now: Instant) -> bool {
         let pending = self.auth.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
@@ -200,7 +201,7 @@ impl Hub {
         false
     }
 
-    /// Says once that passwords are not safe on a listener without TLS.
+    /// Warns once that a password was sent without TLS.
     fn is_readable(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
         let outside = connection.peer.address.filter(|one| !one.to_canonical().is_loopback());
@@ -214,7 +215,8 @@ impl Hub {
         }
     }
 
-    /// Ends the connections of those that may no longer be here. Whether the rights have changed.
+    /// Disconnects the clients that changed permissions no longer allow. Returns whether the
+    /// permissions have changed.
     pub fn look_at_rights(&mut self, now: Instant) -> bool {
         if !self.auth.access().has_changed() {
             return false;
@@ -233,7 +235,7 @@ impl Hub {
         true
     }
 
-    /// Answers whose pause is over. When to look again.
+    /// Resumes the logins whose delay has expired. Returns the time at which the next one does.
     pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
         let (mut next, mut over) = (None, Vec::new());
         for (key, connection) in self.connections.iter_mut() {

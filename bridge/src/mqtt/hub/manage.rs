@@ -16,7 +16,8 @@ use crate::slab::Key;
 use std::time::Instant;
 
 impl Hub {
-    /// Whether this gateway knows where the site's sessions were at `time`. If not, it finds out.
+    /// Whether this gateway knows where the site's sessions were at `time`. If not, it starts a
+    /// check.
     pub fn knows_sessions_at(&mut self, time: Instant) -> bool {
         !self.notices.is_site() || self.remote.checks().covers_or_fails(time)
     }
@@ -72,7 +73,7 @@ impl Hub {
         self.sessions.get(key).is_some()
     }
 
-    /// Hurries the records of sessions that were written so far, and returns their number.
+    /// Expedites the session records written so far, and returns their number.
     pub fn sessions_mark(&mut self) -> u64 {
         let place = self.place(Internal::Sessions);
         if self.ingest.done(place) < self.ingest.pushed(place) {
@@ -85,8 +86,8 @@ impl Hub {
         self.ingest.done(self.place(Internal::Sessions)) >= mark
     }
 
-    /// Publishes a message like a device's. Returns its receipt and its destination, or `None` if
-    /// it has to wait for a topic, a schema or room.
+    /// Publishes a message as a device would. Returns its receipt and its destination, or `None` if
+    /// it must wait for a topic, a schema or queue capacity.
     pub fn publish_for(
         &mut self,
         new: &NewMessage,

@@ -102,11 +102,11 @@ pub(crate) struct Hub {
     notices: Notices,
     rounds: Rounds,
     stats: Stats,
-    /// The earliest time at which something is due that the last [`Hub::tick`] did not know of.
+    /// The earliest deadline that has arisen since the last [`Hub::tick`].
     tick_before: Option<Instant>,
 }
 
-/// What a hub is made of besides its settings.
+/// The dependencies of a hub, apart from its settings.
 pub(crate) struct Parts {
     pub rules: Rules,
     pub encoder: Encoder,
@@ -117,7 +117,7 @@ pub(crate) struct Parts {
     pub is_site: bool,
 }
 
-/// What became of a packet that is no error.
+/// The result of handling a valid packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Taken,
@@ -146,7 +146,7 @@ impl Hub {
         }
     }
 
-    /// The queues of Produce requests, for the tasks that carry them.
+    /// Returns the Produce queues, for the tasks that send their requests.
     pub fn ingest(&mut self) -> &mut Ingest {
         &mut self.ingest
     }
@@ -163,7 +163,7 @@ impl Hub {
         self.stats.counters()
     }
 
-    /// Does the work that the last events have made possible.
+    /// Completes the work that recent events have made possible.
     pub fn settle(&mut self, clock: Clock) {
         self.clock = clock;
         if !self.wills.is_empty() {
@@ -196,7 +196,7 @@ impl Hub {
         }
     }
 
-    /// Takes the time before which [`Hub::tick`] has to be called, if something new is due.
+    /// Takes the time by which [`Hub::tick`] must be called, if a new deadline has arisen.
     pub fn take_deadline(&mut self) -> Option<Instant> {
         self.tick_before.take()
     }
@@ -214,7 +214,7 @@ impl Hub {
         (&mut self.delivery, Outputs { connections, access, clock: self.clock })
     }
 
-    /// Any packet but a PUBLISH.
+    /// Handles any packet other than PUBLISH.
     pub(super) fn packet(
         &mut self,
         key: Key,
@@ -250,14 +250,14 @@ impl Hub {
         Ok(Step::Taken)
     }
 
-    /// The output of a connection, for one more packet.
+    /// Returns a connection's output buffer, and counts one packet as sent.
     pub fn output(&mut self, key: Key) -> &mut Vec<u8> {
         self.stats.traffic().packets_sent += 1;
         &mut self.connections.mark_dirty(key).expect("the connection has just sent a packet").out
     }
 
-    /// Ends a connection for what it sent, or for what was thought of it, and says why if MQTT has
-    /// a way.
+    /// Ends a connection because of an error, and sends the reason code if the protocol version
+    /// allows it.
     pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
         if let Some(source) = connection.extras.source {
@@ -279,7 +279,7 @@ impl Hub {
         self.end_because(key, Cause::Ended(refusal), now);
     }
 
-    /// A PUBREL: the packet identifier is forgotten, durably if the session is.
+    /// Handles a PUBREL by forgetting its packet identifier, durably if the session is persistent.
     fn release(&mut self, key: Key, version: Version, packet_identifier: u16) {
         let session_key = self.connections.get(key).and_then(|connection| connection.session);
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else { return };
@@ -308,7 +308,7 @@ impl Hub {
         }
     }
 
-    /// Has a session's record written with all its pages.
+    /// Schedules a session's record to be written with all its pages.
     fn rewrite_session(&mut self, key: Key) {
         self.subscriber_of(Some(key)).into_iter().for_each(|it| self.delivery.rewrite_pages(it));
         self.sessions.mark_dirty(Some(key));
@@ -319,14 +319,14 @@ impl Hub {
         self.sessions.has_dirty() || self.notices.has_unwritten()
     }
 
-    /// Whether everything that this gateway has told the others is durable.
+    /// Whether all of this gateway's notices are durable.
     pub fn are_notices_stored(&self) -> bool {
         let place = self.place(Internal::Notices);
         !self.notices.has_unwritten() && self.ingest.done(place) == self.ingest.pushed(place)
     }
 
-    /// Makes the records of the sessions and notices that have changed. Call it before a request is
-    /// sent, so that many changes share one record.
+    /// Produces the records of the sessions and notices that have changed. Call it before a request
+    /// is sent, so that many changes share one record.
     pub fn flush_records(&mut self, clock: Clock) {
         self.collect_unwritten();
         for key in self.sessions.take_dirty() {
@@ -367,13 +367,13 @@ impl Hub {
         }
     }
 
-    /// A session as it is now.
+    /// Builds the record of a session's current state.
     fn session_record(&self, session: &Session) -> SessionRecord {
         let log = self.place(Internal::Log);
         let end = |place: PartitionHandle| {
             let (topic, index) = self.ingest.name(place);
             let read = if place == log { self.delivery.log_durable() } else { 0 };
-            // On a site, an entry can be read before its own request is answered.
+            // On a site, an entry can be read before the response to its own request arrives.
             let is_answered = self.ingest.done(place) == self.ingest.pushed(place);
             (topic, index, self.ingest.end(place).max(if is_answered { read } else { 0 }))
         };

@@ -13,7 +13,7 @@ use weir_core::error::ErrorCode;
 use weir_core::wire::Frame;
 
 impl Hub {
-    /// Takes an answer of a broker.
+    /// Handles a broker's Produce response.
     pub fn reply(&mut self, broker: usize, frame: Frame, clock: Clock) -> Result<(), NotAnAnswer> {
         self.clock = clock;
         let mut done = Vec::new();
@@ -83,7 +83,8 @@ impl Hub {
         }
     }
 
-    /// Answers a publish, or ends the connection: its client sends the publish again then.
+    /// Acknowledges a publish. If its record was rejected, ends the connection instead, so that the
+    /// client resends it.
     fn answer_or_end(&mut self, key: Key, number: u32, refused: Option<u8>, now: Instant) {
         match refused {
             None => self.answer(key, number),
@@ -93,7 +94,7 @@ impl Hub {
         }
     }
 
-    /// A publish can be answered.
+    /// Notes that a record of a publish is durable, and sends the acknowledgements that are due.
     pub(super) fn answer(&mut self, key: Key, number: u32) {
         let answers = self.connections.answer(key, number);
         if answers == 0 {
@@ -134,7 +135,7 @@ impl Hub {
         self.sessions.on_durable(session_key, version);
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         if session.will.is_some() && !session.positions.is_empty() {
-            // It may have waited for the position.
+            // The will may have been waiting for this position to become durable.
             self.wills.retry_now();
         }
         let (connection, subscriber) = (session.connection, session.subscriber);
@@ -162,14 +163,15 @@ impl Hub {
         }
     }
 
-    /// A packet identifier of a QoS 2 publish is free again.
+    /// Sends the PUBCOMP that frees a QoS 2 packet identifier.
     pub(crate) fn complete(&mut self, key: Key, packet_identifier: u16) {
         let output = self.output(key);
         response::write(response::PUBCOMP, packet_identifier, reason::SUCCESS, output);
         self.stats.counters().acks.add(1);
     }
 
-    /// A session's record is not taken: the client cannot be served as it was promised.
+    /// Disconnects a client whose session record was rejected, since its session cannot be
+    /// persisted.
     fn session_refused(&mut self, session_key: Key, now: Instant) {
         let connection = self.sessions.get(session_key).and_then(|session| session.connection);
         if let Some(key) = connection {

@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use weir_core::auth::{MqttAction, Principal};
 
-/// A client that publishes so soon after an answer has waited for that, and is not held up. Others
-/// publish when they have something.
+/// A client that publishes within this time of an acknowledgement is assumed to have waited for it,
+/// so its record is sent without delay.
 pub(super) const AT_ONCE: Duration = Duration::from_millis(1);
 
 impl Hub {
-    /// A PUBLISH of a connection.
+    /// Handles a PUBLISH.
     pub(crate) fn publish(
         &mut self,
         key: Key,
@@ -64,7 +64,7 @@ impl Hub {
         self.store_publish(key, version, topic, publish, clock)
     }
 
-    /// Hands an authorized publish to the log, behind any will of the same client.
+    /// Produces an authorized publish, after any will of the same client.
     fn store_publish(
         &mut self,
         key: Key,
@@ -133,7 +133,7 @@ impl Hub {
         self.connections.get_mut(key).into_iter().for_each(|it| it.set_records(number, records));
     }
 
-    /// The topic that an alias stands for, or `None` if the packet names its topic.
+    /// Resolves or defines a topic alias. Returns `None` if the packet names its topic.
     fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, Refusal> {
         let Some(alias) = publish.alias else { return Ok(None) };
         if alias > self.settings.topic_alias_maximum {
@@ -158,7 +158,8 @@ impl Hub {
         connection.is_some_and(|one| access.allows_publish((key, one), topic, publish.properties))
     }
 
-    /// A message that cannot go to its rule's topic must not be denied the topic that takes it.
+    /// Whether the client may publish to the topic that its message is diverted to, if it is
+    /// diverted.
     fn may_divert(&mut self, key: Key, target: Target) -> bool {
         let topic = target.is_redirected().then(|| self.ingest.name(target.place).0);
         let access = self.auth.access();
@@ -177,7 +178,7 @@ impl Hub {
         Step::Taken
     }
 
-    /// Answers a publish that is not for the log.
+    /// Acknowledges a publish that is not stored.
     fn answer_at_once(&mut self, key: Key, version: Version, publish: &Publish, may: bool) {
         self.stats.counters().publishes_refused.fetch_add(u64::from(!may), Relaxed);
         let answer = match publish.qos {
@@ -186,16 +187,15 @@ impl Hub {
             _ => response::PUBREC,
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
-        // MQTT 3.1.1 has no way to say no.
+        // MQTT 3.1.1 has no negative acknowledgement.
         let says_no = !may && version == Version::V5;
         let reason = if says_no { reason::NOT_AUTHORIZED } else { reason::SUCCESS };
         let number = connection.owe_at_once(answer, publish.packet_identifier, reason);
         self.answer(key, number);
     }
 
-    /// Whether the connection has too many publishes in flight for one more. MQTT 5 forbids to send
-    /// it; in 3.1.1 it waits, but for QoS 2, where a PUBREL that has to come first may stand
-    /// behind it.
+    /// Enforces the limit on publishes in flight. Exceeding it is an error in MQTT 5. In 3.1.1 the
+    /// publish waits, unless it depends on a PUBREL, which could be queued behind it.
     fn window(
         &self,
         key: Key,
@@ -228,7 +228,7 @@ impl Hub {
         Ok(Some(Step::Wait(Blocked::Window)))
     }
 
-    /// Whether a QoS 2 publish was taken before; it gets its PUBREC again then.
+    /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.
     fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
         let (session_key, identifier) = (connection.session, publish.packet_identifier);
@@ -237,9 +237,9 @@ impl Hub {
             return false;
         };
         let Some(exchange) = session.open.get_mut(&identifier) else { return false };
-        // A client sets DUP when it sends a publish again (MQTT-3.3.1-1). If the session may come
-        // from a backup, a publish without it is taken for a new one. Otherwise the flag does not
-        // matter (MQTT-4.3.3-10).
+        // A client sets DUP when it resends a publish (MQTT-3.3.1-1). If the session may come from
+        // a backup, a publish without it is treated as new. Otherwise the flag does not matter
+        // (MQTT-4.3.3-10).
         if exchange.is_restored && !publish.dup && is_from_backup {
             session.open.remove(&identifier);
             self.sessions.mark_dirty(session_key);
@@ -258,8 +258,8 @@ impl Hub {
         true
     }
 
-    /// Stores a QoS 2 publish, or the part of it that a power cut has lost. Its session remembers
-    /// it, and its records say which it is.
+    /// Stores a QoS 2 publish, or the part of it that was lost in a power cut. The session tracks
+    /// the exchange, and the records carry its identity.
     fn exactly(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) -> Step {
         let Some(session_key) = self.connections.get(key).and_then(|it| it.session) else {
             return Step::Taken;
@@ -291,7 +291,7 @@ impl Hub {
     }
 
     /// Whether a restart would search a partition and the delivery log for a session's publishes.
-    /// If not, the session record that says so is on its way.
+    /// If not, this schedules the session record that makes it do so.
     pub(super) fn has_positions(&mut self, session_key: Key, place: PartitionHandle) -> bool {
         let places = [place, self.place(Internal::Log)];
         if self.add_positions(session_key, &places) {

@@ -16,14 +16,14 @@ use std::rc::Rc;
 use std::time::Instant;
 use weir_core::types::NodeId;
 
-/// How long a gateway keeps a session that has moved here for a source that it does not have. The
-/// site may be in the middle of adding that source, or of removing it.
+/// Time for which a gateway keeps a session that has moved here for a source that it does not have.
+/// The site may be in the middle of adding that source, or of removing it.
 const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
 
-/// Sessions that were read, and publishes of theirs that still wait for a PUBREL.
+/// Sessions read from the log, and their QoS 2 publishes that still await a PUBREL.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
-    /// With their epochs, and this gateway's role.
+    /// Each with its epoch and this gateway's role.
     sessions: BTreeMap<String, (SessionRecord, (u32, Role))>,
     /// The last epoch of each session that this gateway has held, by its id.
     held: BTreeMap<u64, u32>,
@@ -36,7 +36,7 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    /// Begins with a single session.
+    /// Starts restoring a single session.
     pub fn one(client_id: &str, record: SessionRecord) -> Restored {
         Restored {
             sessions: [(client_id.into(), (record, (0, Role::Holder)))].into(),
@@ -51,7 +51,7 @@ impl Restored {
         Some((record, self.open.remove(&client_id).unwrap_or_default()))
     }
 
-    /// Takes the next record of the sessions' topic.
+    /// Applies the next record of the sessions' topic.
     pub fn session(&mut self, record: &OwnedRecord, node: NodeId, now: Instant) {
         self.records_count += 1;
         let Some(Seen { client_id, entry, .. }) = Seen::of(record, node, now) else {
@@ -70,7 +70,7 @@ impl Restored {
         }
     }
 
-    /// Takes a record if it is a page of subscriptions for a client that `is_wanted`.
+    /// Applies a record if it is a page of subscriptions for a client that `is_wanted`.
     pub fn page(&mut self, record: &OwnedRecord, is_wanted: impl Fn(&str) -> bool) {
         let both = record.key.as_deref().zip(record.value.as_deref());
         let page = both.and_then(|(key, value)| PageRecord::decode(key, value));
@@ -97,7 +97,7 @@ impl Restored {
         Some(topics.into_iter().map(String::from).collect())
     }
 
-    /// The offset from which each partition has to be searched for publishes.
+    /// Returns the offset from which each partition must be searched for publishes.
     pub fn positions(&self) -> BTreeMap<(String, i32), i64> {
         let mut least = BTreeMap::new();
         for (topic, index, offset) in self.sessions.values().flat_map(|(it, _)| &it.positions) {
@@ -112,7 +112,7 @@ impl Restored {
         self.sessions.values().flat_map(|(it, _)| it.topic_ids.iter().cloned()).collect()
     }
 
-    /// Takes a record that was found in `topic` after a position.
+    /// Applies a record that was found in `topic` after a session's position.
     pub fn publish(&mut self, topic: &str, record: &OwnedRecord) {
         let header = |name: &str| {
             let found = record.headers.iter().find(|(key, _)| key == name);
@@ -159,14 +159,14 @@ impl Hub {
         all.map(|topic| self.ingest.wanted(topic)).collect()
     }
 
-    /// The topics of the rules that always name the same one.
+    /// Returns the topics of the rules whose topic name is fixed.
     pub fn rule_topics(&self) -> Vec<Wanted> {
         let fixed: BTreeSet<_> = self.topics.fixed().collect();
         fixed.into_iter().map(|topic| self.ingest.wanted(topic)).collect()
     }
 
-    /// Begins with the topics that exist and a delivery log that ends at `log_end`. The notices
-    /// have been read.
+    /// Initializes the hub with the existing topics and a delivery log that ends at `log_end`. The
+    /// notices must have been read.
     pub fn start<'a>(&mut self, topics: impl Iterator<Item = &'a str>, log_end: i64) {
         topics.for_each(|name| self.topics.exists(name));
         self.log_opened(log_end);
@@ -182,8 +182,8 @@ impl Hub {
         }
     }
 
-    /// Takes up the sessions again. Those that were connected get records without positions, so
-    /// that a later start need not search the same records.
+    /// Installs the restored sessions. Sessions that were connected get new records without
+    /// positions, so that a later start need not search the same records.
     pub fn restored(&mut self, mut restored: Restored, now: Instant) {
         self.clock.go_on(now);
         restored.join_pages();
@@ -224,7 +224,7 @@ impl Hub {
         }
     }
 
-    /// Takes up a stored session, without a connection. Returns `None` if it is over.
+    /// Installs a stored session, without a connection. Returns `None` if it has ended.
     pub(super) fn restore_session(
         &mut self,
         client_id: Rc<str>,
@@ -240,7 +240,7 @@ impl Hub {
         let key = self.sessions.insert(Session { epoch, ..session });
         self.remote.hold(&client_id, record.id, epoch);
         if record.expiry == 0 {
-            // It ended with its connection; only its client's will is left of it.
+            // The session ended with its connection, and only its will remains.
             self.forget(key);
             return None;
         }

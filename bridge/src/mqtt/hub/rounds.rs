@@ -21,16 +21,18 @@ use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 
-/// The upkeep runs after this much was logged, so its flushes add little to those of the messages.
+/// Maintenance runs after this many bytes were logged, so its flushes add little to those of the
+/// messages.
 const UPKEEP_BYTES: u64 = 1 << 20;
 
-/// It also runs this often to apply the age limit, but then it only rarely writes.
+/// It also runs at this interval to apply the age limit, but then it only rarely writes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// How often a quiet log is trimmed, and unused filters are withdrawn.
+/// Interval at which a quiet log is trimmed and unused filters are withdrawn.
 const TRIM_EVERY: Duration = Duration::from_secs(600);
 
-/// A sync asks again if the partitions have not been read by then: they may have lost their ends.
+/// Time after which a sync looks up the end offsets again, since the partitions may have been
+/// truncated.
 const READ_WITHIN: Duration = Duration::from_secs(2);
 
 const TICK: Duration = Duration::from_secs(1);
@@ -40,7 +42,7 @@ pub(super) struct Rounds {
     sync: Sync,
     /// On a standalone gateway, the offset of the first entry that this run has logged.
     log_base: i64,
-    /// When the upkeep last ran and when it last ticked, and the bytes that were logged by then.
+    /// Times of the last maintenance run and the last tick, and the bytes logged by then.
     upkeep_at: Instant,
     ticked_at: Instant,
     upkeep_bytes: u64,
@@ -49,7 +51,7 @@ pub(super) struct Rounds {
     /// The log must keep this offset for downlinks whose position is not stored yet.
     feeds_pin: Option<i64>,
     periodic_at: Instant,
-    /// The offset that the last trim was for; `None` asks for another.
+    /// The offset of the last trim. `None` requests another.
     trimmed_for: Option<i64>,
     is_trimming: bool,
     asks_log_start: bool,
@@ -98,7 +100,7 @@ impl Rounds {
 }
 
 impl Hub {
-    /// Begins with a delivery log that ends at `end`.
+    /// Initializes a delivery log that ends at `end`.
     pub(super) fn log_opened(&mut self, end: i64) {
         self.rounds.log_base = end;
         self.delivery.reset_log(end, end);
@@ -125,13 +127,13 @@ impl Hub {
         delivery.flushed(durable, &mut outputs);
     }
 
-    /// Whether the index of retained messages has all that was retained until now.
+    /// Whether the index of retained messages is up to date.
     pub(super) fn is_retained_synced(&self) -> bool {
         !self.notices.is_site() && self.is_retained_read_back()
     }
 
-    /// Whether the index lacks retained messages that wait for a lazy flush. Asking for the end of
-    /// their partition starts that flush.
+    /// Whether the index lacks retained messages that wait for a lazy flush. Requesting the end
+    /// offset of their partition starts that flush.
     fn is_retained_unflushed(&self) -> bool {
         let place = self.place(Internal::Retained);
         let known_durable = self.ingest.end(place).max(self.delivery.retained().end());
@@ -147,7 +149,7 @@ impl Hub {
         self.delivery.is_synced(number)
     }
 
-    /// Takes the steps of a sync that are possible now.
+    /// Advances the current sync as far as possible.
     pub(super) fn advance_sync(&mut self) {
         let now = self.clock.now;
         loop {
@@ -196,7 +198,8 @@ impl Hub {
         self.unblock();
     }
 
-    /// Takes the result of an [`Action::AskEnds`]: the ends of the log and the retained messages.
+    /// Handles the result of an [`Action::AskEnds`]: the end offsets of the log and the retained
+    /// messages.
     pub fn ends_found(&mut self, ends: Option<(i64, i64)>, now: Instant) {
         let again = Sync::Asking { is_asked: false };
         self.rounds.sync = ends.map_or(again, |(log, retained)| reading(log, retained, now));
@@ -223,14 +226,14 @@ impl Hub {
         self.rounds.is_trimming = false;
     }
 
-    /// Takes the result of an [`Action::AskLogStart`].
+    /// Handles the result of an [`Action::AskLogStart`].
     pub fn log_starts_at(&mut self, start: i64, clock: Clock) {
         self.clock = clock;
         let (delivery, mut outputs) = self.outputs();
         delivery.log_starts_at(start.min(delivery.log_durable()), &mut outputs);
     }
 
-    /// Keeps the log from an offset on, or no longer, for the copies that downlinks have made.
+    /// Sets or clears the offset from which the log must be kept for the feeds' copies.
     pub fn set_feeds_pin(&mut self, offset: Option<i64>) {
         self.rounds.feeds_pin = offset;
     }
@@ -240,7 +243,7 @@ impl Hub {
         self.rounds.feeds_pin.is_some()
     }
 
-    /// Has the log trimmed without waiting for it to grow, because a session has released it.
+    /// Schedules a trim without waiting for the log to grow, because a session has released it.
     pub(super) fn trim_soon(&mut self) {
         self.rounds.is_trim_wanted = true;
     }
@@ -249,7 +252,8 @@ impl Hub {
         self.delivery.pin(now).min(self.rounds.feeds_pin.unwrap_or(i64::MAX))
     }
 
-    /// When [`Hub::run_upkeep`] has to be called. An idle gateway without subscribers needs none.
+    /// Returns the time at which [`Hub::run_upkeep`] is next due. An idle gateway without
+    /// subscribers needs none.
     pub(super) fn upkeep_deadline(&self) -> Option<Instant> {
         let Rounds { upkeep_at, upkeep_bytes, pending_pin, ticked_at, .. } = self.rounds;
         let has_grown = self.delivery.appended_bytes() - upkeep_bytes >= UPKEEP_BYTES;
@@ -303,8 +307,8 @@ impl Hub {
         }
     }
 
-    /// A start looks for unreleased QoS 2 publishes in the log, so their sessions must have them
-    /// before it is trimmed.
+    /// Writes the sessions with unreleased QoS 2 publishes before the log is trimmed, since a
+    /// restart would otherwise search the log for them.
     fn record_open_publishes(&mut self) {
         for key in self.sessions_with_open_publishes() {
             self.sessions.mark_dirty(Some(key));

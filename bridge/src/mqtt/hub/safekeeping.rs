@@ -6,9 +6,9 @@
 //! So rounds are driven by the growth of the log, never by a timer. A round runs as soon as the
 //! entry that makes it due is queued, and its records are sent along with that entry.
 //!
-//! Most messages are acknowledged at once, so a round saves only what the previous one has seen
-//! already. After a large entry it saves everything. Either way, the log grows by less than three
-//! steps before something that is durable in it is saved.
+//! Most messages are acknowledged promptly, so a round saves only the state that the previous round
+//! has already seen. After a large entry it saves everything. Either way, the log grows by less
+//! than three steps before state that is durable in it is saved.
 
 use super::{Action, Hub};
 use crate::mqtt::delivery::Guard;

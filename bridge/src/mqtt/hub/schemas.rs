@@ -14,11 +14,11 @@ use crate::mqtt::topics::Target;
 use std::time::Instant;
 use weir_core::batch::HEADER_BYTES;
 
-/// The most that a record needs for its length, attributes, deltas, and the lengths of its key,
-/// value and headers.
+/// Upper bound on the bytes that a record needs for its length, attributes, deltas, and the lengths
+/// of its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 18;
 
-/// The most that the lengths of a header's name and value need.
+/// Upper bound on the bytes that encode the lengths of a header's name and value.
 const HEADER_OVERHEAD_BYTES: usize = 7;
 
 /// The longest value of [`headers::EXCHANGE`].

@@ -25,7 +25,7 @@ const MALFORMED: Refusal =
     Refusal::new(reason::NOT_AUTHORIZED, "its authentication data is not a valid SCRAM message");
 
 impl Hub {
-    /// A CONNECT that names a method.
+    /// Handles a CONNECT with an authentication method.
     pub(crate) fn begins_scram(
         &mut self,
         key: Key,
@@ -55,7 +55,7 @@ impl Hub {
         Ok(Step::Taken)
     }
 
-    /// An AUTH packet.
+    /// Handles an AUTH packet.
     pub(crate) fn authenticates(
         &mut self,
         key: Key,
@@ -75,7 +75,7 @@ impl Hub {
         let exchange = match (said.reason, scram.exchange.take()) {
             (reason::CONTINUE_AUTHENTICATION, Some(exchange)) => exchange,
             (reason::RE_AUTHENTICATE, _) if !is_new => return self.asks_for_proof(key, &said.data),
-            // The packet comes again.
+            // The packet was blocked earlier, and is being handled again.
             (_, None) if connection.peer.login == Login::Refused => return Err(WRONG),
             (_, None) if is_new => return self.connects(key, now),
             _ => return Err(Refusal::protocol("an unexpected AUTH packet")),
@@ -102,7 +102,7 @@ impl Hub {
         }
     }
 
-    /// Goes on with the CONNECT of somebody who is known now.
+    /// Continues with the CONNECT of a client that has authenticated.
     fn connects(&mut self, key: Key, now: Instant) -> Result<Step, Refusal> {
         let scram = |hub: &mut Hub| {
             let connection = hub.connections.get_mut(key)?;

@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_core::auth::Principal;
 
-/// Connections beyond the limit that may wait to be told that there are too many.
+/// Number of connections beyond the limit that are accepted only to be rejected with a CONNACK.
 const SURPLUS_MAX: usize = 64;
 
-/// The most clients that are listed.
+/// Maximum number of clients in a listing.
 const CLIENTS_MAX: usize = 2_000;
 
 impl Hub {
@@ -22,7 +22,8 @@ impl Hub {
         &mut self.connections
     }
 
-    /// Takes a new socket. Returns `None` if there are so many that it is not even answered.
+    /// Adds a connection for a new socket. Returns `None` if there are too many even to send a
+    /// rejection.
     pub fn accepted(&mut self, now: Instant) -> Option<Key> {
         let count = self.connections.len();
         if count >= self.settings.connections_max + SURPLUS_MAX {
@@ -33,9 +34,9 @@ impl Hub {
         Some(self.connections.accept(now, count >= self.settings.connections_max))
     }
 
-    /// How long the sockets may go unread because publishes would only wait in the open batches.
-    /// That is not the case while a subscriber is connected, nor right after a response, to which a
-    /// client may be reacting.
+    /// Returns how long the sockets may go unread because publishes would only wait in the open
+    /// batches. That is not the case while a subscriber is connected, nor right after a response,
+    /// to which a client may be reacting.
     pub fn read_pause(&self, now: Instant) -> Duration {
         let has_responded = self.connections.written_at().is_some_and(|at| now < at + AT_ONCE);
         match has_responded || self.delivery.has_connected_subscribers() {
@@ -48,7 +49,7 @@ impl Hub {
         self.stats.traffic().bytes_received += bytes as u64;
     }
 
-    /// Writes as much of a connection's output as its socket takes.
+    /// Writes as much of a connection's output as its socket accepts.
     pub fn write(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.dirty = false;
@@ -88,7 +89,7 @@ impl Hub {
         }
     }
 
-    /// Brings the parts of the status up to date that are too costly to maintain all the time.
+    /// Updates the parts of the status that are too costly to maintain continuously.
     pub fn update_status(&self) {
         if let Ok(mut behind) = self.stats.counters().behind.lock() {
             *behind = self.delivery.behind();

@@ -110,7 +110,7 @@ impl Hub {
             let (due, session) = (link.tick(now), connection.session);
             connection.silence_ms_max = link.silence_max().as_millis() as u32;
             if connection.blocked == Some(Blocked::Output) {
-                // The broker's responses are not read until it has taken more of the output.
+                // The broker's responses are not read until it has read more of the output.
                 connection.heard = now;
             }
             if due.ping {

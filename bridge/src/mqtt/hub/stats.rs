@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// Log lines a minute about payloads that are too large; a camera may send a picture each second.
+/// Maximum number of log lines per minute about oversized payloads. A camera may send a picture
+/// each second.
 const LEFT_OUT_LINES_MAX: u32 = 10;
 
 #[derive(Debug)]
@@ -16,7 +17,7 @@ pub(crate) struct Stats {
     traffic: Traffic,
     history: History,
     sys: super::sys::Sys,
-    /// Since when, and how often, a payload that is too large was logged.
+    /// Start of the current minute, and the number of oversized payloads in it.
     left_out_logged: (Option<Instant>, u32),
 }
 
@@ -26,10 +27,10 @@ pub(crate) struct Traffic {
     pub bytes_received: u64,
     pub bytes_sent: u64,
     pub packets_received: u64,
-    /// All but messages to subscribers.
+    /// All packets except messages to subscribers.
     pub packets_sent: u64,
     pub payload_bytes_received: u64,
-    /// Clients that were let in, and the most at one time.
+    /// Number of clients accepted, and the peak number of connections.
     pub clients: u64,
     pub clients_max: u64,
     pub sessions_expired: u64,

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// How a publish is stored.
+/// Parameters for storing a publish.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Storing<'a> {
     pub target: Target,
@@ -26,14 +26,14 @@ pub(super) struct Storing<'a> {
     pub publisher: &'a str,
     /// The value of [`headers::EXCHANGE`], for a publish that must be stored only once.
     pub identity: Option<&'a str>,
-    /// The part to write if a power cut has left the rest.
+    /// The part to write if the rest has survived a power cut.
     pub missing: Option<Missing>,
     /// Completed once for each record.
     pub ticket: Ticket,
 }
 
 impl Hub {
-    /// Chooses the partition of a message, or says why it has to wait.
+    /// Chooses the partition of a message, or returns the reason why it must wait.
     pub(super) fn target(&mut self, message: &Incoming, now: Instant) -> Result<Target, Blocked> {
         self.topics.map(message, &mut self.ingest);
         let target = match self.topics.subject() {
@@ -55,7 +55,7 @@ impl Hub {
         }
     }
 
-    /// Appends the records of a publish to the open batches, and returns how many they are.
+    /// Appends the records of a publish to the open batches, and returns their number.
     pub(super) fn push(&mut self, message: &Incoming, storing: Storing, clock: Clock) -> u8 {
         let (publish, Storing { target, identity, missing, ticket, .. }) =
             (message.publish, storing);
@@ -70,7 +70,7 @@ impl Hub {
         });
         let mut records = certified.records + u8::from(copy.is_some());
         let copy = copy.filter(|_| Guard::CopyFirst.holds());
-        // What another broker says about itself is only stored.
+        // Another broker's status messages are stored but not delivered.
         if missing != Some(Missing::Record)
             && (self.notices.is_site() || self.delivery.has_audience())
             && publish.left_out.is_none()
@@ -79,7 +79,7 @@ impl Hub {
             let copy = copy.or(certified.copy);
             records += u8::from(self.deliver_publish(message, None, storing, copy, clock));
         }
-        // A birth's record waits for its certificate only if a restart would take the record as
+        // A birth's record waits for its certificate only if a restart would treat the record as
         // proof of it. Otherwise data with another key could overtake the birth.
         let copy = copy.or(certified.copy.filter(|_| identity.is_some()));
         if missing == Some(Missing::Entry) {
@@ -194,8 +194,8 @@ impl Hub {
     }
 }
 
-/// Makes the record of a retained message. `copied` is a header that says which record it comes
-/// from.
+/// Builds the record of a retained message. `copied` is a header that identifies the record that it
+/// comes from.
 pub(super) fn retained_record(
     message: &Incoming,
     copied: Option<(&str, &str)>,
@@ -210,9 +210,8 @@ pub(super) fn retained_record(
     });
 }
 
-/// Makes a record's headers: where it came from, what MQTT said about it, then the user properties.
-/// Those that say no or nothing are left out: `mqtt.retain` and `mqtt.dup` are there when they are
-/// set.
+/// Builds a record's headers: its origin, its MQTT metadata, then the user properties. False and
+/// absent values are omitted, so `mqtt.retain` and `mqtt.dup` appear only when set.
 pub(super) fn with_headers(
     message: &Incoming,
     identity: Option<(&str, &str)>,
@@ -259,7 +258,7 @@ pub(super) fn with_headers(
     push(&all);
 }
 
-/// Returns the header that stores a property, if subscribers are to get it.
+/// Returns the header that stores a property, if the property is forwarded to subscribers.
 fn property_header((id, value): (u8, Value<'_>)) -> Option<(Cow<'_, str>, &[u8])> {
     let (name, value): (&str, &[u8]) = match (id, value) {
         (property::PAYLOAD_FORMAT, Value::Number(1)) => (headers::PAYLOAD_FORMAT, b"1"),

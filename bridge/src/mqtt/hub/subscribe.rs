@@ -13,8 +13,8 @@ use crate::mqtt::session::Release;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 
-/// How far a session's record may lag behind its client's acknowledgements. After a power cut the
-/// client gets those messages again.
+/// Limits on how far a session's record may lag behind its client's acknowledgements. After a power
+/// cut the client gets those messages again.
 const ACKNOWLEDGED_MAX: u32 = 1_000;
 const RECORD_AGE_MAX: Duration = Duration::from_secs(60);
 
@@ -28,7 +28,7 @@ impl Hub {
     ) -> Step {
         let Some(connection) = self.connections.get(key) else { return Step::Taken };
         let Some(session_key) = connection.session else { return Step::Taken };
-        // A bridge's messages would circle between two brokers. Before MQTT 5 it cannot ask for No
+        // A bridge's messages would loop between two brokers. Before MQTT 5 it cannot request No
         // Local, so Mosquitto assumes it.
         let is_bridge = connection.is_bridge;
         let reasons = self.grant((key, session_key), version, filters);
@@ -88,7 +88,8 @@ impl Hub {
         }
     }
 
-    /// Says what new subscriptions have to wait for: their group's offset, and on a site a sync.
+    /// Returns the reason why new subscriptions must wait, if any: their group's offset, or on a
+    /// site a sync.
     fn prepare(
         &mut self,
         key: Key,
@@ -196,7 +197,7 @@ impl Hub {
         self.subscriber_of(Some(session_key))
     }
 
-    /// Starts sending to a client that has been let in, if its session has a subscriber.
+    /// Starts delivery to a client that has been accepted, if its session has a subscriber.
     pub(super) fn resume(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
         let session = connection.session.and_then(|session| self.sessions.get(session));
@@ -250,7 +251,7 @@ impl Hub {
         }
     }
 
-    /// Has the record of a persistent session written within a while.
+    /// Schedules the record of a persistent session to be written within [`RECORD_AGE_MAX`].
     pub(super) fn record_soon(&mut self, session_key: Key, now: Instant) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         if session.lasts() && session.record_before.is_none() {

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 const EVERY: Duration = Duration::from_secs(10);
 
-/// What there are loads of. Each is a sum since the start.
+/// The totals since startup for which load averages are published.
 const LOADS: [&str; 9] = [
     "messages/received",
     "messages/sent",
@@ -34,21 +34,21 @@ const LOADS: [&str; 9] = [
 
 const MINUTES: [u32; 3] = [1, 5, 15];
 
-/// Bridges whose states are kept, and what one may say: Mosquitto says 0 or 1.
+/// Limits on the number of bridges whose state is kept, and on its size. Mosquitto sends 0 or 1.
 const BRIDGES_MAX: usize = 100;
 const STATE_BYTES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct Sys {
     started: Instant,
-    /// When the figures are told again; `None`: nobody listens.
+    /// Time of the next publication, or `None` if there are no subscribers.
     due: Option<Instant>,
     loads: Loads,
-    /// Topics in which bridges tell whether they are connected, and what they say.
+    /// The connection state that each bridge has reported, by topic.
     bridges: BTreeMap<String, String>,
 }
 
-/// Moving averages of what grows.
+/// Moving averages of the rates at which the totals grow.
 #[derive(Debug)]
 struct Loads {
     at: Instant,
@@ -56,12 +56,12 @@ struct Loads {
     averages: [[f64; MINUTES.len()]; LOADS.len()],
 }
 
-/// Whether only the gateway may publish to a topic, whatever the ACLs say.
+/// Whether only the gateway may publish to a topic, regardless of the ACLs.
 pub fn is_read_only(topic: &str) -> bool {
     crate::mqtt::packet::is_reserved(topic) && !is_of_bridge(topic)
 }
 
-/// Whether a bridge tells its state there.
+/// Whether a topic is one on which a bridge reports its state.
 fn is_of_bridge(topic: &str) -> bool {
     let name = topic.strip_prefix("$SYS/broker/connection/");
     name.and_then(|rest| rest.strip_suffix("/state")).is_some_and(|name| !name.is_empty())
@@ -91,7 +91,7 @@ impl Loads {
 }
 
 impl Hub {
-    /// A connected client has subscribed to this.
+    /// Starts the periodic publication if a connected client's filter lies under `$SYS`.
     pub(crate) fn listens(&mut self, filter: &str) {
         if is_sys(filter) && self.stats.sys().due.is_none() {
             self.stats.sys().due = Some(self.clock.now + EVERY);
@@ -99,7 +99,7 @@ impl Hub {
         }
     }
 
-    /// Gives a client the figures that match a new subscription.
+    /// Sends a client the statistics that match a new subscription.
     pub(crate) fn tell_figures(&mut self, subscriber: Key, filter: &str) {
         let figures = self.figures(self.clock.now);
         let (delivery, mut outputs) = self.outputs();
@@ -108,7 +108,7 @@ impl Hub {
         }
     }
 
-    /// Gives the figures to everybody who listens, if it is time; returns when it is again.
+    /// Publishes the statistics to all subscribers if they are due. Returns when they are due next.
     pub(crate) fn tell_all_figures(&mut self, now: Instant) -> Option<Instant> {
         if self.stats.sys().due? <= now {
             let listened = self.delivery.is_sys_wanted();
@@ -122,7 +122,8 @@ impl Hub {
         self.stats.sys().due
     }
 
-    /// A client publishes below `$SYS/`. Whether it may: then everybody who listens is told.
+    /// Handles a client's publish under `$SYS/`. Returns whether it is allowed, in which case it is
+    /// forwarded to subscribers.
     pub(crate) fn tells_sys(&mut self, topic: &str, payload: &[u8]) -> bool {
         if !is_of_bridge(topic) {
             return false;
@@ -141,7 +142,7 @@ impl Hub {
         true
     }
 
-    /// Topics and what they say.
+    /// Returns the topic and value of each statistic.
     fn figures(&mut self, now: Instant) -> Vec<(String, String)> {
         let sums = self.sums();
         self.stats.sys().loads.go_on(now, sums);

@@ -43,7 +43,7 @@ impl Hub {
         }
     }
 
-    /// Takes the response to a fetch from [`Hub::tail_offset`] that was sent at `asked`.
+    /// Handles the response to a fetch from [`Hub::tail_offset`] that was sent at `asked`.
     pub fn tail_read(&mut self, tail: Tail, fetched: &Fetched, asked: Instant, clock: Clock) {
         self.clock = clock;
         match tail {
@@ -81,7 +81,7 @@ impl Hub {
         }
     }
 
-    /// Continues a tail whose offset lies outside of its partition, which has these offsets.
+    /// Repositions a tail whose offset is outside its partition's range, `offsets`.
     pub fn tail_moved(&mut self, tail: Tail, offsets: std::ops::Range<i64>, clock: Clock) {
         self.clock = clock;
         let from = self.tail_offset(tail);

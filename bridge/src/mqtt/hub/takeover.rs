@@ -1,8 +1,8 @@
 //! Moves a session to the gateway of the site that its client connects to.
 //!
-//! Each gateway writes its sessions to a topic of its own and reads those of all others, so no two
-//! gateways have to agree before they write. A session that moves gets a higher epoch. The highest
-//! epoch wins, and among equals the higher node id.
+//! Each gateway writes its sessions to its own topic and reads those of all others, so gateways
+//! need no agreement before they write. A session that moves gets a higher epoch. The highest epoch
+//! wins, and among equals the higher node id.
 //!
 //! ```text
 //! new gateway                                   old gateway
@@ -53,7 +53,7 @@ impl Hub {
         connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since))
     }
 
-    /// Takes the result of an [`super::Action::CheckSessions`].
+    /// Handles the result of an [`super::Action::CheckSessions`].
     pub fn sessions_checked(&mut self, has_passed: bool, clock: Clock) {
         self.clock = clock;
         self.reconcile_sessions();
@@ -124,7 +124,8 @@ impl Hub {
             self.flush_records(clock);
         }
         if self.wills.is_due(client_id) {
-            // Records have no address, so ACLs judge the will by the one its client has now.
+            // Session records store no address, so ACLs check the will against the client's new
+            // one.
             let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id == *client_id);
             self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer.address));
         }
@@ -132,8 +133,8 @@ impl Hub {
         self.unblock();
     }
 
-    /// Takes the list of the gateways that are online. The first of them looks after the sessions
-    /// of those that stay offline.
+    /// Updates the list of online gateways. The first of them adopts the sessions of gateways that
+    /// stay offline.
     pub fn gateways_are(&mut self, online: &BTreeSet<NodeId>, clock: Clock) {
         self.clock = clock;
         self.notices.set_present(online, clock.now);
@@ -166,13 +167,14 @@ impl Hub {
 
 /// Sessions that leave this gateway.
 impl Hub {
-    /// Takes a record from another gateway's topic. [`Hub::reconcile_sessions`] acts on it once the
-    /// topic has been read to its end, because a later record may revoke it.
+    /// Handles a record from another gateway's topic. [`Hub::reconcile_sessions`] acts on it once
+    /// the topic has been read to its end, because a later record may revoke it.
     pub(super) fn session_seen(&mut self, seen: Seen) {
         if let Some(user) = seen.connected_as {
             self.client_is_at(seen.client_id, (seen.node, user));
         }
-        // That a session was held elsewhere is final, even if it has ended there since.
+        // A record that another gateway holds the session is final, even if the session has since
+        // ended there.
         if let Some(entry) = seen.entry.as_ref().filter(|entry| entry.role == Role::Holder)
             && let Some((key, session)) = self.local_session(seen.client_id)
             && session.id == entry.session_id
@@ -230,7 +232,7 @@ impl Hub {
         }
         match is_handed_over {
             true => self.give_away(key, self.clock),
-            // The client has begun another session there.
+            // The client has started a new session there.
             false => self.forget(key),
         }
     }
@@ -279,8 +281,8 @@ impl Hub {
         self.unblock();
     }
 
-    /// Drops a session that another gateway has taken without an answer from this one. That gateway
-    /// has dealt with the will.
+    /// Drops a session that another gateway has taken over without a handover. That gateway has
+    /// dealt with the will.
     fn abandon(&mut self, key: Key, node: NodeId) {
         let Some(session) = self.sessions.get_mut(key) else { return };
         let (client_id, connection) = (session.client_id.clone(), session.connection);

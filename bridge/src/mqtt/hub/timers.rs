@@ -10,14 +10,15 @@ use crate::mqtt::topics::Internal;
 use crate::slab::Key;
 use std::time::{Duration, Instant};
 
-/// When an offline session expires. One with a will lasts until that has been published.
+/// Returns the expiry time of an offline session. A session with a will lasts until that has been
+/// published.
 fn expires_at(session: &Session) -> Option<Instant> {
     let ended = session.ended.filter(|_| session.will.is_none())?;
     Some(ended + Duration::from_secs(session.expiry.into()))
 }
 
 impl Hub {
-    /// Looks at everybody; returns when to look again.
+    /// Checks the timeouts of all connections and sessions. Returns the next deadline.
     pub fn tick(&mut self, clock: Clock) -> Option<Instant> {
         self.clock = clock;
         let now = clock.now;
@@ -79,7 +80,7 @@ impl Hub {
         earlier(earlier(next, self.wills.deadline()), self.tell_all_figures(now))
     }
 
-    /// Ends a session whose time is up. A tick may be a second late, so CONNECT checks this too.
+    /// Ends a session that has expired. A tick may be a second late, so CONNECT checks this too.
     pub(super) fn expire_if_due(&mut self, key: Key, now: Instant) {
         if self.sessions.get(key).and_then(expires_at).is_some_and(|end| end <= now) {
             log::info!("mqtt: a session has expired");
@@ -92,7 +93,7 @@ impl Hub {
     fn silent(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
-            // It does not take what it is sent, or its session cannot be stored.
+            // The client is not reading its output, or its session cannot be stored.
             connection.out.clear();
             connection.blocked = None;
             self.connections.wake(key);

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 impl Hub {
-    /// Publishes the wills that are due, as far as there is room and their topics are open.
+    /// Publishes the wills that are due, if their topics are open and have queue capacity.
     pub fn publish_wills(&mut self, clock: Clock) {
         self.clock = clock;
         let mut has_published = false;
@@ -27,7 +27,7 @@ impl Hub {
         }
     }
 
-    /// A client goes and does not want its will published.
+    /// Withdraws the will of a client that disconnects normally.
     pub(crate) fn take_back_will(&mut self, key: Key) {
         let session_key = self.connections.get(key).and_then(|connection| connection.session);
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
@@ -39,7 +39,7 @@ impl Hub {
         }
     }
 
-    /// Puts the will of a session on its way if its time has come.
+    /// Schedules a session's will for publication if it is due.
     pub(crate) fn send_will(&mut self, session_key: Key, now: Instant) {
         let will = self.sessions.get(session_key).and_then(|session| session.will.as_ref());
         if will.is_some_and(|will| matches!(will.state, WillState::Due(when) if when <= now)) {
@@ -47,7 +47,7 @@ impl Hub {
         }
     }
 
-    /// The same for a session that ends.
+    /// Schedules a session's will regardless of its delay, as when the session ends.
     pub(crate) fn send_will_now(&mut self, session_key: Key) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() else { return };
@@ -67,7 +67,7 @@ impl Hub {
         }
     }
 
-    /// A will is in the log: its session need not remember it.
+    /// Notes that a record of a will is durable. Once all are, the session forgets the will.
     pub(crate) fn will_durable(&mut self, session_key: Key) {
         let Some(session) = self.sessions.get_mut(session_key) else { return };
         match session.will.as_mut().map(|will| &mut will.state) {
@@ -88,7 +88,7 @@ impl Hub {
         self.come_to_rest(Some(session_key));
     }
 
-    /// Whether the will is done with.
+    /// Tries to publish a will. Returns `false` if it must be retried.
     fn publish_will(&mut self, will: &mut DueWill, clock: Clock) -> bool {
         let ready_at = will.ready_at.take().unwrap_or(clock.now);
         let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else {
@@ -122,7 +122,7 @@ impl Hub {
         let session = self.sessions.get(will.session);
         let is_stored = session.is_some_and(|session| session.stored);
         let missing = session.and_then(|session| session.will.as_ref()?.missing);
-        // A start publishes what a durable record has.
+        // A restart would publish any will that is in a durable session record.
         let is_durable = is_stored && session.is_some_and(|it| it.is_durable(it.admits));
         if is_durable && !self.has_positions(will.session, target.place) {
             return false;

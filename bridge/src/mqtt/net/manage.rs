@@ -210,7 +210,7 @@ impl Task<'_> {
         (offsets, true)
     }
 
-    /// Reads the messages at these offsets, without those that have expired or are not visible.
+    /// Reads the messages at these offsets, skipping expired and hidden ones.
     async fn read_retained(
         &self,
         offsets: &[i64],

@@ -2,10 +2,10 @@
 //!
 //! Why not `async-io`: its single reactor serves all threads of the process. The thread that waits
 //! in it wakes the others for their sockets, and every wait on a socket costs a system call to
-//! re-arm it. At 2,000 publishes per second on 50 connections, 40 % of the CPU time went on thread
-//! switches. Here one thread owns its `epoll`, sockets are registered once, edge-triggered, and
-//! only the node's responses come from another thread. The few timers stay with `async-io`, except
-//! for one that may be set for each message.
+//! re-arm it. At 2,000 publishes per second on 50 connections, thread switches took 40 % of the CPU
+//! time. Here one thread owns its `epoll`, sockets are registered once, edge-triggered, and only
+//! the node's responses come from another thread. The few timers stay with `async-io`, except for
+//! one that may be set for each message.
 
 use crate::runtime;
 use crate::slab::Key;

@@ -30,7 +30,7 @@ const COMMIT_BYTES: u64 = 4 << 20;
 /// Maximum wait at startup for the group's coordinator, which may be offline.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// Time that clients have to reconnect.
+/// Time allowed for clients to reconnect.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time that it may take to detect a lost gateway. Its clients may have reconnected to another one

@@ -7,7 +7,7 @@
 /// Filters are merged when there are more than this many.
 const FILTERS_MAX: usize = 32;
 
-/// A longer filter is cut, and ends with `#`.
+/// A longer filter is truncated, and ends with `#`.
 const FILTER_BYTES_MAX: usize = 200;
 
 /// Adds a filter. Returns `false` if it was covered already.

@@ -32,15 +32,15 @@ pub(crate) const TOPIC: &str = "__mqtt_gateways";
 /// More than two of the fetches that wait for new records.
 const LEASE: Duration = Duration::from_secs(5);
 
-/// How long the notice of an absent gateway counts. Its sessions move to another within seconds,
-/// but if it is only cut off, its connected clients still expect their messages.
+/// Time for which an offline gateway's notice stays in effect. Its sessions move to another within
+/// seconds, but if it is only cut off, its connected clients still expect their messages.
 const ABSENT_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug)]
 pub(crate) struct Notices {
     node: NodeId,
     is_site: bool,
-    /// This gateway's next notice, and whether it has to be written.
+    /// This gateway's next notice, and whether it must be written.
     own: Notice,
     is_dirty: bool,
     /// The serial of this run's first notice or of its last announcement, and the offset at which
@@ -73,7 +73,7 @@ struct Gateway {
 struct Owed {
     first: i64,
     last: i64,
-    /// When the first was read here, and so was durable.
+    /// Time at which the first was read here, and so was durable.
     since: Instant,
 }
 
@@ -174,7 +174,7 @@ impl Notices {
         }
     }
 
-    /// Takes up this gateway's last notice, once the topic has been read at the start.
+    /// Resumes from this gateway's last notice, once the topic has been read at startup.
     pub fn start(&mut self, downlinks: Vec<String>, imports: bool, log_end: i64) {
         let last = self.gateways.get(&self.node).map(|gateway| gateway.notice.clone());
         let last = last.unwrap_or(Notice { keep_from: log_end, ..Notice::default() });
@@ -192,7 +192,7 @@ impl Notices {
         self.announced.0 = self.own.serial + u64::from(self.is_dirty);
     }
 
-    /// Takes the keys and values that have to be written.
+    /// Takes the keys and values that must be written.
     pub fn take_unwritten(&mut self) -> Vec<(String, Option<Vec<u8>>)> {
         let mut unwritten = std::mem::take(&mut self.unwritten);
         if std::mem::take(&mut self.is_dirty) {
@@ -207,7 +207,7 @@ impl Notices {
         self.is_dirty || !self.unwritten.is_empty()
     }
 
-    /// Has the messages that match a filter logged at all gateways.
+    /// Makes all gateways log the messages that match a filter.
     pub fn cover(&mut self, filter: &str) {
         if self.is_site {
             coverage::add(&mut self.recent, filter);
@@ -253,13 +253,13 @@ impl Notices {
             && self.lease_until.is_some_and(|until| now < until)
     }
 
-    /// Whether a gateway of a site has to log a message with this topic.
+    /// Whether a gateway of a site must log a message with this topic.
     pub fn is_needed(&self, topic: &str, now: Instant) -> bool {
         !self.is_current(now) || self.interest.has_match(topic)
     }
 
-    /// Whether all gateways log what this one has covered. If not, returns when that is so at the
-    /// latest, provided that this is known.
+    /// Whether all gateways log the filters that this one has announced. If not, returns the time
+    /// by which they will, if it is known.
     pub fn check_announced(&self, now: Instant) -> Result<(), Option<Instant>> {
         if !self.is_site || !Guard::Announced.holds() {
             return Ok(());
@@ -301,7 +301,8 @@ impl Notices {
         (self.own.trimmed_to, self.is_dirty) = (offset, true);
     }
 
-    /// Notes which gateways are there. The first of them withdraws the notices of long absent ones.
+    /// Notes which gateways are online. The first of them withdraws the notices of gateways that
+    /// have been offline for long.
     pub fn set_present(&mut self, present: &BTreeSet<NodeId>, now: Instant) {
         self.present.clone_from(present);
         let is_first = self.is_first(|_| true);

@@ -15,7 +15,7 @@ const FORMAT: u8 = 1;
 pub(super) const GATEWAY: &str = "gateway/";
 pub(super) const GROUP: &str = "group/";
 
-/// What a gateway tells the others, and itself after a restart.
+/// The state that a gateway publishes to the others, and reads back after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notice {
     /// Counts the gateway's notices.
@@ -36,7 +36,7 @@ pub(super) struct Notice {
     pub imports: bool,
 }
 
-/// How far a user's topic has been copied into the delivery log.
+/// The position up to which a user's topic has been copied into the delivery log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub topic_id: [u8; 16],

@@ -72,7 +72,7 @@ pub(super) fn renamed(version: Version, body: &[u8], named: &Named) -> Vec<u8> {
     renamed
 }
 
-/// The Connect Flags without those that the version ignores.
+/// Clears the Connect Flags that the version ignores.
 fn connect_flags(version: Version, flags: u8) -> u8 {
     match version {
         Version::V3 if flags & HAS_WILL == 0 => flags & !(WILL_OPTIONS | 1),
@@ -221,7 +221,7 @@ fn subscribe(version: Version, body: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The Subscription Options without those that the version ignores.
+/// Clears the Subscription Options that the version ignores.
 pub(super) fn subscription_options(version: Version, options: u8) -> u8 {
     if version == Version::V3 { options & 3 } else { options }
 }

@@ -13,7 +13,7 @@ use weir_core::limits::TOPIC_NAME_BYTES_MAX;
 /// The longest topic that fits a packet.
 const MQTT_TOPIC_BYTES_MAX: usize = u16::MAX as usize;
 
-/// A record, wherever it was read.
+/// A record that a Kafka client has written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written<'h, 'a> {
     pub key: Option<&'a [u8]>,
@@ -32,7 +32,7 @@ pub(crate) struct Downlink {
     to: Vec<Part>,
     pub qos: u8,
     pub retain: bool,
-    /// Its MQTT topics, as far as the template says.
+    /// The MQTT topics that its template can produce.
     topics: Pattern,
 }
 
@@ -45,7 +45,7 @@ enum Part {
 }
 
 impl Downlinks {
-    /// Compiles the settings, or says in a sentence what is wrong with which.
+    /// Compiles the settings. The error is a message that names the invalid downlink.
     pub fn new(settings: &[settings::Downlink]) -> Result<Downlinks, String> {
         let numbered = settings.iter().enumerate();
         let compiled = numbered.map(|(number, settings)| {
@@ -65,13 +65,13 @@ impl Downlinks {
         self.0.iter().map(|downlink| downlink.pattern.clone()).collect()
     }
 
-    /// What becomes of the records of a Kafka topic. The gateway's own topics are nobody's.
+    /// Returns the downlink of a Kafka topic. Internal topics never have one.
     pub fn of(&self, topic: &str) -> Option<&Downlink> {
         let is_own = is_reserved(topic);
         self.0.iter().find(|downlink| !is_own && is_match(&downlink.pattern, topic))
     }
 
-    /// Whether records of a Kafka topic may match a topic filter. Rather too many than too few.
+    /// Whether records of a Kafka topic may match a topic filter. May return false positives.
     pub fn may_match(&self, topic: &str, filter: &str) -> bool {
         self.of(topic).is_some_and(|downlink| downlink.topics.may_match(filter))
     }
@@ -119,7 +119,8 @@ impl Downlink {
         Ok(Downlink { pattern: pattern.into(), to, qos, retain, topics })
     }
 
-    /// Writes the MQTT topic of a record of the Kafka topic `name`. Whether it has one.
+    /// Writes the MQTT topic of a record of the Kafka topic `name`. Returns whether it has a valid
+    /// one.
     pub fn mqtt_topic(&self, name: &str, record: &Written, out: &mut String) -> bool {
         out.clear();
         for part in &self.to {

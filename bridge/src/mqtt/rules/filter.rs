@@ -18,8 +18,7 @@ enum Level {
     Rest,
 }
 
-/// What the levels that a pattern leaves open are called, in their order; `+` has no name, `#` is
-/// `#`.
+/// The names of a pattern's wildcard levels, in order. `+` has no name, and `#` is named `#`.
 pub(super) type Names = Vec<Option<String>>;
 
 impl Pattern {
@@ -64,7 +63,7 @@ impl Pattern {
         Ok((Pattern { levels, dollar: false }, names))
     }
 
-    /// Topics that begin with these levels; `is_open`: one more level follows, or several.
+    /// Matches the topics that start with these levels. With `is_open`, one or more levels follow.
     pub fn beginning(levels: Vec<String>, is_open: bool) -> Pattern {
         let more = if is_open { &[Level::One, Level::Rest][..] } else { &[] };
         let levels = levels.into_iter().map(Level::Is).chain(more.iter().cloned()).collect();
@@ -96,14 +95,15 @@ impl Pattern {
         matches!(others.next(), None | Some("#"))
     }
 
-    /// Whether the filter matches; `captures` is where the open levels lie in `topic`.
+    /// Whether the filter matches. Sets `captures` to the byte ranges of the wildcard levels in
+    /// `topic`.
     pub fn matches(&self, topic: &str, captures: &mut Vec<(usize, usize)>) -> bool {
         captures.clear();
         let wild = !matches!(self.levels.first(), Some(Level::Is(_)));
         if wild && !self.dollar && topic.starts_with('$') {
             return false;
         }
-        // Where the next level begins; `None` after the last.
+        // Start of the next level, or `None` after the last.
         let mut at = Some(0);
         for level in &self.levels {
             if *level == Level::Rest {

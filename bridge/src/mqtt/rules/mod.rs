@@ -37,7 +37,7 @@ struct Rule {
     subject: Option<Subject>,
 }
 
-/// What the rules look at.
+/// The parts of a message that rules use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {
     pub topic: &'a str,
@@ -45,18 +45,18 @@ pub(crate) struct Message<'a> {
     pub properties: Properties<'a>,
 }
 
-/// What the rules found. Kept by the caller from message to message, so that nothing is allocated.
+/// The result of mapping a message. The caller reuses it, so that mapping allocates nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Mapped {
     /// The number of the rule that matched.
     pub rule: usize,
-    /// The Kafka topic. Left alone if the rule has a topic of its own, see [`Rules::topic`].
+    /// The Kafka topic. Not set if the rule has a fixed topic: see [`Rules::topic`].
     pub topic: String,
     pub key: Key,
     captures: Vec<(usize, usize)>,
 }
 
-/// A record's key: what it is most often is not copied.
+/// A record's key. The two common cases need no copy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) enum Key {
     #[default]
@@ -66,7 +66,7 @@ pub(crate) enum Key {
 }
 
 impl Rules {
-    /// Compiles the rules, or says in a sentence what is wrong with which.
+    /// Compiles the rules. The error is a message that names the invalid rule.
     pub fn new(settings: &settings::Mqtt) -> Result<Rules, String> {
         let mut rules = Vec::with_capacity(settings.rule.len() + 1);
         for (number, rule) in settings.rule.iter().enumerate() {
@@ -87,12 +87,12 @@ impl Rules {
         Ok(Rules { rules })
     }
 
-    /// How many rules there are, the default rule included.
+    /// Returns the number of rules, including the default rule.
     pub fn len(&self) -> usize {
         self.rules.len()
     }
 
-    /// The topic of a rule that always has the same.
+    /// Returns a rule's topic if its name is fixed.
     pub fn topic(&self, rule: usize) -> Option<&str> {
         self.rules[rule].topic.literal()
     }
@@ -126,9 +126,9 @@ impl Rules {
         self.rules[rule].pattern.may_match(filter)
     }
 
-    /// Whether a rule with captures in its topic may have made this name. Rather too many than too
-    /// few: whoever looks into the topic finds what is there. But none of the gateway's own: that
-    /// of retained messages has each of them once more.
+    /// Whether a rule with captures in its topic may have produced this name. False positives are
+    /// harmless, since they only cause an extra read. Internal topics never match, because the
+    /// topic of retained messages would yield duplicates.
     pub fn makes(&self, rule: usize, name: &str) -> bool {
         let topic = &self.rules[rule].topic;
         topic.literal().is_none()
@@ -223,7 +223,7 @@ fn check_topic_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// What takes a character's place in the name of a Kafka topic.
+/// Maps a character to one that is valid in a Kafka topic name.
 fn allowed(character: char) -> char {
     match character {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-' => character,
@@ -232,7 +232,7 @@ fn allowed(character: char) -> char {
     }
 }
 
-/// Makes a name that Kafka allows.
+/// Converts text to a valid Kafka topic name.
 fn topic_name(raw: &str, out: &mut String) {
     const NAME_BYTES_MAX: usize = weir_core::limits::TOPIC_NAME_BYTES_MAX;
     if is_reserved(raw) {

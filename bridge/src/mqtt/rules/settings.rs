@@ -8,37 +8,37 @@ use weir_core::limits::Memory;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Mqtt {
-    /// Where devices connect, `host:port`. Empty: no listener, sources only.
+    /// Address of the TCP listener, as `host:port`. If empty, there is none, and only sources run.
     pub listen: String,
-    /// Where they do so over WebSocket. Empty: nowhere.
+    /// Address of the WebSocket listener. If empty, there is none.
     pub websocket: String,
-    /// Where they connect over TLS. Empty: nowhere.
+    /// Address of the TLS listener. If empty, there is none.
     pub listen_tls: String,
-    /// Where they do so over WebSocket and TLS. Empty: nowhere.
+    /// Address of the listener for WebSocket over TLS. If empty, there is none.
     pub websocket_tls: String,
-    /// Connections at the same time. One more is answered "quota exceeded". Idle ones cost about 1
-    /// KiB.
+    /// Maximum number of concurrent connections. Further ones are rejected with "quota exceeded".
+    /// An idle one costs about 1 KiB.
     pub connections_max: usize,
-    /// The largest packet that is taken, in bytes. Has to fit a record batch of the target topic.
+    /// Maximum packet size in bytes. It must fit into a record batch of the target topic.
     pub packet_bytes_max: u32,
-    /// MQTT 5's Receive Maximum: publishes of one connection that are not acknowledged yet. A
-    /// 3.1.1 connection that has more is no longer read until acknowledgements have gone out.
+    /// MQTT 5's Receive Maximum: the limit on a connection's unacknowledged publishes. A 3.1.1
+    /// connection that exceeds it is not read until acknowledgements have been sent.
     pub receive_maximum: u16,
     /// MQTT 5's Topic Alias Maximum for each connection.
     pub topic_alias_maximum: u16,
     /// The longest keep-alive that a client may use, in seconds. 0: there is no limit.
     pub keep_alive_max: u16,
-    /// Seconds for which a session outlives its connection at most. 3.1.1 sessions have this
-    /// expiry.
+    /// Maximum session expiry interval in seconds. 3.1.1 sessions have this expiry.
     pub session_expiry_max: u32,
-    /// Sessions that outlive their connection, connected or not.
+    /// Maximum number of persistent sessions, connected or not.
     pub sessions_max: usize,
     /// Bytes of topics, properties and payloads that may wait for one session. Beyond it the oldest
     /// messages are dropped.
     pub session_queue_bytes: u64,
     /// Seconds for which a message waits for a session.
     pub session_queue_seconds: u32,
-    /// MQTT topics with a retained message. Existing ones can always be updated and cleared.
+    /// Maximum number of MQTT topics with a retained message. Existing ones can always be updated
+    /// and cleared.
     pub retained_max: usize,
     /// Determines the limits that scale with the machine.
     #[serde(skip)]
@@ -46,19 +46,18 @@ pub struct Mqtt {
     /// The size of the flash log, which determines how soon a full disk can delete a message.
     #[serde(skip)]
     pub flash_bytes: u64,
-    /// Topics that rules with captures in `topic` may bring into being. What would be one more
-    /// goes to the default topic: a device that invents names cannot fill the gateway with
-    /// topics.
+    /// Maximum number of topics that rules with captures in `topic` may create. Messages for
+    /// further ones go to the default topic, so that a device cannot fill the gateway with topics.
     pub topics_max: usize,
-    /// Where a message goes that no rule matches, with the MQTT topic as key.
+    /// Topic for the messages that no rule matches. Their key is the MQTT topic.
     pub default_topic: String,
-    /// Partitions of the default topic, if it has to be created.
+    /// Partition count of the default topic, if it must be created.
     pub default_partitions: u32,
     /// The first rule whose filter matches decides.
     pub rule: Vec<Rule>,
     /// Brokers to subscribe to.
     pub source: Vec<Source>,
-    /// The first whose topic matches decides.
+    /// The first downlink whose topic matches applies.
     pub downlink: Vec<Downlink>,
 }
 
@@ -104,11 +103,10 @@ impl Default for Mqtt {
 pub struct Rule {
     pub filter: String,
     pub topic: String,
-    /// A key that comes out empty, because a user property is missing, say, is the MQTT topic
-    /// instead.
+    /// If the key is empty, for example because a user property is missing, the MQTT topic is used.
     #[serde(default = "key_default")]
     pub key: String,
-    /// Partitions of the topic, if it has to be created.
+    /// Partition count of the topic, if it must be created.
     #[serde(default = "partitions_default")]
     pub partitions: u32,
     /// The subject whose latest schema checks and encodes the payloads.

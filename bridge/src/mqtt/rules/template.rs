@@ -15,15 +15,15 @@ enum Part {
     User(String),
 }
 
-/// What a template is made of, before anybody knows its names.
+/// A token of a template, before its name is resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece {
     Text(String),
-    /// What stands between braces.
+    /// The name between braces.
     Name(String),
 }
 
-/// Takes a template apart: at least one piece.
+/// Splits a template into tokens. There is at least one.
 pub(super) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     let (mut pieces, mut plain) = (Vec::new(), String::new());
     let mut rest = text;
@@ -57,7 +57,7 @@ pub(super) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
 }
 
 impl Template {
-    /// Compiles a template for a filter whose open levels have these names.
+    /// Compiles a template for a filter whose wildcard levels have these names.
     pub fn new(text: &str, names: &Names) -> Result<Template, String> {
         let part = |piece| match piece {
             Piece::Text(text) => Ok(Part::Text(text)),
@@ -74,7 +74,8 @@ impl Template {
         }
     }
 
-    /// Whether a name may have come of the template: its texts stand there, in their order.
+    /// Whether the template may have produced a name, which must contain its literal parts in
+    /// order.
     pub fn makes(&self, name: &str, allowed: impl Fn(&str) -> String) -> bool {
         let (mut rest, mut open) = (name, false);
         for part in &self.0 {
@@ -87,7 +88,7 @@ impl Template {
             let Some(at) = at else { return false };
             (rest, open) = (&rest[at + text.len()..], false);
         }
-        // A text that comes more than once may be found too early: its name is taken for one.
+        // A literal that occurs more than once may be found too early, so assume a match.
         open || rest.is_empty() || self.0.len() > 2
     }
 
@@ -99,7 +100,7 @@ impl Template {
         self.0 == [Part::ClientId]
     }
 
-    /// Appends what the template says for a message.
+    /// Appends the template's expansion for a message.
     pub fn render(&self, message: &Message, captures: &[(usize, usize)], out: &mut String) {
         for part in &self.0 {
             out.push_str(match part {

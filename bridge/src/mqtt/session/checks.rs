@@ -5,17 +5,17 @@
 
 use std::time::{Duration, Instant};
 
-/// How long wills wait for a topic that cannot be read although the site is in reach.
+/// Time that wills wait for a topic that cannot be read although the site is reachable.
 const UNREADABLE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     is_wanted: bool,
-    /// When the running check began, and when the last successful one did.
+    /// Start times of the running check and of the last successful one.
     running: Option<Instant>,
     passed: Option<Instant>,
     has_failed: bool,
-    /// Since when checks have failed while this gateway was in touch with the site.
+    /// Time since which checks have failed although the site was reachable.
     unreadable_since: Option<Instant>,
 }
 
@@ -32,7 +32,7 @@ impl Checks {
         self.covers(time) || self.has_failed
     }
 
-    /// Whether the fault lies with a topic, so that it is no use to wait for this gateway's link.
+    /// Whether the fault lies with a topic, so that waiting for this gateway's link is pointless.
     pub fn is_hopeless(&self, now: Instant) -> bool {
         self.unreadable_since.is_some_and(|since| now > since + UNREADABLE_MAX)
     }

@@ -14,7 +14,7 @@ use weir_core::types::NodeId;
 pub(crate) enum Role {
     /// It serves the session.
     Holder,
-    /// It has asked for the session.
+    /// It has requested the session.
     Claimant,
     /// It has handed the session over, and the record is the final state.
     Giver,

@@ -31,9 +31,9 @@
 //! flight when this gateway was killed must not arrive later: its record would be in the log
 //! without an open identifier, and the device's retry would be stored again. Three things prevent
 //! that: the connection is reset when the process ends, so its kernel sends nothing more; no more
-//! requests are in flight than a leader reads at once; and a frozen leader has lost its leadership
+//! requests are in flight than a leader reads ahead; and a frozen leader has lost its leadership
 //! when it resumes. One case remains: a leader so short of request memory that it leaves the last
-//! requests unread while this gateway dies, restarts and recovers. Those records are stored twice.
+//! requests unread while this gateway dies, restarts and recovers. These records are stored twice.
 //! Closing that gap would require the leader to reject requests from a gateway's previous run once
 //! the new run has queried it.
 //!
@@ -67,7 +67,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 
-/// Where a gateway's sessions are kept: key is the client identifier, value a [`SessionRecord`].
+/// Returns the topic of a gateway's sessions. The key is the client identifier, and the value is a
+/// [`SessionRecord`].
 pub(crate) fn topic(node: NodeId) -> String {
     format!("{TOPIC_PREFIX}{}", node.0)
 }
@@ -80,52 +81,52 @@ pub(crate) const WILL: u16 = 0;
 #[derive(Debug)]
 pub(crate) struct Session {
     pub client_id: Rc<str>,
-    /// Nobody else may have it. `None`: it goes to the first who comes.
+    /// The only user that may resume it. With `None`, any client may.
     pub owner: Option<Owner>,
     /// The client's last address, for ACLs on its will. It is not stored.
     pub address: Option<std::net::IpAddr>,
-    /// Tells this session from earlier ones of the same client.
+    /// Distinguishes this session from earlier ones of the same client.
     pub id: u64,
     /// Sequence of the next QoS 2 publish.
     pub next: u64,
     /// Packet identifiers of QoS 2 publishes that were not released.
     pub open: Rare<BTreeMap<u16, Exchange>>,
-    /// Partitions to look at after a cut.
+    /// Partitions to search for its publishes after a crash.
     pub positions: Rare<Vec<Position>>,
     pub connection: Option<Key>,
-    /// Seconds for which it outlives its connection.
+    /// Session expiry interval, in seconds.
     pub expiry: u32,
-    /// Since when it has none.
+    /// Time at which its last connection ended.
     pub ended: Option<Instant>,
     /// It has, or is going to have, a record.
     pub stored: bool,
-    /// On the list of those that have to be written.
+    /// Whether it is on the list of sessions to write.
     pub dirty: bool,
     /// The version of the record that was written last, and the last that is durable.
     pub written: u32,
     pub durable: u32,
-    /// What its client gets when a version of the record is durable.
+    /// Packets to send to its client, each once a version of the record is durable.
     pub releases: Rare<VecDeque<(u32, Release)>>,
-    /// What it is subscribed to, in [`super::delivery::Delivery`].
+    /// Its subscriber in [`super::delivery::Delivery`].
     pub subscriber: Option<Key>,
-    /// Messages that its client has acknowledged since the last record, and when that is written at
-    /// the latest.
+    /// Number of messages acknowledged since the last record, and the deadline for the next record.
     pub acknowledged: u32,
     pub record_before: Option<Instant>,
     /// A version that the trimming of the topic waits for.
     pub trim: Option<u32>,
     pub will: Option<Box<SessionWill>>,
-    /// The version of its record that lets its connection in: it has the connection's will.
+    /// The record version that must be durable before the CONNACK, since it has the connection's
+    /// will.
     pub admits: u32,
-    /// Among the sessions that outlive their connection.
+    /// Whether it is included in the count of persistent sessions.
     pub counted: bool,
-    /// Rises whenever it moves to another gateway.
+    /// Increases whenever the session moves to another gateway.
     pub epoch: u32,
     /// The gateway that has claimed it.
     pub moves_to: Option<NodeId>,
 }
 
-/// Something for a client that its session has to know of first.
+/// A packet that may be sent only after the session's record is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
     /// The PUBCOMP of a packet identifier.
@@ -134,9 +135,9 @@ pub(crate) enum Release {
     Pubrel(u16),
 }
 
-/// The will of a session's client. It stands in the session's record before the client is let in,
-/// also where nothing else of the session is kept, and until it is in the log or taken back: a
-/// gateway that is killed publishes it after its next start (MQTT 3.1.1, 3.1.2.5).
+/// The will of a session's client. It is stored in the session's record before the CONNACK, even
+/// for a clean session, and stays there until it is published or withdrawn. So a gateway that is
+/// killed publishes it after its next start (MQTT 3.1.1, 3.1.2.5).
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SessionWill {
     pub will: Will,
@@ -172,12 +173,12 @@ pub(crate) struct Exchange {
     pub is_restored: bool,
     /// The rounds of safekeeping that have seen it. The second one writes it to its session.
     pub rounds: u8,
-    /// The connection that gets the PUBREC, and the number among its answers.
+    /// The connection that awaits the PUBREC, and the sequence number of that acknowledgement.
     pub waiting: Option<(Key, u32)>,
 }
 
 impl Exchange {
-    /// An exchange whose record is on its way to the log.
+    /// Creates an exchange whose record is in flight.
     pub fn new(sequence: u64, missing: Option<Missing>) -> Exchange {
         Exchange { sequence, pending: 1, missing, is_restored: false, rounds: 0, waiting: None }
     }
@@ -186,7 +187,7 @@ impl Exchange {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     pub place: PartitionHandle,
-    /// The version of the record that has it first.
+    /// The first record version that includes this position.
     pub version: u32,
 }
 
@@ -237,8 +238,8 @@ impl Session {
         }
     }
 
-    /// As its record says, after the partitions were looked at: `found` are the open publishes
-    /// there.
+    /// Restores a session from its record. `found` are the unreleased publishes that were found in
+    /// the partitions.
     pub fn restored(
         client_id: Rc<str>,
         record: &SessionRecord,
@@ -292,13 +293,14 @@ impl Session {
         (self.durable.wrapping_sub(version) as i32) >= 0
     }
 
-    /// Whether it outlives its connection, so that QoS 2 publishes are remembered over a cut.
+    /// Whether the session is persistent, so that its QoS 2 publishes are remembered across a
+    /// crash.
     pub fn lasts(&self) -> bool {
         self.stored && self.expiry > 0
     }
 
-    /// Notes that its will, or the `missing` part of it, goes to the log. Returns the identity by
-    /// which a start finds it there.
+    /// Notes that its will, or the `missing` part of it, is being produced. Returns the identity by
+    /// which a restart finds it in the log.
     pub fn publishes_will(&mut self, missing: Option<Missing>) -> String {
         let sequence = self.next;
         self.next += 1;
@@ -306,7 +308,7 @@ impl Session {
         exchange(self.id, sequence, WILL)
     }
 
-    /// Whether nothing is lost with it.
+    /// Whether it has no open exchange, pending packet or will.
     pub fn holds_nothing(&self) -> bool {
         self.open.is_empty() && self.releases.is_empty() && self.will.is_none()
     }
@@ -315,7 +317,7 @@ impl Session {
         self.open.values().all(|exchange| exchange.pending == 0)
     }
 
-    /// Its record at this moment; `end` says where partitions end.
+    /// Builds the session's record. `end` returns a partition's topic, index and end offset.
     pub fn record<'a>(
         &self,
         end: impl Fn(PartitionHandle) -> (&'a str, i32, i64),
@@ -360,7 +362,7 @@ pub(crate) fn exchange(id: u64, sequence: u64, packet_identifier: u16) -> String
     format!("{id:016x}.{sequence}.{packet_identifier}")
 }
 
-/// Session, sequence and packet identifier of a header's value.
+/// Parses the value of [`headers::EXCHANGE`] into session id, sequence and packet identifier.
 pub(crate) fn parse_exchange(value: &[u8]) -> Option<(u64, u64, u16)> {
     let mut parts = std::str::from_utf8(value).ok()?.split('.');
     let id = u64::from_str_radix(parts.next()?, 16).ok()?;

@@ -52,7 +52,7 @@ pub(crate) struct SessionRecord {
     /// The subscriber of a record from an earlier release, until it is upgraded.
     #[serde(skip)]
     pub legacy: Option<Box<LegacyRecord>>,
-    /// Whether `subscriber` was just made from `legacy`, and has to be written.
+    /// Whether `subscriber` was just converted from `legacy`, and must be written.
     #[serde(skip)]
     pub is_upgraded: bool,
     /// Publishes in `open` of which a power cut left only a part, and the part that is not stored.
@@ -66,7 +66,7 @@ pub(crate) struct SessionRecord {
 /// A will as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WillRecord {
-    /// The PUBLISH that it is going to be, and whether that is MQTT 5's.
+    /// The encoded PUBLISH, and whether it is in MQTT 5 format.
     pub packet: Vec<u8>,
     pub v5: bool,
     /// Seconds.

@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_core::types::NodeId;
 
-/// How long a gateway that is online has to hand a session over, or to complete its own claim.
+/// Time that an online gateway gets to hand a session over, or to complete its own claim.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Sessions of a lost gateway that are claimed at the same time.
+/// Maximum number of a lost gateway's sessions that are claimed concurrently.
 const CLAIMS_MAX: usize = 100;
 
-/// Sessions that are read at the same time.
+/// Maximum number of sessions that are read concurrently.
 const READS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl RemoteSessions {
         self.epoch_max
     }
 
-    /// Takes a record of another gateway.
+    /// Applies a session record of another gateway.
     pub fn on_record(&mut self, Seen { node, client_id, entry, .. }: Seen) {
         match entry {
             Some(entry) => {
@@ -181,8 +181,8 @@ impl RemoteSessions {
         }
     }
 
-    /// Ends the start. Returns the highest rank with which each session was held, also of those
-    /// that have ended since.
+    /// Ends startup. Returns the highest rank with which each session was held, including sessions
+    /// that have since ended.
     pub fn finish_start(&mut self) -> HashMap<u64, Rank> {
         let history = self.history.take().unwrap_or_default();
         self.copies.mark_stale(|entry| history.get(&entry.session_id) > Some(&entry.rank()));
@@ -223,7 +223,8 @@ impl RemoteSessions {
         self.offline.retain(|node| !online.contains(node));
     }
 
-    /// Sets which gateways are online. Returns those that were offline at the last call too.
+    /// Sets which gateways are online. Returns the ones that are offline and also were at the last
+    /// call.
     pub fn set_online(&mut self, online: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let offline = self.nodes().filter(|node| !online.contains(node)).collect();
         let before = std::mem::replace(&mut self.offline, offline);
@@ -293,8 +294,8 @@ impl RemoteSessions {
         self.claims.contains_key(client_id)
     }
 
-    /// Until when another gateway's claim may run undisturbed. Two gateways that outbid each other
-    /// at once would never finish.
+    /// Returns the time until which another gateway's claim may run undisturbed. Two gateways that
+    /// outbid each other immediately would never finish.
     pub fn contested_until(&self, client_id: &str, now: Instant) -> Option<Instant> {
         let leader = self.leader(client_id).filter(|it| !self.offline.contains(&it.node))?;
         let until = leader.seen_at + ANSWER_WITHIN;
@@ -340,7 +341,7 @@ impl RemoteSessions {
         self.claims.get_mut(client_id).into_iter().for_each(|it| it.state = State::Writing(pushed));
     }
 
-    /// Takes the steps that claims can take now, and returns when to call it again at the latest.
+    /// Advances the claims as far as possible. Returns the time by which it must be called again.
     pub fn advance(&mut self, done: u64, now: Instant) -> Option<Instant> {
         let mut next = None;
         for (client_id, claim) in &mut self.claims {
@@ -364,14 +365,14 @@ impl RemoteSessions {
     }
 
     /// Completes a claim whose session was loaded from `source`, and returns its epoch. Returns
-    /// `None` if the claim was dropped meanwhile, or if a better record has to be loaded.
+    /// `None` if the claim was dropped meanwhile, or if a better record must be loaded.
     pub fn finish_claim(&mut self, client_id: &str, source: &Entry) -> Option<u32> {
         let claim = self.claims.get_mut(client_id)?;
         let State::Loading { since, source: loaded } = &claim.state else { return None };
         if loaded != source {
             return None;
         }
-        // A holder that keeps writing without an answer must not delay the claim forever.
+        // A holder that keeps writing without a handover must not delay the claim forever.
         let is_same = |it: &Entry| (it.rank(), it.role) == (source.rank(), source.role);
         if !self.copies.source(client_id).is_some_and(is_same) {
             claim.state = State::Waiting { since: *since };

@@ -119,7 +119,7 @@ impl SessionStore {
         Some(session)
     }
 
-    /// Has a session's record written before the next request.
+    /// Schedules a session's record to be written before the next request.
     pub fn mark_dirty(&mut self, key: Option<Key>) {
         if let Some(key) = key
             && let Some(session) = self.all.get_mut(key)
@@ -170,8 +170,8 @@ impl SessionStore {
         self.is_from_backup = is_from_backup;
     }
 
-    /// Begins to trim the topic, which ends at `end`, if most of it is history. Returns the
-    /// sessions that are written again. Compaction alone would not bound the topic: it leaves a
+    /// Starts trimming the topic, which ends at `end`, if most of its records are obsolete. Returns
+    /// the sessions that must be rewritten. Compaction alone would not bound the topic: it leaves a
     /// tombstone for each ended session, for a day, and forever without a trusted clock.
     pub fn begin_trim(&mut self, end: i64) -> Vec<Key> {
         if self.trim.is_some() || self.written_count < WRITTEN_MIN.max(4 * self.stored_count) {

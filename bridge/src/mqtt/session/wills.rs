@@ -8,18 +8,18 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The pause before wills are tried again that found no room. There may be many, and for long.
+/// Delay before blocked wills are retried. There may be many, and they may stay blocked for long.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
     due: VecDeque<DueWill>,
-    /// Clients whose will is due or on its way to the log.
+    /// Clients whose will is due or in flight.
     unfinished: HashSet<Rc<str>>,
     retry_at: Option<Instant>,
 }
 
-/// A will that has to be published now.
+/// A will that is due for publication.
 #[derive(Debug)]
 pub(crate) struct DueWill {
     pub session: Key,
@@ -29,7 +29,7 @@ pub(crate) struct DueWill {
     pub address: Option<IpAddr>,
     pub version: Version,
     pub packet: Box<[u8]>,
-    /// Since when it has only waited for a check of the other gateways' sessions.
+    /// Time since which it has waited only for a check of the other gateways' sessions.
     pub ready_at: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Wills {
         due.find(|will| *will.client_id == *client_id).map(|will| will.session)
     }
 
-    /// Sets the address by which ACLs judge a client's will that is due.
+    /// Sets the address that ACLs use for a client's due will.
     pub fn set_address(&mut self, client_id: &str, address: Option<IpAddr>) {
         let due = self.due.iter_mut().filter(|will| *will.client_id == *client_id);
         due.for_each(|will| will.address = address);
@@ -91,7 +91,7 @@ impl Wills {
         self.retry_at = Some(now + RETRY_AFTER);
     }
 
-    /// Ends the pause, because what a will waits for may have happened.
+    /// Ends the retry delay, because a will may have been unblocked.
     pub fn retry_now(&mut self) {
         self.retry_at = None;
     }

@@ -1,5 +1,5 @@
-//! Attacks on other brokers, tried here where no other test has them already: tests/README.md has
-//! the list.
+//! Regression tests for vulnerabilities of other brokers that no other test covers. tests/README.md
+//! has the list.
 
 use super::downlinks::FIND_SECONDS;
 use super::rights::{SITE, enters, gets, world};
@@ -10,7 +10,8 @@ use super::world::{Device, World};
 use super::{CONNACK, PUBCOMP, PUBREC, connected};
 use crate::mqtt::rules::settings;
 
-/// Topics and payloads of what a device is sent from now on, and of what came with its SUBACK.
+/// Returns the topics and payloads of the messages in `came`, and of all that the device receives
+/// after them.
 fn all(world: &mut World, device: Device, came: &[u8]) -> Vec<(String, String)> {
     let first = messages(came);
     let acks: Vec<u8> = first.iter().flat_map(|one| puback(one.2)).collect();
@@ -23,7 +24,7 @@ fn one(topic: &str, payload: &str) -> [(String, String); 1] {
     [(topic.into(), payload.into())]
 }
 
-/// NATS advisory 2026-26: what is replayed ignored the rules.
+/// NATS advisory 2026-26: replayed messages bypassed the ACLs.
 #[test]
 fn what_is_replayed_is_judged_by_its_own_topic() {
     let mut world = world(&SITE);
@@ -34,14 +35,14 @@ fn what_is_replayed_is_judged_by_its_own_topic() {
     let bob = enters(&mut world, false, "b", "bob");
     let came = world.send(bob, &subscribe(false, 9, "$replay/0/plant/#", 1));
     assert_eq!(all(&mut world, bob, &came[5..]), one("plant/open", "stored"));
-    // A right that is gone before the replay is over ends that, too.
+    // Revoking the permission also ends a replay in progress.
     world.close(bob);
     world.knows(&Site { acls: &["deny bob all plant/#"], ..SITE });
     let bob = enters(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
 }
 
-/// The same of what Kafka clients write.
+/// The same check, for records that Kafka clients write.
 #[test]
 fn a_downlink_is_judged_by_the_topic_that_it_makes() {
     let (topic, to) = ("commands".into(), "site/{key}/set".into());
@@ -85,7 +86,7 @@ fn who_is_taken_over_while_it_subscribes_harms_nobody() {
         world.send(old, &hello);
         world.send_only(old, &subscribe(false, 9, "a/#", 1));
         world.send_only(new, &[hello, subscribe(false, 9, "a/#", 1)].concat());
-        // Both are read in one moment, in either order.
+        // Both are read in the same round, in either order.
         let (first, second) = if round % 3 == 0 { (new, old) } else { (old, new) };
         world.run(first);
         world.run(second);

@@ -8,7 +8,8 @@ use super::{connected, packets};
 use crate::mqtt::delivery::LOG;
 use crate::mqtt::rules::settings;
 
-/// A client of MQTT 5 whose session lasts, and what it gets at once.
+/// Connects an MQTT 5 client with a persistent session. Also returns the messages that it gets
+/// immediately.
 pub(super) fn slow(world: &mut World, name: &str, receive_maximum: u16) -> (Device, Vec<Arrival>) {
     let connect = Connect { name, v5: true, is_clean: false, receive_maximum, will: None };
     let device = world.connection();
@@ -51,7 +52,7 @@ pub(super) fn offline(world: &mut World, name: &str, filter: &str, qos: u8) {
     world.close(device);
 }
 
-/// Connects, and takes and acknowledges everything.
+/// Connects, then receives and acknowledges all messages.
 pub(super) fn catch_up(world: &mut World, name: &str) -> Vec<String> {
     let (device, got) = slow(world, name, 9);
     let all = take_all(world, device, got);
@@ -73,7 +74,7 @@ fn a_log_that_loses_its_start_sends_no_session_back() {
     world.delays().small_fetches = true;
     let (ahead, mut got) = slow(&mut world, "ahead", 4);
     assert_eq!(got.len(), 4);
-    // Both wait for a read, and the records that `behind` needs are gone by then.
+    // Both wait for a read, and the records that `behind` needs are deleted by then.
     world.delays().fetch_responses = true;
     let (behind, first) = slow(&mut world, "behind", 4);
     got = arrivals(&world.send(ahead, &(1..5).flat_map(puback).collect::<Vec<u8>>()));
@@ -175,7 +176,7 @@ fn a_retained_message_comes_again_for_each_subscription_that_it_was_sent_for() {
     }
 }
 
-/// Its client would take the next message with the same packet identifier for this one.
+/// Otherwise its client would mistake the next message with that packet identifier for this one.
 #[test]
 fn a_message_that_the_log_has_lost_is_released() {
     let mut world = World::new();

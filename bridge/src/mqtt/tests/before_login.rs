@@ -34,7 +34,8 @@ fn samples() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The most that a client holds of the gateway while it sends this, as its socket would be read.
+/// Returns the peak memory that a client occupies while it sends `bytes`, read as its socket would
+/// be.
 fn cost(world: &World, bytes: &[u8]) -> usize {
     let hub = &mut *world.gateway(0).hub();
     let clock = Clock { now: runtime::now(), wall_ms: runtime::wall_ms() };
@@ -55,7 +56,7 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
             assert!(connection.has_ended(), "let in by {bytes:x?}");
             break;
         }
-        // What a login by SCRAM goes on with is kept, too.
+        // The state of a SCRAM exchange counts too.
         begun += if connection.peer.scram.is_some() { used } else { 0 };
         let asked = asked.map_or(0, |ask| ask.password.0.len());
         most = most.max(kept.len() + begun + asked + connection.out.len());

@@ -27,7 +27,7 @@ fn world(retain: bool) -> World {
     world
 }
 
-/// A client whose session lasts connects; returns what it is sent.
+/// Connects a client with a persistent session, and returns the messages that it receives.
 fn back(world: &mut World) -> (Device, Vec<(u8, String, u16, String)>) {
     let listener = world.connection();
     let out = world.send(listener, &connect(false, "listener", false));
@@ -35,7 +35,7 @@ fn back(world: &mut World) -> (Device, Vec<(u8, String, u16, String)>) {
     (listener, messages(&out[4..]))
 }
 
-/// The same client, with a subscription to everything of the site, goes away.
+/// Subscribes the same client to `site/#`, and disconnects it.
 fn leave(world: &mut World) {
     let (listener, _) = back(world);
     world.send(listener, &subscribe(false, 9, "site/#", 1));
@@ -87,7 +87,7 @@ fn a_topic_that_comes_into_being_is_read_from_its_begin() {
     world.write("commands-2", "pump", "on", &[]);
     world.passes(FIND_SECONDS);
     assert_eq!(messages(&world.run(listener)), [told(2, "site/pump/set", 1, "on")]);
-    // The one that was away is sent it, too, though the gateway starts again meanwhile.
+    // The offline client gets it too, although the gateway restarts meanwhile.
     world.restart();
     assert_eq!(back(&mut world).1, [told(2, "site/pump/set", 1, "on")]);
 }

@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 const SESSIONS: &str = "__mqtt_sessions-1";
 
-/// What a device has in flight: its own memory survives, as the protocol wants it.
+/// A device's publishes in flight. This state survives reconnects, as the protocol requires.
 #[derive(Debug, Default)]
 struct Ledger {
     next: u32,
     done: u32,
-    /// Packet identifier to message and what it waits for.
+    /// The message and the awaited step for each packet identifier.
     open: BTreeMap<u16, (u32, Waits)>,
 }
 
@@ -30,8 +30,8 @@ const MESSAGES: u32 = 6;
 const WINDOW: usize = 2;
 
 impl Ledger {
-    /// Connects, repeats what is open, and goes on until all is done or the power is cut. One
-    /// packet is taken at a time, so releases and publishes mix.
+    /// Connects, resends the open publishes, and continues until all are done or the power is cut.
+    /// Packets are handled one at a time, so releases and publishes interleave.
     fn run(&mut self, world: &mut World, v5: bool) {
         let device = world.connection();
         let mut inbox = VecDeque::from(packets(&world.send(device, &connect(v5, "dev", false))));
@@ -76,7 +76,7 @@ impl Ledger {
         }
     }
 
-    /// Releases what was recorded, and publishes as much as the window allows.
+    /// Releases the publishes that have their PUBREC, and publishes as many as the window allows.
     fn more(&mut self, v5: bool) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (identifier, (_, waits)) in &mut self.open {
@@ -105,7 +105,7 @@ fn is_cut(world: &mut World, ledger: &mut Ledger, v5: bool, steps: usize) -> boo
     world.machine().steps_left = steps;
     ledger.run(world, v5);
     let is_cut = !world.machine().is_up();
-    // Both a kill and a power cut, which loses what was not flushed.
+    // Tests both a kill and a power cut, which also loses unflushed writes.
     if steps.is_multiple_of(3) {
         world.kill(0)
     } else {
@@ -194,7 +194,7 @@ fn a_release_is_answered_only_when_it_is_durable() {
     assert_eq!(world.payloads(), ["one", "two"]);
 }
 
-/// Connects again with a session that is kept; says whether it was there.
+/// Reconnects, and returns whether the session was present.
 fn reconnect(world: &mut World, clean: bool) -> (Device, bool) {
     let device = world.connection();
     let out = world.request(device, &connect(false, "dev", clean));
@@ -228,7 +228,7 @@ fn a_session_that_its_client_was_told_is_over_does_not_come_back() {
         let (device, _) = reconnect(&mut world, false);
         world.close(device);
         if again {
-            // The first time nobody waits for the answer.
+            // The first connection closes before its CONNACK.
             world.delays().produce_requests = true;
             let device = world.connection();
             assert_eq!(world.send(device, &connect(false, "dev", true)), b"");
@@ -300,7 +300,7 @@ fn the_sessions_topic_is_written_anew_when_it_has_grown() {
             devices.iter().for_each(|device| world.send_only(*device, &packet));
             world.passes(1);
         }
-        // A gateway looks at the topic when it checks its timeouts, as a new connection makes it.
+        // A gateway checks the topic on a tick, which a new connection triggers.
         world.connection();
         if world.log_start(SESSIONS, 0) > 0 {
             break;

@@ -47,7 +47,7 @@ const PAGE: &str = "06ce87a0c1bbb89824010576616c76650100000000";
 /// The first notice of a standalone gateway with a downlink for `commands`.
 const NOTICE: &str = "010100000000000108636f6d6d616e647300";
 
-/// What follows the format and the topic id in a position: one partition, at offset 1.
+/// The bytes of a position after the format and the topic id: one partition, at offset 1.
 const POSITION: &str = "00010202";
 
 pub(super) fn bytes(hex: &str) -> Vec<u8> {
@@ -113,7 +113,7 @@ fn a_session_of_format_6_is_read_with_its_pages_and_entries() {
     assert_eq!(payloads, ["sent", "parked", "waits", "open"]);
 }
 
-/// A gateway with a downlink whose topic has a record, and the position behind that record.
+/// Returns a gateway with a downlink whose topic has a record, and the position after that record.
 fn before_first_start() -> (World, Vec<u8>) {
     let (topic, to) = ("commands".into(), "site/{key}".into());
     let downlink = vec![settings::Downlink { topic, to, ..settings::Downlink::default() }];

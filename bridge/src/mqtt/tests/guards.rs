@@ -1,4 +1,4 @@
-//! Situations in which a promise depends on one guard of the gateway.
+//! Scenarios in which a guarantee depends on a single safeguard.
 
 use super::backlog::{arrivals, catch_up, offline, padded, publish_all, slow, take_all};
 use super::connected;
@@ -9,7 +9,7 @@ use super::wire::{Packet, decode, packet, publish};
 use super::world::World;
 use crate::mqtt::delivery::Guard;
 
-/// Runs a scenario, which returns whether its promise held, with and without a guard.
+/// Runs a scenario, which returns whether its guarantee held, with and without a safeguard.
 #[track_caller]
 pub(super) fn holds_only_with(guard: Guard, scenario: impl Fn() -> bool) {
     assert!(scenario(), "it fails with all guards");

@@ -54,7 +54,7 @@ fn a_record_names_the_user_that_logged_in_and_subscribers_do_not_learn_it() {
     let mut world = world(&SITE);
     let listener = enters(&mut world, true, "listener", "bob");
     world.send(listener, &subscribe(true, 9, "free", 1));
-    // The gateway lets in "mallory", who is no user, as an anonymous client.
+    // The gateway accepts the unknown user "mallory" as an anonymous client.
     for user in ["ann", "", "mallory"] {
         let device = enters(&mut world, false, &format!("of-{user}"), user);
         world.send(device, &publish(false, 2, "free", 1, "x"));

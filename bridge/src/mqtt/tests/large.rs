@@ -32,7 +32,7 @@ fn a_packet_above_the_limit_is_left_out_and_the_device_goes_on() {
     assert_eq!(header(&log[0], "mqtt.topic").as_deref(), Some("cam/door"));
     assert_eq!(header(&log[2], "mqtt.left_out_bytes"), None);
     assert_eq!(world.status().left_out, 2);
-    // Who was told the limit is refused.
+    // An MQTT 5 client knows the limit, so it is disconnected.
     let device = connected(&mut world, true, "five");
     let out = world.send(device, &picture(0, 0, 5_000));
     assert_eq!(packets(&out), [(DISCONNECT, vec![0x95])]);

@@ -64,7 +64,7 @@ fn an_acknowledged_message_takes_the_earlier_ones_to_the_flash() {
 }
 
 /// A session stores the offsets from which a restart searches for its QoS 2 messages. They must not
-/// count records that the same power cut takes away.
+/// count records that the same power cut loses.
 #[test]
 fn qos_2_is_stored_once_after_a_power_cut_has_lost_lazy_records() {
     let (mut world, mut device) = world();

@@ -7,7 +7,7 @@ use super::world::{Device, World};
 
 pub(super) struct Listener {
     pub name: String,
-    /// Its connection, and the gateway of that.
+    /// Its gateway and its connection.
     pub at: Option<(usize, Device)>,
     /// Topics and payloads, in the order of arrival.
     pub got: Vec<(String, String)>,
@@ -63,8 +63,8 @@ impl Listener {
         self.at.is_some_and(|(at, _)| at == gateway)
     }
 
-    /// Takes what has arrived, and perhaps sends the PUBACKs of earlier messages. Returns whether
-    /// anything was sent or received.
+    /// Reads the messages that have arrived, and optionally sends the PUBACKs of earlier ones.
+    /// Returns whether anything was sent or received.
     pub fn listen(&mut self, world: &mut World, acknowledges: bool) -> bool {
         let Some((_, device)) = self.at else { return false };
         let acks = if acknowledges { std::mem::take(&mut self.acks) } else { Vec::new() };
@@ -73,7 +73,7 @@ impl Listener {
         !out.is_empty() || !acks.is_empty()
     }
 
-    /// Takes and acknowledges everything, and returns the payloads since the last call.
+    /// Receives and acknowledges all messages, and returns the payloads since the last call.
     pub fn drain(&mut self, world: &mut World) -> Vec<String> {
         while self.listen(world, true) {}
         std::mem::take(&mut self.got).into_iter().map(|(_, payload)| payload).collect()

@@ -10,7 +10,7 @@ use crate::runtime;
 
 const OUTSIDE: &str = "10.0.0.9";
 
-/// A connection from an address; `None`: it is not wanted.
+/// Connects from an address. Returns `None` if the gateway rejects the socket.
 fn arrives(world: &mut World, address: &str) -> Option<Device> {
     world.connection_from(0, address.parse().unwrap())
 }
@@ -44,7 +44,7 @@ fn a_name_and_its_password_let_in() {
             check(Some("ann"), Some(b"\xff\x00"), wrong, None);
             check(Some("ann"), Some(b""), wrong, None);
             check(Some("ann"), None, wrong, None);
-            // Whoever may come without a name may have any that is nobody's.
+            // If anonymous clients are allowed, so is any name that is not a user's.
             let (unknown, nameless) = if anonymous { (0, 0) } else { (wrong, nobody) };
             check(Some("bob"), Some(b"bob"), unknown, None);
             check(None, None, nameless, None);
@@ -86,15 +86,15 @@ fn connections_are_few_small_and_short_before_login() {
     assert!(arrives(&mut world, OUTSIDE).is_none(), "the 21st");
     assert!(arrives(&mut world, "10.0.0.10").is_some(), "others can connect");
     (0..50).for_each(|_| _ = arrives(&mut world, "127.0.0.1").unwrap());
-    // Who has logged in makes room.
+    // A successful login frees its permit.
     let connect = login(false, "c", true, Some("ann"), Some(b"ann"));
     world.send(all[0], &connect);
     let late = arrives(&mut world, OUTSIDE).unwrap();
     assert!(arrives(&mut world, OUTSIDE).is_none());
-    // A packet that only begins is not waited for if it is going to be too large.
+    // An incomplete packet is rejected as soon as its length exceeds the limit.
     world.send(all[1], &[0x10, 0x81, 0x60]);
     assert!(world.has_ended(all[1]));
-    // A byte now and then does not help.
+    // Trickling bytes does not extend the timeout.
     for byte in login(false, "c", true, Some("ann"), Some(b"ann")).into_iter().take(9) {
         world.send(late, &[byte]);
         world.passes(1);

@@ -67,7 +67,7 @@ fn connected(world: &mut World, v5: bool, client_id: &str) -> Device {
     device
 }
 
-/// First bytes and packet identifiers of what a device gets.
+/// Returns the first byte and packet identifier of each packet in `out`.
 fn answers(out: &[u8]) -> Vec<(u8, u16)> {
     let answer = |(first, body): (u8, Vec<u8>)| (first, u16::from_be_bytes([body[0], body[1]]));
     packets(out).into_iter().map(answer).collect()
@@ -246,7 +246,7 @@ fn publishes_wait_while_the_storage_is_full_whatever_the_version() {
             assert_eq!(world.send(device, &publish), b"", "a PUBACK would make it forget");
         }
     }
-    // A session that is kept needs room, one that ends with its connection does not.
+    // A persistent session needs disk space, but a clean one does not.
     for (v5, clean, answer) in
         [(false, false, vec![0, 3]), (true, false, vec![0, 0x97, 0]), (false, true, vec![0, 0])]
     {
@@ -295,7 +295,7 @@ fn an_mqtt_5_client_is_told_what_it_can_rely_on() {
     for property in [&[33, 4, 0][..], &[39, 0, 0x3d, 0x09, 0], &[34, 0, 64]] {
         assert!(says(property), "{property:?} in {connack:?}");
     }
-    // What subscriptions can do, and retained messages, are there if nothing is said.
+    // Subscription features and retained messages are available if their properties are absent.
     assert!([&[40, 0][..], &[41, 0], &[42, 0], &[37, 0]].iter().all(|property| !says(property)));
     assert_eq!(answers(&world.send(device, &publish(true, 3, "a", 1, "x"))), [(PUBACK, 1)]);
 }

@@ -66,7 +66,7 @@ fn a_client_is_told_how_much_the_log_has_lost() {
     world.restart();
     let connect =
         Connect { name: "slow", v5: true, is_clean: false, receive_maximum: 9, will: None };
-    // It is told again until it has acknowledged that.
+    // The loss is reported again until the client acknowledges it.
     for _ in 0..2 {
         let device = world.connection();
         let out = world.send(device, &connect.encode());

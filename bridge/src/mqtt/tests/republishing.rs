@@ -6,7 +6,7 @@ use super::wire::{packet, packets, publish};
 use super::world::{Device, World};
 use super::{PUBACK, connected};
 
-/// What the broker is sent.
+/// Returns the messages that the broker receives.
 fn got(world: &mut World, broker: Device) -> Vec<(u8, String, u16, String)> {
     world.passes(6);
     packets(&world.run(broker)).iter().map(message).collect()
@@ -33,7 +33,7 @@ fn a_broker_gets_what_is_published_here_and_nothing_of_its_own() {
     world.send(broker, &puback(1));
     let keys: Vec<_> = world.records("sensors").iter().map(|r| r.key.clone().unwrap()).collect();
     assert_eq!(keys, ["a", "there/b"]);
-    // What is published while the link is down goes out later, also after a restart.
+    // Messages published while the link is down are sent later, even after a restart.
     world.close(broker);
     world.send(device, &publish(false, 2, "a", 2, "later"));
     world.restart();

@@ -28,7 +28,7 @@ fn tries(world: &mut World, v5: bool, client_id: &str, user: &str) -> (Device, V
     (device, body[..2].to_vec())
 }
 
-/// A user's device, with a session that lasts.
+/// Connects a user's device with a persistent session.
 pub(super) fn enters(world: &mut World, v5: bool, client_id: &str, user: &str) -> Device {
     let (device, answer) = tries(world, v5, client_id, user);
     assert_eq!(answer[1], 0, "{client_id} {user}");
@@ -85,7 +85,7 @@ fn a_will_needs_the_right_when_it_is_published() {
     assert_eq!(will("plant/b", "ann", &Site { acls: &["deny ann all #"], ..SITE }).len(), 2);
 }
 
-/// CVE-2026-49186: a subscription to `#` went past the rules.
+/// CVE-2026-49186: a subscription to `#` bypassed the ACLs.
 #[test]
 fn a_subscription_needs_something_that_it_may_bring() {
     for (v5, refused) in [(false, 0x80), (true, 0x87)] {
@@ -112,7 +112,7 @@ fn a_subscription_needs_something_that_it_may_bring() {
     }
 }
 
-/// What a device is sent, which it acknowledges.
+/// Returns the messages that a device receives, and acknowledges them.
 pub(super) fn gets(world: &mut World, device: Device) -> Vec<(u8, String, u16, String)> {
     let mut all = Vec::new();
     loop {
@@ -128,7 +128,7 @@ pub(super) fn gets(world: &mut World, device: Device) -> Vec<(u8, String, u16, S
     }
 }
 
-/// NATS advisory 2026-26: what was retained ignored the rules.
+/// NATS advisory 2026-26: retained messages bypassed the ACLs.
 #[test]
 fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
     let mut world = world(&SITE);
@@ -148,13 +148,13 @@ fn each_message_is_judged_by_its_own_topic_and_by_the_rights_of_now() {
         got.into_iter().map(|(_, topic, ..)| topic).collect()
     };
     assert_eq!(topics(gets(&mut world, bob)), ["plant/open", "plant/open"]);
-    // What was queued while it was away, and while it had the right.
+    // A message that was queued while the client was offline and still had permission.
     world.close(bob);
     world.send(ann, &publish(false, 2, "plant/open", 4, "queued"));
     world.knows(&Site { acls: &["allow ann all plant/#"], ..SITE });
     let bob = enters(&mut world, false, "b", "bob");
     assert_eq!(gets(&mut world, bob), []);
-    // And it gets what it may have again.
+    // Once the permission is restored, it receives messages again.
     world.knows(&SITE);
     world.send(ann, &publish(false, 2, "plant/open", 5, "again"));
     let got = gets(&mut world, bob);
@@ -195,7 +195,7 @@ fn a_session_is_its_users() {
         }
         assert!(!world.has_ended(ann));
         world.close(ann);
-        // After a start, too.
+        // The same after a restart.
         world.restart();
         for user in ["bob", ""] {
             assert_eq!(tries(&mut world, v5, "c", user).1, [0, other], "{user} resumes it");
@@ -203,13 +203,13 @@ fn a_session_is_its_users() {
         let (ann, answer) = tries(&mut world, v5, "c", "ann");
         assert_eq!(answer, [1, 0]);
         world.close(ann);
-        // A user who is gone leaves it to the first who comes.
+        // The session of a deleted user goes to the first client that connects.
         world.knows(&Site { users: &["bob"], ..SITE });
         let (bob, answer) = tries(&mut world, v5, "c", "bob");
         assert_eq!(answer, [1, 0]);
         world.close(bob);
         assert_eq!(tries(&mut world, v5, "c", "").1, [0, other]);
-        // One without a user does as well.
+        // So does an anonymous session.
         let nobody = enters(&mut world, v5, "d", "");
         assert_eq!(tries(&mut world, v5, "d", "bob").1, [1, 0]);
         assert!(world.has_ended(nobody));

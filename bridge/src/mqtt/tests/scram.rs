@@ -12,7 +12,7 @@ use weir_core::auth::{Access, Local, Rights};
 
 const AUTH: u8 = 0xf0;
 
-/// Nobody is anonymous, and ann and bob have their names for passwords.
+/// Requires a login. The passwords of ann and bob are their names.
 fn world() -> World {
     let mut access = Access::default();
     for user in ["ann", "bob"] {
@@ -47,7 +47,7 @@ pub(super) fn auth(reason: u8, method: &str, data: &[u8]) -> Vec<u8> {
     packet(AUTH, &[&[reason], &properties(method, data)])
 }
 
-/// The data of an AUTH or a CONNACK: they stand at the end.
+/// Returns the authentication data at the end of an AUTH or CONNACK.
 fn data(body: &[u8]) -> &[u8] {
     let at = (0..body.len()).find(|at| {
         let len = body.get(at + 1..at + 3).map(|len| u16::from_be_bytes([len[0], len[1]]));
@@ -56,7 +56,8 @@ fn data(body: &[u8]) -> &[u8] {
     &body[at.unwrap() + 3..]
 }
 
-/// Sends a first message, and the proof of this password. The last answer, and what it has to say.
+/// Sends the first message and the proof for this password. Returns the last response, and the data
+/// that it should contain.
 fn proves(
     world: &mut World,
     device: Device,
@@ -85,7 +86,7 @@ fn a_client_logs_in_without_telling_its_password() {
         assert_eq!((found.0, found.1[1], data(&found.1)), (CONNACK, 0, &found.2[..]));
         world.send(device, &publish(true, 2, "a", 1, "x"));
         assert_eq!(header(&world.records("sensors")[0], "mqtt.user").as_deref(), Some("ann"));
-        // Later it does so again, as the same user only.
+        // It may re-authenticate later, but only as the same user.
         let begin = |first: &[u8]| auth(0x19, mechanism.name(), first);
         let found = proves(&mut world, device, ("ann", "ann"), mechanism, begin);
         assert_eq!((found.0, found.1[0], data(&found.1)), (AUTH, 0, &found.2[..]));

@@ -1,4 +1,4 @@
-//! Which seeds a random test runs.
+//! Selects the seeds that a random test runs.
 //!
 //! `SIM_SEED=` repeats one seed, `SIM_RUNS=` sets how many run, and `SIM_FROM=` the first one.
 

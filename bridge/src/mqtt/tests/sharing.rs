@@ -10,7 +10,7 @@ pub(super) const NAME: &str = "$share/g/job/#";
 /// Long enough for a group to store its progress.
 const COMMIT_SECONDS: u64 = 10;
 
-/// Publishes with QoS 1, from a device that nobody else is.
+/// Publishes with QoS 1, from a device with a generated identifier.
 fn publish_all(world: &mut World, payloads: &[&str]) {
     let device = connected(world, false, "");
     for payload in payloads {

@@ -57,8 +57,8 @@ impl Scene {
         }
     }
 
-    /// A gateway is away for so long that others take over its work. Requests that it had not sent
-    /// when it froze arrive after that.
+    /// Takes a gateway offline until others take over its work. Requests that it had not sent when
+    /// it froze arrive after that.
     fn fail(&mut self, gateway: usize) {
         let is_frozen = self.rng.percent(50);
         match is_frozen {
@@ -97,7 +97,7 @@ impl Scene {
         self.world.pump();
     }
 
-    /// A device is gone, and its will is retained.
+    /// A device loses its connection, and its will is retained.
     fn vanish(&mut self, gateway: usize) {
         let payload = self.payload();
         let topic = format!("s/will-{}", self.messages_count);
@@ -120,7 +120,7 @@ impl Scene {
         self.listeners.push((listener, filter));
     }
 
-    /// All clients take and answer what has arrived.
+    /// All clients read and acknowledge the packets that have arrived.
     fn go_on(&mut self) {
         self.world.passes_ms(200);
         for (device, _) in &self.publishers {

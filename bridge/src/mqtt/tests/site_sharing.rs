@@ -9,7 +9,7 @@ use super::world::World;
 use std::collections::BTreeMap;
 use weir_core::rng::Rng;
 
-/// Long enough for the gateways to divide a group's messages anew.
+/// Long enough for the gateways to rebalance a group.
 const REBALANCE_SECONDS: u64 = 20;
 
 struct Scene {
@@ -55,7 +55,7 @@ impl Scene {
         (0..GATEWAYS).for_each(|gateway| self.publish(gateway, count_each));
     }
 
-    /// All members take what they are sent, and all but the first `silent` acknowledge it.
+    /// All members read their messages, and all but the first `silent` acknowledge them.
     fn finish(&mut self, silent: usize) {
         loop {
             let members = self.members.iter_mut().enumerate();
@@ -67,7 +67,7 @@ impl Scene {
         }
     }
 
-    /// How often each message was received.
+    /// Returns the number of times that each message was received.
     fn received(&self) -> BTreeMap<usize, usize> {
         let mut received = BTreeMap::new();
         for (_, payload) in self.members.iter().chain(&self.gone).flat_map(|member| &member.got) {
@@ -108,7 +108,7 @@ fn each_member_gets_its_share_of_one_topic_wherever_it_is() {
         assert!((85..110).contains(&member.got.len()), "{}: {}", member.name, member.got.len());
     }
     assert_eq!(scene.received(), (0..scene.sent).map(|number| (number, 1)).collect());
-    // One comes, and one goes that has acknowledged everything.
+    // One member joins, and one that has acknowledged everything leaves.
     scene.join(0);
     scene.world.passes(REBALANCE_SECONDS);
     scene.publish(1, 50);

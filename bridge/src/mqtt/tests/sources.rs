@@ -20,7 +20,7 @@ pub(super) fn settings(version: &str, filters: &[&str]) -> settings::Mqtt {
     settings::Mqtt { source: vec![source], default_partitions: 1, ..settings::Mqtt::default() }
 }
 
-/// The source connects, and the broker lets it in; returns what it says then.
+/// Accepts the source's connection as its broker. Returns the packets that it sends next.
 pub(super) fn let_in(
     world: &mut World,
     v5: bool,
@@ -59,7 +59,7 @@ fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
         let message = publish(v5, 2, "a/b", 7, "x");
         assert_eq!(packets(&world.send(broker, &message)), [(PUBACK, vec![0, 7])]);
         assert_eq!(world.payloads(), ["x"]);
-        // The next start: only the refused one is asked for again, and "b" is taken back.
+        // After a restart, only the rejected filter is requested again, and "b" is unsubscribed.
         world.settings = settings(version, &["a/#", "secret"]);
         world.restart();
         let (broker, mut said) = let_in(&mut world, v5, true);
@@ -76,7 +76,7 @@ fn a_source_subscribes_once_and_takes_back_what_is_no_longer_configured() {
         let (broker, said) = let_in(&mut world, v5, true);
         assert_eq!(said, [], "nothing has changed");
         world.close(broker);
-        // A broker that has lost the session is asked for everything.
+        // If the broker has lost the session, all filters are requested.
         assert_eq!(let_in(&mut world, v5, false).1.len(), 2);
     }
 }

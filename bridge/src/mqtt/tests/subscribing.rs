@@ -97,7 +97,7 @@ fn what_was_acknowledged_before_a_subscription_comes_as_retained_only() {
     subscribed(&mut world, "watcher", "a", 1);
     let device = connected(&mut world, false, "device");
     let listener = connected(&mut world, false, "listener");
-    // The node acknowledges the message, and takes its time to tell subscribers.
+    // The node acknowledges the message, but its fetch responses are delayed.
     world.delays().fetch_responses = true;
     let out = world.send(device, &publish(false, 3, "a", 1, "before"));
     assert_eq!(packets(&out), [(PUBACK, vec![0, 1])]);

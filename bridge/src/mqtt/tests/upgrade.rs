@@ -6,8 +6,8 @@ use super::listener::Listener;
 use super::site::{GATEWAYS, publish_at};
 use super::world::{World, defaults};
 
-/// What a gateway of an earlier release has left: a session with an unacknowledged message, and two
-/// more that wait for it.
+/// Creates the state that an earlier release has left: a session with an unacknowledged message,
+/// and two more that wait for it.
 fn upgraded(gateways: usize) -> World {
     let mut world = World::without_mqtt(gateways, defaults());
     let compacted = [("cleanup.policy", "compact,delete"), ("retention.ms", "-1")];

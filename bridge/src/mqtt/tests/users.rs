@@ -9,11 +9,11 @@ use weir_core::auth::{
     Access, Acl, Local, Operation, PatternType, Permission, ResourceType, Rights,
 };
 
-/// What a site says of users and rights.
+/// The users and permissions of a site.
 #[derive(Clone, Debug, Default)]
 pub(in crate::mqtt::tests) struct Site<'a> {
     pub anonymous: bool,
-    /// Each has its name for a password.
+    /// Each user's password is its name.
     pub users: &'a [&'a str],
     /// `allow ann write plant/#`: rights on MQTT topics. `kafka:NAME` is a Kafka topic, and
     /// `ann@ADDRESS` limits the ACL to a host.

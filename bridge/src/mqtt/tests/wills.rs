@@ -78,7 +78,7 @@ fn a_will_is_published_once_whatever_step_the_power_is_cut_at() {
             world.machine().steps_left = steps;
             world.close_only(device);
             if comes_back {
-                // Its next session takes the place of the one that has the will.
+                // Its next session replaces the one that has the will.
                 let device = world.connection();
                 world.send(device, &super::connect(false, "tas", clean));
             }
@@ -144,8 +144,8 @@ fn a_client_that_comes_back_finds_its_will_before_what_it_says_next() {
     assert_eq!(world.payloads(), ["off", "on"]);
 }
 
-/// Devices come, say that they are on, leave with or without a word, and the gateway is killed at
-/// any step. At the end the last word of each device that left without one is its will.
+/// Devices connect, publish "on", and leave with or without a DISCONNECT, while the gateway is
+/// killed at any step. The last message of each device that left without one must be its will.
 #[test]
 fn the_last_word_of_a_device_that_vanished_is_its_will() {
     for seed in 0..20 {

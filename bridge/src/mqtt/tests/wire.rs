@@ -24,7 +24,7 @@ pub(super) enum Packet {
     Disconnect(u8),
 }
 
-/// What a client says when it connects.
+/// The contents of a CONNECT.
 pub(super) struct Connect<'a> {
     pub name: &'a str,
     pub v5: bool,
@@ -64,7 +64,7 @@ impl Connect<'_> {
     }
 }
 
-/// All packets of what a client was sent; the last one may have come in part and is left out.
+/// Decodes the packets that a client received, ignoring an incomplete last one.
 pub(super) fn decode(v5: bool, mut bytes: &[u8]) -> Vec<Packet> {
     let mut all = Vec::new();
     while let Some((first, body, rest)) = frame(bytes) {
@@ -113,7 +113,7 @@ fn message(v5: bool, first: u8, body: &[u8]) -> Arrival {
         rest = &rest[2..];
     }
     if v5 {
-        // Nobody here uses properties, so their length has one byte.
+        // These tests use no properties, so their length has one byte.
         rest = &rest[1 + usize::from(rest[0])..];
     }
     let (dup, retain) = (first & 8 != 0, first & 1 != 0);
@@ -121,7 +121,7 @@ fn message(v5: bool, first: u8, body: &[u8]) -> Arrival {
     Arrival { topic: text(topic), payload, qos, dup, retain, identifier }
 }
 
-/// What tells a payload from others: it may be padded behind a space.
+/// Removes the padding that may follow a space in a payload.
 pub(super) fn unpadded(mut payload: String) -> String {
     payload.truncate(payload.find(' ').unwrap_or(payload.len()));
     payload

@@ -10,7 +10,7 @@ const GROUP: &str = "$share/g/plant/#";
 
 fn joins(world: &mut World, user: &str) -> Device {
     let member = enters(world, false, user, user);
-    // What it is sent stays in its connection, for `payloads`.
+    // Its messages stay in its socket, for `payloads`.
     world.send_only(member, &subscribe(false, 9, GROUP, 1));
     member
 }
@@ -22,7 +22,7 @@ fn publish_all(world: &mut World, topics: &[&str]) {
     world.close(device);
 }
 
-/// Lets a member take and acknowledge everything that it is sent.
+/// Lets a member receive and acknowledge all its messages.
 fn payloads(world: &mut World, member: Device) -> Vec<String> {
     use super::subscribing::{SUBACK, message, puback};
     let (mut all, mut reply) = (Vec::new(), Vec::new());

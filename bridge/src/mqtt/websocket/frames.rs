@@ -28,46 +28,46 @@ const NORMAL: u16 = 1000;
 const PROTOCOL_ERROR: u16 = 1002;
 const UNSUPPORTED_DATA: u16 = 1003;
 
-/// A client that leaves so much unread gets no pongs.
+/// A client with this much unread output gets no pongs.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
-/// The payload of a control frame.
+/// Maximum payload size of a control frame.
 const CONTROL_BYTES_MAX: u8 = 125;
 
-/// What one connection has sent and is sent, as far as it is frames.
+/// The framing state of one connection, in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
-    /// The head of the next frame, as far as it has come.
+    /// The bytes of the next frame's header that have arrived.
     head: [u8; 14],
     head_len: u8,
     /// Bytes of the frame that are still to come.
     left: u64,
     mask: [u8; 4],
-    /// The payload of a control frame, as far as it has come.
+    /// The bytes of a control frame's payload that have arrived.
     control: Option<Vec<u8>>,
     /// More fragments of a message are to come.
     fragmented: bool,
     closed: Option<Closed>,
-    /// So much of the output is in frames already.
+    /// Length of the part of the output that is already framed.
     framed: usize,
 }
 
-/// Nothing more is taken from the client.
+/// The reason why no more input is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Closed {
     pub code: u16,
-    /// What it did wrong; `None`: it has closed.
+    /// The client's protocol violation, or `None` if it closed normally.
     pub fault: Option<&'static str>,
 }
 
 impl Frames {
-    /// Frames behind an answer to the handshake, which is in the output already.
+    /// Starts framing after the handshake response, which is already in the output.
     pub fn after(answer: &[u8]) -> Frames {
         Frames { framed: answer.len(), ..Frames::default() }
     }
 
-    /// Takes what has come. MQTT's share of it moves to the front of `bytes`; returns how much that
-    /// is. Pings are answered in `out`.
+    /// Decodes input in place. Moves the MQTT bytes to the front of `bytes` and returns their
+    /// number. Appends pongs to `out`.
     pub fn receive(&mut self, bytes: &mut [u8], out: &mut Vec<u8>) -> usize {
         let (mut at, mut end) = (0, 0);
         while at < bytes.len() && self.closed.is_none() {
@@ -95,14 +95,14 @@ impl Frames {
         end
     }
 
-    /// Why nothing more is taken.
+    /// Returns the reason why no more input is accepted, if any.
     pub fn closed(&self) -> Option<Closed> {
         self.closed
     }
 
-    /// Puts what the output has grown by into a frame.
+    /// Wraps the unframed part of the output in a frame.
     pub fn frame(&mut self, out: &mut Vec<u8>) {
-        // The output of a connection that has ended may have been thrown away.
+        // The output of a connection that has ended may have been discarded.
         self.framed = self.framed.min(out.len());
         let len = out.len() - self.framed;
         let mut head = [LAST | BINARY, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -127,18 +127,18 @@ impl Frames {
         self.framed = out.len();
     }
 
-    /// So much of the output is written, and no longer there.
+    /// Notes that `bytes` bytes were written and removed from the output.
     pub fn written(&mut self, bytes: usize) {
         self.framed = self.framed.saturating_sub(bytes);
     }
 
-    /// The last frame, once all output is written.
+    /// Returns the close frame, to send once all output is written.
     pub fn close(&self) -> [u8; 4] {
         let [high, low] = self.closed.map_or(NORMAL, |closed| closed.code).to_be_bytes();
         [LAST | CLOSE, 2, high, low]
     }
 
-    /// Takes a frame's head, or a part of it; returns how many bytes that were.
+    /// Consumes all or part of a frame header, and returns the number of bytes used.
     fn take_head(&mut self, bytes: &[u8]) -> usize {
         let mut used = 0;
         loop {
@@ -169,7 +169,7 @@ impl Frames {
         }
     }
 
-    /// What the first two bytes of a head give away.
+    /// Validates the first two bytes of a header.
     fn check(&self) -> Result<(), Closed> {
         let [first, second, ..] = self.head;
         let refuse = |fault| Err(Closed { code: PROTOCOL_ERROR, fault: Some(fault) });
@@ -198,7 +198,7 @@ impl Frames {
         }
     }
 
-    /// The head is complete.
+    /// Starts a frame whose header is complete.
     fn begin(&mut self) {
         let head = self.head;
         let (length, mask) = match head[1] & !MASKED {
@@ -233,14 +233,14 @@ impl Frames {
         self.mask.rotate_left(rest.len());
     }
 
-    /// A control frame is complete; its head is still where it was.
+    /// Handles a complete control frame, whose header is still in `head`.
     fn take_control(&mut self, payload: &[u8], out: &mut Vec<u8>) {
         match self.head[0] & 0x0f {
             CLOSE => {
                 let code = payload.first_chunk().map_or(NORMAL, |code| u16::from_be_bytes(*code));
                 self.closed = Some(Closed { code, fault: None });
             }
-            // Who does not read its answers gets no more of them.
+            // A client that does not read its pongs gets no more.
             PING if out.len() <= OUTPUT_BYTES_MAX => {
                 self.frame(out);
                 out.extend_from_slice(&[LAST | PONG, payload.len() as u8]);
@@ -277,7 +277,8 @@ mod tests {
         frame
     }
 
-    /// What is taken of a stream that comes in pieces of this size, the output, and the end.
+    /// Feeds a stream in chunks of this size. Returns the MQTT bytes, the output and the close
+    /// reason.
     fn received(stream: &[u8], piece: usize) -> (Vec<u8>, Vec<u8>, Option<Closed>) {
         let (mut frames, mut taken, mut out) = (Frames::default(), Vec::new(), Vec::new());
         for piece in stream.chunks(piece) {
@@ -326,7 +327,7 @@ mod tests {
         }
     }
 
-    /// CVE-2026-27571 (NATS): a compressed frame, which a reserved bit says, unpacked to gigabytes.
+    /// CVE-2026-27571 (NATS): a compressed frame, marked by a reserved bit, expanded to gigabytes.
     #[test]
     fn what_breaks_the_protocol_ends_it_and_what_came_before_counts() {
         let mut unmasked = masked(0x82, b"x");
@@ -352,8 +353,8 @@ mod tests {
         assert_eq!(received(&begun, 99).2.map(|closed| closed.code), Some(1002));
     }
 
-    /// CVE-2026-25627 (NanoMQ): frames that are shorter than they say. Of the largest length that
-    /// is legal only what has come is held.
+    /// CVE-2026-25627 (NanoMQ): frames that are shorter than they claim. Even at the largest legal
+    /// length, only the bytes that have arrived are held.
     #[test]
     fn a_claimed_length_costs_nothing() {
         let mut frames = Frames::default();

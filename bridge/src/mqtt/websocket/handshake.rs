@@ -7,25 +7,25 @@ use super::{Guard, Visitor};
 use base64ct::{Base64, Encoding};
 use sha1::{Digest, Sha1};
 
-/// The subprotocols that are spoken: MQTT 3.1.1 and 5.0, and 3.1.
+/// The supported subprotocols: one for MQTT 3.1.1 and 5.0, and one for 3.1.
 const PROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// As on the gateway's HTTP side.
+/// The same limits as in the gateway's HTTP server.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 
-/// What every server appends to a client's key.
+/// The GUID that a server appends to the client's key.
 const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// The answer to a request.
+/// The response to an upgrade request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub bytes: Vec<u8>,
-    /// From here on both sides send frames.
+    /// Whether the upgrade is accepted, so that both sides now send frames.
     pub lets_in: bool,
 }
 
-/// Answers a request; `None` while it is not whole.
+/// Responds to an upgrade request. Returns `None` while it is incomplete.
 pub(crate) fn answer(request: &[u8], guard: &Guard) -> Option<Answer> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
@@ -109,7 +109,7 @@ fn header<'a>(request: &httparse::Request<'_, 'a>, name: &str) -> &'a str {
     found.and_then(|header| std::str::from_utf8(header.value).ok()).unwrap_or("").trim()
 }
 
-/// What a header lists, which may be there several times.
+/// Returns the comma-separated values of a header, which may occur several times.
 fn words<'a>(request: &httparse::Request<'_, 'a>, name: &str) -> impl Iterator<Item = &'a str> {
     let all = request.headers.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
     let all = all.filter_map(|header| std::str::from_utf8(header.value).ok());
@@ -138,7 +138,7 @@ fn refusal(code: u16, sentence: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The request of RFC 6455, 1.3, with something else in a place.
+    /// Responds to the request of RFC 6455, 1.3, with `from` replaced by `to`.
     fn answered(from: &str, to: &str) -> String {
         let request = "GET /mqtt HTTP/1.1\r\nHost: server.example.com\r\nUpgrade: websocket\r\n\
                        Connection: keep-alive, Upgrade\r\n\

@@ -9,7 +9,7 @@ pub(super) mod handshake;
 
 pub(crate) use frames::Frames;
 
-/// What a request says of where it comes from; empty where it says nothing.
+/// The headers that identify the origin of an upgrade request. Absent ones are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visitor<'a> {
     pub host: &'a str,
@@ -17,5 +17,5 @@ pub struct Visitor<'a> {
     pub forwarded_host: &'a str,
 }
 
-/// Keeps pages of other sites out: HTTP's code and a sentence for those that are refused.
+/// Rejects cross-origin requests, by returning an HTTP status code and an error message.
 pub type Guard = Box<dyn Fn(&Visitor) -> Option<(u16, String)> + Send>;

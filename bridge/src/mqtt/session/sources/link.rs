@@ -50,11 +50,11 @@ pub(crate) struct BrokerLink {
 struct State {
     /// Packets that the broker has not answered, oldest first.
     requests: VecDeque<Request>,
-    /// The bytes of all messages that were sent, and of those that are known to have arrived.
+    /// Total size of the messages that were sent, and of the ones known to have arrived.
     sent_bytes: u64,
     arrived_bytes: u64,
     pinged_at: Instant,
-    /// The most messages in flight: 0 during a pause, then one more with each acknowledgement.
+    /// Limit on messages in flight: 0 during a pause, then one more with each acknowledgement.
     window: u16,
     paused_until: Option<Instant>,
     pauses_in_a_row: u32,
@@ -123,7 +123,7 @@ impl BrokerLink {
         self.state.borrow().paused_until
     }
 
-    /// How long the broker may stay silent now. Zero: without limit.
+    /// Returns the time for which the broker may currently stay silent. Zero means no limit.
     pub fn silence_max(&self) -> Duration {
         if self.keep_alive.is_zero() {
             return Duration::ZERO;
@@ -155,7 +155,7 @@ impl BrokerLink {
         self.state.borrow_mut().answered(0);
     }
 
-    /// Handles a PUBACK. Returns whether its message has to be sent again.
+    /// Handles a PUBACK. Returns whether its message must be resent.
     pub fn on_puback(&self, packet_identifier: u16, reason: u8, now: Instant) -> bool {
         let mut state = self.state.borrow_mut();
         let Some(topic) = state.answered(packet_identifier) else { return false };

@@ -86,7 +86,7 @@ pub(crate) struct Hello<'a> {
     pub password: &'a str,
 }
 
-/// What the caller has to do after a packet.
+/// The action that the caller must take after a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Nothing,

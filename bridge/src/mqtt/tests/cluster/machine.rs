@@ -21,7 +21,7 @@ pub(in crate::mqtt::tests) struct Machine {
     /// The process ends when this reaches zero. Each write, each flush and each response to its
     /// MQTT broker is a step.
     pub steps_left: usize,
-    /// The process is suspended: nothing runs, and what is sent to it waits.
+    /// The process is suspended: nothing runs, and its input is queued.
     pub is_frozen: bool,
     /// Flushes do not finish.
     pub holds_flushes: bool,

@@ -70,7 +70,7 @@ impl Cluster {
         self.machines[index].start(voters);
     }
 
-    /// Ends a process. What it has written stays on the medium.
+    /// Ends a process. Its writes stay on the medium.
     pub fn kill(&mut self, index: usize) {
         self.accept();
         self.machines[index].process = None;
@@ -89,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// The way to the nodes for the MQTT broker of a gateway.
+    /// Returns the port through which a gateway's MQTT broker reaches the nodes.
     pub fn port(&self, index: usize) -> Arc<dyn LocalNode> {
         self.port_for(Some(index), index)
     }
@@ -104,7 +104,7 @@ impl Cluster {
         Arc::new(Port { owner, node, is_standalone: self.machines.len() == 1, opened })
     }
 
-    /// Does what can be done without time passing, for one round. Returns whether anything moved.
+    /// Runs one round without advancing time. Returns whether anything happened.
     pub fn run(&mut self) -> bool {
         let mut has_moved = self.simulation.run_tasks();
         self.accept();
@@ -133,7 +133,7 @@ impl Cluster {
         self.simulation.advance_to(now);
     }
 
-    /// Takes new connections. One to a node that does not serve is closed, as its port is.
+    /// Accepts new connections. A connection to a node that is not ready is closed, like its port.
     fn accept(&mut self) {
         while let Ok(mut link) = self.opened.1.try_recv() {
             let Some(machine) = self.machines.get(link.to) else { continue };

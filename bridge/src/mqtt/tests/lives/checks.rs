@@ -1,6 +1,6 @@
 //! The named checkers, one for each guarantee.
 
-/// What a client may rely on.
+/// A guarantee that clients may rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Checker {
     /// An acknowledged publish is in a Kafka topic.
@@ -9,7 +9,8 @@ pub(super) enum Checker {
     StoredOnce,
     /// A partition has the messages of a connection and topic in the order they were published.
     StoredInOrder,
-    /// A session is there again, unless its client or MQTT has ended it (MQTT 5, 3.2.2.1.1).
+    /// A session is present on reconnect, unless its client or MQTT has ended it (MQTT 5,
+    /// 3.2.2.1.1).
     SessionPresent,
     /// Every message with QoS 1 or 2 reaches every session with a subscription that matches.
     Complete,
@@ -20,23 +21,26 @@ pub(super) enum Checker {
     ConnectionOrder,
     /// Messages on one topic arrive in the order they were acknowledged.
     TopicOrder,
-    /// With QoS 2 once, end to end.
+    /// A QoS 2 message is delivered once, end to end.
     ExactlyOnce,
-    /// With QoS 1 again only on another connection, and with DUP (MQTT-3.3.1-1, MQTT-4.4.0-1).
+    /// A QoS 1 message is repeated only on another connection, and with DUP (MQTT-3.3.1-1,
+    /// MQTT-4.4.0-1).
     RepeatedWithDup,
-    /// What was begun with QoS 1 or 2 is finished, also after an UNSUBSCRIBE (MQTT-3.10.4-3).
+    /// A QoS 1 or 2 delivery that has started is completed, even after an UNSUBSCRIBE
+    /// (MQTT-3.10.4-3).
     Finished,
     /// A filter matches, and the message is not older than the subscription.
     OnlyWanted,
     /// Retained messages are the newest, and come for new subscriptions only (MQTT 5, 3.3.1.3).
     RetainedNewest,
-    /// All that match a new subscription come.
+    /// A new subscription receives all matching retained messages.
     RetainedComplete,
     /// A retained message that was deleted does not come back.
     RetainedDeleted,
     /// A will is published once.
     WillOnce,
-    /// After its delay, and not if its client took it back or returned before (MQTT-3.1.3-9).
+    /// A will is published after its delay, and not if its client withdrew it or reconnected first
+    /// (MQTT-3.1.3-9).
     WillInTime,
     /// A packet identifier is used for one message at a time (MQTT-2.2.1-4).
     PacketIdentifiers,
@@ -48,9 +52,9 @@ pub(super) enum Checker {
     AllowedComplete,
     /// No client publishes where it may not.
     OnlyAllowedStored,
-    /// A session is there for its user, and for nobody else.
+    /// Only a session's own user can resume it.
     OwnSession,
-    /// The gateway ends no connection of a client that keeps to MQTT, and nothing panics.
+    /// The gateway never disconnects a conforming client, and nothing panics.
     Serves,
 }
 

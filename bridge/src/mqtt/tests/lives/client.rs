@@ -7,7 +7,7 @@ use crate::mqtt::tests::wire::{Arrival, Packet};
 use crate::mqtt::tests::world::Device;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What a client knows of its session at the gateway.
+/// A client's knowledge of its session at the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Session {
     None,
@@ -19,9 +19,9 @@ pub(super) enum Session {
 #[derive(Clone, Debug)]
 pub(super) struct Subscription {
     pub qos: u8,
-    /// When the client asked for it. No message is for it that was acknowledged earlier.
+    /// Time of the SUBSCRIBE. Messages acknowledged earlier must not be delivered.
     pub from: Tick,
-    /// When it was granted. Every message is for it that is published later.
+    /// Time of the SUBACK. All messages published later must be delivered.
     pub since: Option<Tick>,
     /// When the client first asked for retained messages.
     pub retained_from: Option<Tick>,
@@ -29,10 +29,10 @@ pub(super) struct Subscription {
     pub is_ending: bool,
 }
 
-/// A SUBSCRIBE or an UNSUBSCRIBE that is not answered.
+/// A SUBSCRIBE or UNSUBSCRIBE that awaits its response.
 #[derive(Clone, Debug)]
 pub(super) enum Asked {
-    /// `retained`: the topics and numbers of the retained messages that it has to bring.
+    /// `retained` has the topics and numbers of the retained messages that it must bring.
     Subscribe {
         filter: String,
         qos: u8,
@@ -65,7 +65,7 @@ pub(super) struct Expected {
     pub is_acknowledged: bool,
 }
 
-/// When a message came last.
+/// The last arrival of a message.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     qos: u8,
@@ -88,7 +88,7 @@ pub(super) struct Client {
     /// This connection's session ends with it.
     pub is_clean: bool,
     pub session: Session,
-    /// It has asked for a new one, and was not answered.
+    /// It has requested a clean start, and has had no response.
     pub wants_new: bool,
     /// The payload of its last connection's will.
     pub will: Option<String>,
@@ -99,18 +99,17 @@ pub(super) struct Client {
     /// still arrive if another subscription matches them (MQTT-3.10.4-2).
     ended: Vec<(String, Tick)>,
     pub asked: BTreeMap<u16, Asked>,
-    /// Answers that it owes, oldest first.
+    /// Acknowledgements that it has not sent yet, oldest first.
     pub owed: VecDeque<(u8, u16)>,
     pub publishes: BTreeMap<u16, Outgoing>,
     /// Retained messages that it is to be sent, by topic.
     pub expected: BTreeMap<String, Expected>,
     pub arrived: u64,
     pub repeated: u64,
-    /// Messages with QoS 1 or 2 on this connection that it has not acknowledged.
-    /// Whether each has to come again if the connection ends: the log may have no more of what was
-    /// retained.
+    /// Unacknowledged QoS 1 or 2 messages on this connection, and whether each must be redelivered
+    /// if the connection ends. A retained one may no longer be in the log.
     in_flight: BTreeMap<u16, (String, bool)>,
-    /// Messages with QoS 2 that it has taken, until their PUBREL.
+    /// QoS 2 messages that it has received, until their PUBREL.
     taken: BTreeMap<u16, String>,
     /// Messages with QoS 1 that it did not acknowledge on earlier connections.
     unacknowledged: BTreeSet<String>,
@@ -118,7 +117,7 @@ pub(super) struct Client {
     seen: BTreeMap<String, Seen>,
     /// The numbers of the messages that have arrived, not counting retained ones.
     numbers: BTreeSet<u32>,
-    /// The numbers of those that have arrived with QoS 2.
+    /// The numbers of the messages that have arrived with QoS 2.
     numbers_once: BTreeSet<u32>,
     retained_seen: BTreeSet<u32>,
     /// Of all arrivals on this connection, and of the first arrivals in this session.
@@ -162,7 +161,7 @@ impl Client {
         }
     }
 
-    /// The connection is gone, and with it what belongs to it alone.
+    /// Forgets the state of a connection that has closed.
     pub fn disconnected(&mut self) {
         self.device = None;
         let was_in = std::mem::take(&mut self.is_in);
@@ -174,7 +173,7 @@ impl Client {
         self.connection_order = Order::default();
         self.expected.retain(|_, expected| expected.is_acknowledged);
         if !was_in {
-            // What was there before may be there yet.
+            // The previous session may still exist.
             let is_sure = self.session == Session::There && !self.is_clean;
             self.session = if is_sure { Session::There } else { Session::Unknown };
         } else if self.is_clean {
@@ -182,19 +181,19 @@ impl Client {
         }
     }
 
-    /// The gateway was killed: it may not know what it has sent with QoS 1.
+    /// The gateway was killed, so it may have forgotten which QoS 1 messages it sent.
     pub fn gateway_killed(&mut self) {
         self.unacknowledged.clear();
     }
 
-    /// It asks for a new session, and forgets the last one. Until it is answered the gateway may
-    /// have that yet, so it asks again.
+    /// Requests a clean start and forgets the last session. Until the response arrives the gateway
+    /// may still have that session, so the request is repeated.
     pub fn begins_anew(&mut self) {
         self.wants_new = true;
         self.forget();
     }
 
-    /// There is a new session, or none.
+    /// Forgets the session.
     fn forget(&mut self) {
         self.subscriptions.clear();
         self.ended.clear();
@@ -316,7 +315,7 @@ impl Client {
         if arrival.retain || payload.is_empty() { Ok(()) } else { self.once(&arrival, history) }
     }
 
-    /// Packet identifiers, and how many are in use.
+    /// Checks packet identifiers and the number in use.
     fn identified(&mut self, arrival: &Arrival) -> Result<(), Violation> {
         let Arrival { payload, identifier, .. } = arrival;
         let (name, maximum) = (&self.name, usize::from(self.receive_maximum));
@@ -333,7 +332,7 @@ impl Client {
         require(Checker::ReceiveMaximum, count <= maximum, what)
     }
 
-    /// A filter matches, and what is retained is the newest.
+    /// Checks that a filter matches, and that a retained message is the newest.
     fn wanted(&self, arrival: &Arrival, history: &History) -> Result<(), Violation> {
         let Arrival { topic, payload, retain, .. } = arrival;
         let matching = self.subscriptions.iter().filter(|(filter, _)| matches(filter, topic));
@@ -388,7 +387,7 @@ impl Client {
         (1..).find(is_free).unwrap()
     }
 
-    /// Takes out the answers that it gives now.
+    /// Removes and encodes up to `count` pending acknowledgements.
     pub fn answers(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (first, identifier) in self.owed.drain(..count.min(self.owed.len())) {
@@ -417,8 +416,8 @@ impl Client {
         all.map(|(number, _)| *number).collect()
     }
 
-    /// What was begun is finished, and each new subscription has brought its retained messages.
-    /// `may_lose`: queue limits may have dropped messages.
+    /// Checks that all deliveries are complete, and that each new subscription has brought its
+    /// retained messages. With `may_lose`, queue limits may have dropped messages.
     pub fn check_finished(&self, history: &History, may_lose: bool) -> Result<(), Violation> {
         let what = || format!("{}: {:?} wait for PUBREL", self.name, self.taken);
         require(Checker::Finished, self.taken.is_empty(), what)?;
@@ -434,7 +433,7 @@ impl Client {
     }
 }
 
-/// Written apart from the gateway's own, and as the specification has it: level by level.
+/// Matches a filter level by level, as in the specification, independently of the gateway's code.
 pub(super) fn matches(filter: &str, topic: &str) -> bool {
     let mut levels = topic.split('/');
     for wanted in filter.split('/') {

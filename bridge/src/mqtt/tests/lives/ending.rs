@@ -11,7 +11,7 @@ impl Life {
         self.calm()?;
         for at in 0..self.clients.len() {
             self.talk(at, &[])?;
-            // A client that connects too often has to wait.
+            // A client that connects too often is delayed.
             for attempt in 0.. {
                 let client = &self.clients[at];
                 if client.is_in {
@@ -30,7 +30,7 @@ impl Life {
         self.take_all()?;
         self.world.passes(60);
         self.take_all()?;
-        // A session that has lost messages carries on: these have to arrive in any case.
+        // A session that has lost messages keeps working, so these must always arrive.
         let last_number = self.number;
         for topic in TOPICS {
             let (retain, is_deletion, attempts) = (false, false, Vec::new());
@@ -46,7 +46,7 @@ impl Life {
         self.check_complete(last_number)
     }
 
-    /// All clients take and acknowledge everything.
+    /// All clients receive and acknowledge all messages.
     fn take_all(&mut self) -> Result<(), Violation> {
         let mut before = None;
         while before != Some(self.packets_count) {

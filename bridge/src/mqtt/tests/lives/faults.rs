@@ -4,15 +4,15 @@ use super::checks::{Checker, Violation};
 use super::outcome;
 use crate::mqtt::delivery::Guard;
 
-/// What is wrong in a life.
+/// The fault that is injected into a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Nothing,
-    /// A guard of the gateway is gone.
+    /// A safeguard of the gateway is disabled.
     Without(Guard),
-    /// On the way to a client DUP is cleared.
+    /// The DUP flag is cleared before a message reaches its client.
     DupCleared,
-    /// Or all messages have the same packet identifier.
+    /// All messages reach a client with the same packet identifier.
     OneIdentifier,
     /// The gateway is told of a larger Receive Maximum than its client has.
     LargerWindow,
@@ -26,7 +26,7 @@ pub(super) enum Fault {
 
 const SEEDS_MAX: u64 = 100;
 
-/// Looks for a seed in which a checker speaks up, whatever others say in other seeds.
+/// Searches for a seed in which `checker` fails, ignoring other checkers' failures.
 fn must_find(fault: Fault, checker: Checker) {
     for seed in super::seeds(SEEDS_MAX) {
         if let Err(Violation { checker: other, what }) = outcome(seed, 1, fault)
@@ -39,7 +39,7 @@ fn must_find(fault: Fault, checker: Checker) {
     panic!("{fault:?}: {checker:?} noticed nothing in {SEEDS_MAX} seeds: it is blind");
 }
 
-/// The guards that few lives need have scenarios in [`crate::mqtt::tests::guards`].
+/// Safeguards that few runs need have scenarios in [`crate::mqtt::tests::guards`].
 #[test]
 fn guards_of_the_gateway_are_missed() {
     for (guard, checker) in [

@@ -111,7 +111,7 @@ impl Life {
         Ok(())
     }
 
-    /// Lets so much time pass that the gateways park small backlogs and trim the delivery log.
+    /// Advances time until the gateways park small backlogs and trim the delivery log.
     pub fn trim_log(&mut self) -> Result<(), Violation> {
         self.calm()?;
         for seconds in [61, 601] {
@@ -122,7 +122,7 @@ impl Life {
         Ok(())
     }
 
-    /// Ends the gateway that has no steps left. What it had sent may have arrived.
+    /// Ends the gateway that has no steps left. Packets that it had sent may have arrived.
     pub fn fail_if_due(&mut self) -> Result<(), Violation> {
         let machines = &self.world.cluster.machines;
         let Some(gateway) = machines.iter().position(|it| it.steps_left == 0) else {
@@ -155,7 +155,7 @@ impl Life {
         }
         self.wills.killed(&held, killed);
         self.down = Some(gateway);
-        // The other gateways of a site go on without it for a while.
+        // The other gateways of a site continue without it for a while.
         if !self.is_site() || self.rng.percent(50) {
             self.bring_back();
         }

@@ -64,7 +64,7 @@ pub(super) struct History {
     now: Tick,
     /// By number.
     pub messages: BTreeMap<u32, Message>,
-    /// How often a gateway was killed.
+    /// Number of times that a gateway was killed.
     pub kills: u32,
 }
 

@@ -20,7 +20,7 @@ use weir_core::rng::Rng;
 pub(super) const TOPICS: &[&str] = &["a", "a/1", "a/2", "b/1", "b/1/x"];
 const FILTERS: &[&str] = &["#", "a/#", "a/+", "a/1", "+/1", "b/1/#", "+/+", "b/1"];
 
-/// What came about in a life, or in many: a seed that shows nothing proves nothing.
+/// Counts of the events in one or more runs, to show that the runs exercise something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub kills: u64,
@@ -28,9 +28,9 @@ pub(super) struct Tally {
     pub arrived: u64,
     pub repeated: u64,
     pub topic_changes: u64,
-    /// How often the delivery log was found trimmed.
+    /// Number of times that the delivery log was found trimmed.
     pub trims: u64,
-    /// Messages that sessions lost to their queue limits, and those that the gateways counted.
+    /// Messages that sessions lost to their queue limits, and the losses that the gateways counted.
     pub lost: u64,
     pub reported: u64,
 }
@@ -72,8 +72,8 @@ pub(super) struct Life {
     pub is_told: bool,
 }
 
-/// Gateways and their clients for a while; then all clients take what they are sent, and nothing
-/// may be missing.
+/// Runs gateways and clients for a while. Then all clients receive their messages, and none may be
+/// missing.
 pub(super) fn live(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
     let mut life = Life::new(seed, gateways, fault);
     for moment in 0..80 {
@@ -107,7 +107,7 @@ impl Life {
         let clients = (0..2 + rng.below(3)).map(|number| {
             let v5 = rng.percent(50);
             let maximum = [1, 2, 3, 10, 100][rng.below(5) as usize];
-            // What the gateway allows itself with a client that says nothing.
+            // The gateway's default window for a client without a Receive Maximum.
             Client::new(format!("c{number}"), v5, if v5 { maximum } else { 20 })
         });
         let clients = clients.collect();
@@ -140,7 +140,7 @@ impl Life {
         all[self.rng.below(all.len() as u64) as usize]
     }
 
-    /// Something happens, and the power may be cut meanwhile.
+    /// Performs one random event, during which the power may be cut.
     fn moment(&mut self) -> Result<(), Violation> {
         let at = self.rng.below(self.clients.len() as u64) as usize;
         self.disturb();
@@ -176,7 +176,7 @@ impl Life {
         Ok(())
     }
 
-    /// A client sends something and takes what it is sent.
+    /// A client sends `bytes` and handles the packets that it receives.
     pub fn talk(&mut self, at: usize, bytes: &[u8]) -> Result<(), Violation> {
         let Client { device: Some(device), is_in: was_in, .. } = self.clients[at] else {
             return Ok(());
@@ -198,7 +198,7 @@ impl Life {
         if is_in && !was_in { self.publish_again(at) } else { Ok(()) }
     }
 
-    /// A client gets some of the packets that were on their way.
+    /// A client receives some of the packets that were in flight.
     pub fn take(&mut self, at: usize, out: &[u8], count: usize) -> Result<(), Violation> {
         for mut packet in decode(self.clients[at].v5, out).into_iter().take(count) {
             if let Packet::Publish(arrival) = &mut packet {
@@ -226,7 +226,7 @@ impl Life {
         if is_unanswered && self.world.running().contains(&last) {
             gateway = last;
         }
-        // The first clients have sessions that last, but for a mood.
+        // Most clients have persistent sessions, with an occasional clean start.
         let often = if at == 0 || at % 2 == 1 { 4 } else { 85 };
         let is_clean = is_clean.unwrap_or(self.rng.percent(often)) || self.clients[at].wants_new;
         // An older connection stays open until the new one has taken the session over.
@@ -275,7 +275,7 @@ impl Life {
         Ok(())
     }
 
-    /// What was not finished on an earlier connection is sent again, in the same order.
+    /// Resends the unfinished publishes of an earlier connection, in the same order.
     fn publish_again(&mut self, at: usize) -> Result<(), Violation> {
         let mut all: Vec<_> = self.clients[at].publishes.clone().into_iter().collect();
         all.sort_by_key(|(_, publish)| publish.number);
@@ -295,7 +295,7 @@ impl Life {
         self.talk(at, &again)
     }
 
-    /// The client hears no more of its connection.
+    /// Closes a client's connection.
     fn ended(&mut self, at: usize) {
         self.tell(|| format!("{} has no connection", self.clients[at].name));
         self.clients[at].device.into_iter().for_each(|device| self.world.close_only(device));
@@ -305,7 +305,7 @@ impl Life {
         }
     }
 
-    /// Without a word, and with packets on their way.
+    /// Drops a connection without a DISCONNECT, with packets in flight.
     fn drop_connection(&mut self, at: usize) -> Result<(), Violation> {
         let Some(device) = self.clients[at].device else { return Ok(()) };
         let (out, count) = (self.world.take(device), self.rng.below(6) as usize);
@@ -315,7 +315,7 @@ impl Life {
         Ok(())
     }
 
-    /// With a DISCONNECT, which takes the will back.
+    /// Sends a DISCONNECT, which withdraws the will.
     fn leave(&mut self, at: usize) -> Result<(), Violation> {
         self.talk(at, &[])?;
         let Some(device) = self.clients[at].device else { return Ok(()) };
@@ -349,7 +349,7 @@ impl Life {
             subscription.since = None;
         }
         if handling == 0 || handling == 1 && !is_known {
-            // What an earlier request brings may still be on its way.
+            // Retained messages of an earlier request may still be in flight.
             subscription.retained_from.get_or_insert(from);
         }
         let wants_retained = handling == 0 || handling == 1 && is_new;

@@ -30,7 +30,7 @@ use faults::Fault;
 use life::{Tally, live};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A broken assertion is a violation, too.
+/// Runs one seed. A panic counts as a violation too.
 fn outcome(seed: u64, gateways: usize, fault: Fault) -> Result<Tally, Violation> {
     catch_unwind(AssertUnwindSafe(|| live(seed, gateways, fault))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Store {
-    /// How far each partition was read.
+    /// The offset up to which each partition was read.
     pub ends: BTreeMap<(String, i32), i64>,
     payloads: BTreeSet<String>,
     numbers: BTreeSet<u32>,

@@ -15,8 +15,8 @@ const USERS: &[&str] = &["ann", "bob", "eve"];
 const TOPICS: &[&str] = &["a", "a/1", "a/2", "b/1"];
 const FILTERS: &[&str] = &["#", "a/#", "a/+", "a/1", "+/1", "$share/g/#"];
 
-/// Who may publish to a topic and who may receive it, written apart from the gateway's own. What is
-/// not in it is open.
+/// The users that may publish to and receive each topic, modelled independently of the gateway's
+/// code. Topics that are not listed are open.
 type Table = BTreeMap<&'static str, BTreeSet<(&'static str, &'static str)>>;
 
 struct Member {
@@ -28,7 +28,7 @@ struct Member {
     /// Packets that it has received and not looked at yet.
     inbox: Vec<u8>,
     filters: BTreeSet<&'static str>,
-    /// Payloads and topics that it is to be sent as soon as it is there, if it may have them.
+    /// Payloads and topics that it must receive once it is connected, if it has permission.
     owed: BTreeMap<String, &'static str>,
 }
 
@@ -105,7 +105,7 @@ impl Life {
             if self.rng.percent(40) {
                 continue;
             }
-            // A topic with a rule is closed to those who have none.
+            // A topic with an ACL is closed to users without one.
             acls.push(format!("deny nobody all {topic}"));
             let allowed = table.entry(*topic).or_default();
             for (user, action) in USERS.iter().flat_map(|user| [(*user, "read"), (*user, "write")])
@@ -144,7 +144,7 @@ impl Life {
         require(Checker::OwnSession, answer == expected, || format!("{user}: {answer:?}"))
     }
 
-    /// Somebody else has the same client identifier.
+    /// Another user connects with the same client identifier.
     fn intrude(&mut self, at: usize) -> Result<(), Violation> {
         let Member { user, has_session: true, .. } = self.members[at] else { return Ok(()) };
         let other = self.pick(USERS);
@@ -201,7 +201,7 @@ impl Life {
         self.members[at].inbox.extend(out);
     }
 
-    /// Everybody who is there takes and acknowledges everything.
+    /// All connected members receive and acknowledge all messages.
     fn settles(&mut self) -> Result<(), Violation> {
         let mut quiet = 0;
         while quiet < 2 {
@@ -229,7 +229,7 @@ impl Life {
         Ok(())
     }
 
-    /// What a member gets; returns what it answers.
+    /// Handles the packets that a member receives, and returns its responses.
     fn take(&mut self, at: usize, out: &[u8]) -> Result<Vec<u8>, Violation> {
         let (user, mut bytes) = (self.members[at].user, Vec::new());
         for packet_in in decode(self.members[at].v5, out) {

@@ -10,9 +10,9 @@ enum State {
     Held,
     /// It is published then, and not before.
     Due(Instant),
-    /// Its client took it back, or returned in time.
+    /// Its client withdrew it, or reconnected in time.
     Off,
-    /// The gateway was killed before that was durable: nobody was told what became of it.
+    /// The gateway was killed before the change was durable, so either outcome is valid.
     Unsure,
 }
 
@@ -29,13 +29,13 @@ struct Will {
 #[derive(Default)]
 pub(super) struct Wills {
     all: BTreeMap<String, Will>,
-    /// Taken back since the gateway was idle.
+    /// Wills withdrawn since the gateway was last idle.
     undecided: Vec<String>,
     /// The gateways of a site take their time to hand a session over, so delays are not checked.
     is_site: bool,
 }
 
-/// How long a start or a CONNECT may take.
+/// Maximum duration of a start or a CONNECT.
 const MARGIN: Duration = Duration::from_secs(2);
 
 impl Wills {
@@ -43,13 +43,13 @@ impl Wills {
         Wills { is_site, ..Wills::default() }
     }
 
-    /// A client says its will. `delay` is how long it waits after the connection.
+    /// A client sends a CONNECT with a will that has this delay.
     pub fn said(&mut self, payload: &str, delay: Duration) {
         let will = Will { state: State::Unsure, delay, was_due: self.is_site, is_published: false };
         self.all.insert(payload.into(), will);
     }
 
-    /// And is let in.
+    /// The gateway has accepted that CONNECT.
     pub fn holds(&mut self, payload: &str) {
         self.change(payload, |_| State::Held);
     }
@@ -84,7 +84,7 @@ impl Wills {
         self.undecided.push(payload.into());
     }
 
-    /// Everything that was said is in the log.
+    /// Notes that all changes are in the log.
     pub fn idle(&mut self) {
         self.undecided.clear();
     }
@@ -110,7 +110,7 @@ impl Wills {
         }
     }
 
-    /// It is in the log.
+    /// Checks a will that was found in the log.
     pub fn published(&mut self, payload: &str, now: Instant) -> Result<(), Violation> {
         let Some(will) = self.all.get_mut(payload) else { return Ok(()) };
         will.is_published = true;
@@ -122,7 +122,7 @@ impl Wills {
         require(Checker::WillInTime, is_time, || format!("{payload} is published: {will:?}"))
     }
 
-    /// All whose time has come are in the log.
+    /// Checks that all due wills are in the log.
     pub fn check_published(&self, now: Instant) -> Result<(), Violation> {
         for (payload, will) in &self.all {
             let is_due = matches!(will.state, State::Due(when) if when + 10 * MARGIN <= now);

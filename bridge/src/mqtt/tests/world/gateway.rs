@@ -25,7 +25,7 @@ use std::time::Instant;
 
 pub(in crate::mqtt::tests) struct Gateway {
     executor: Rc<LocalExecutor<'static>>,
-    /// Set when the start is over.
+    /// Set when startup is complete.
     started: Rc<OnceCell<(Rc<Context>, Rc<Net>)>>,
     has_stopped: Rc<Cell<bool>>,
     authority: Arc<Authority>,
@@ -122,7 +122,7 @@ impl Gateway {
     }
 }
 
-/// Does what the MQTT thread does before it accepts connections.
+/// Performs the MQTT thread's startup, up to accepting connections.
 async fn start(
     setup: Setup,
     executor: Weak<LocalExecutor<'static>>,

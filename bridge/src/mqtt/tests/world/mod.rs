@@ -33,7 +33,7 @@ const QUIET: Duration = Duration::from_millis(110);
 /// A gateway that is still busy after this many rounds without time passing spins.
 const ROUNDS_MAX: usize = 10_000;
 
-/// How long a test waits for what has to happen.
+/// Maximum time that a test waits for a condition.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct World {
@@ -70,7 +70,7 @@ impl World {
         world
     }
 
-    /// Only the nodes run, so that a test can store what an earlier release has left.
+    /// Starts only the nodes, so that a test can store the data of an earlier release.
     pub fn without_mqtt(count: usize, settings: settings::Mqtt) -> World {
         let mut world = World {
             settings,
@@ -132,7 +132,7 @@ impl World {
         self.gateway(index).status()
     }
 
-    /// Ends a gateway's process. What it has written survives, flushed or not.
+    /// Ends a gateway's process. Its writes survive, flushed or not.
     pub fn kill(&mut self, index: usize) {
         self.gateways[index] = None;
         self.client.take_if(|(through, _)| *through == index);
