@@ -18,7 +18,7 @@ thread_local! {
 
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // A thread that ends may allocate after its counter is gone.
+        // A thread that is exiting may allocate after its counter is destroyed.
         let _ = ALLOCATED.try_with(|bytes| bytes.set(bytes.get() + layout.size()));
         unsafe { System.alloc(layout) }
     }
@@ -28,7 +28,8 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// All bytes that `run` asked for on this thread, freed ones included; growing counts as again.
+/// Runs `run`, and returns the bytes that it allocated on this thread, including freed ones. A
+/// reallocation counts as a new allocation.
 pub fn allocated<T>(run: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
     let result = run();

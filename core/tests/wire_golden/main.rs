@@ -58,7 +58,7 @@ fn unhex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(digits).collect()
 }
 
-/// Decodes a frame whole and writes it again, header and all.
+/// Decodes an entire frame and encodes it again, including the header.
 fn again(golden: &Golden, bytes: &Bytes) -> Option<Vec<u8>> {
     let (key, version) = (golden.key, golden.version);
     let mut writer = Writer::default();
@@ -86,7 +86,7 @@ fn what_clients_and_kafka_said_is_read_and_written_back_unchanged() {
     }
 }
 
-/// Only brokers speak it, and those of today speak version 5. `wire_oracle` holds it against
+/// Only brokers send this request, and current ones use version 5. `wire_oracle` checks it against
 /// Kafka's schema.
 const UNHEARD: &[(ApiKey, i16)] = &[(ApiKey::AddPartitionsToTxn, 4)];
 
@@ -127,7 +127,8 @@ fn every_api_of_kafka_is_served_or_there_is_a_reason() {
     assert_eq!(decided, apis);
 }
 
-/// Decodes damaged bytes: they may be refused or not, but what is allocated stays in proportion.
+/// Decodes damaged bytes, which may or may not be rejected, and checks that allocations stay in
+/// proportion.
 fn check_bounded(golden: &Golden, bytes: Bytes, damage: &str) {
     let len = bytes.len();
     let (_, allocated) = counting::allocated(|| again(golden, &bytes));
@@ -198,7 +199,7 @@ fn kafka_s_own_consumer_offsets_are_read_and_written_back_unchanged() {
     assert!(offsets > 0 && groups > 0 && parts > 0);
 }
 
-/// The value of a part of a consumer group, read and written.
+/// Decodes and re-encodes the value of a consumer group record.
 fn written_back(part: ConsumerGroupPart, value: &Bytes) -> Vec<u8> {
     fn again<V: Value>(value: &Bytes) -> Vec<u8> {
         consumer_offsets::encode_value(

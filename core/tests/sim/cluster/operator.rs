@@ -27,7 +27,7 @@ use weir_core::wire::replicas::{
 };
 use weir_core::wire::{Request, encode_request};
 
-/// Whose vote was given or taken, as the answer says, has it or not.
+/// The quorum's voters match the acknowledged voter changes.
 pub struct MembersAsAsked;
 
 impl MembersAsAsked {
@@ -36,26 +36,26 @@ impl MembersAsAsked {
     }
 }
 
-/// How long an answer is waited for.
+/// The operator's request timeout.
 const PATIENCE: Nanos = Nanos(8_000_000_000);
 
 pub struct Operator {
-    /// Whether a gateway is to vote, as was asked last.
+    /// Whether each gateway should be a voter, according to the latest request.
     votes: Vec<bool>,
-    /// Whose vote is not known to be as it was asked.
+    /// The gateway whose voter change is not confirmed yet.
     open: Option<usize>,
     draining: BTreeSet<usize>,
     asked: Option<(ConnId, Asked, Time)>,
-    /// No more changes, but those that bring rest.
+    /// Whether to make only the changes that return the site to normal.
     rests: bool,
-    /// How many votes were given and taken.
+    /// The number of voter changes.
     pub changes: u64,
     pub first: First,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Asked {
-    /// To create the first topic, or to delete it.
+    /// Creates or deletes the first topic.
     First(First),
     Vote(usize),
     Drain(usize),
@@ -79,7 +79,7 @@ impl Operator {
         self.votes.iter().filter(|votes| **votes).count()
     }
 
-    /// Nothing goes wrong any more, and any one gateway may be missed soon.
+    /// Starts returning the site to normal, so that it can lose any one gateway.
     pub fn come_to_rest(&mut self) {
         self.rests = true;
     }
@@ -126,7 +126,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Nobody is drained, what was asked is done, and there are voters enough to miss one.
+    /// Undrains gateways, completes requested changes, and adds voters until one may fail.
     fn restore(&mut self) {
         if let Some(index) = self.operator.draining.first() {
             return self.drain(*index, false);
@@ -151,7 +151,7 @@ impl Cluster {
         let index = self.world.rng.below(self.gateways.len() as u64) as usize;
         let votes = self.operator.votes[index];
         let enough = !votes || self.operator.voters() > 2;
-        // A store that is about to be replaced is not touched meanwhile.
+        // Leave the voters alone while a store is being replaced.
         if enough && self.has_its_members().is_ok() {
             self.operator.votes[index] = !votes;
             self.operator.open = Some(index);
@@ -187,7 +187,7 @@ impl Cluster {
             value: Some(draining.to_string()),
         };
         let resource = IncrementalAlterConfigsResource {
-            // A broker.
+            // Kafka's resource type for a broker.
             resource_type: 4,
             resource_name: node_id(index).0.to_string(),
             configs: vec![config],
@@ -198,7 +198,7 @@ impl Cluster {
         self.ask_any(asked, &request, 1);
     }
 
-    /// A partition shall be elsewhere, or stay where it was.
+    /// Reassigns a random partition, or cancels its reassignment.
     fn reassign(&mut self) {
         let targets = crowd::targets();
         let rng = &mut self.world.rng;
@@ -266,7 +266,7 @@ impl Cluster {
         let is_done = match code {
             ErrorCode::NONE => true,
             ErrorCode::DUPLICATE_VOTER => votes,
-            // Of a store that asks to join and was not heard yet; or an answer that was lost.
+            // The store's request to join has not arrived yet, or an earlier response was lost.
             ErrorCode::VOTER_NOT_FOUND => !votes,
             ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT => false,
             code => {
@@ -280,7 +280,7 @@ impl Cluster {
         self.check_members()
     }
 
-    /// The members as the leader of the newest term has them.
+    /// The members according to the leader of the newest term.
     fn members(&self) -> Option<Members> {
         let now = self.world.now;
         let nodes = self.gateways.iter().filter_map(|gateway| gateway.node.as_ref());
@@ -289,7 +289,7 @@ impl Cluster {
         Some(newest.quorum_status(now)?.members)
     }
 
-    /// No leader knows other voters than those that were asked for, as far as answers have told.
+    /// Checks that the leader's voters match the acknowledged requests.
     pub fn check_members(&self) -> Verdict {
         let Some(members) = self.members() else { return Ok(()) };
         if members.is_changing() || self.operator.open.is_some() || self.is_replacing(&members) {
@@ -307,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a wiped store is about to get the vote of the old one.
+    /// Whether a wiped store is about to replace its predecessor as a voter.
     fn is_replacing(&self, members: &Members) -> bool {
         let known = |index: usize| {
             let directory = self.gateways[index].directory();
@@ -322,7 +322,7 @@ impl Cluster {
         self.lost_stores.iter().any(|index| is_new(*index))
     }
 
-    /// Everybody who is to vote does, with the store that it has.
+    /// Checks that every intended voter votes, with its current store.
     pub fn has_its_members(&self) -> Result<(), String> {
         let members = self.members().ok_or("nobody decides")?;
         if members.is_changing() || !members.demoted.is_empty() || self.operator.open.is_some() {

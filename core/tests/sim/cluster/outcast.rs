@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, Time};
 
-/// While a majority is connected both ways, every partition takes records.
+/// While a majority is connected in both directions, every partition accepts records.
 pub struct MajorityGoesOn;
 
 impl MajorityGoesOn {
@@ -23,20 +23,20 @@ impl MajorityGoesOn {
     }
 }
 
-/// How long a partition may take nothing: silence of three seconds ends a connection, sessions and
-/// elections take two more, and a client's request times out after five.
+/// The maximum time that a partition may stall: three seconds of silence close a connection,
+/// sessions and elections take two more, and a client's request times out after five.
 const STANDSTILL_MS: u64 = 10_000;
 const FAULT_MS: u64 = 20_000;
 const STEP_MS: u64 = 250;
-/// As the driver takes a peer for dead.
+/// The silence after which the driver considers a peer dead.
 const SILENCE_US: u64 = 3_000_000;
 
-/// How a gateway is cut off.
+/// The directions in which a gateway is cut off.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
-    /// It hears the others, and none hears it.
+    /// It can receive but not send.
     Mute,
-    /// It hears nobody, and is heard.
+    /// It can send but not receive.
     Deaf,
     Both,
 }
@@ -66,7 +66,7 @@ impl Cluster {
         self.audit()
     }
 
-    /// The gateway that decides, more often than others.
+    /// Cuts off a gateway, choosing the controller more often than others.
     fn cast_out(&mut self) -> (usize, Cut) {
         let count = self.gateways.len();
         let any = self.world.rng.below(count as u64) as usize;
@@ -102,7 +102,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The partitions that somebody writes to.
+    /// The partitions that clients are writing to.
     pub fn moving(&mut self) -> Result<Vec<Target>, Violation> {
         let before: Vec<(Target, usize)> = crowd::targets()
             .into_iter()
@@ -118,7 +118,7 @@ impl Cluster {
     }
 }
 
-/// Since when partitions have taken nothing.
+/// Tracks the time since each partition last accepted a record.
 pub struct Watch {
     since: BTreeMap<Target, (usize, Time)>,
 }
@@ -133,7 +133,7 @@ impl Watch {
         Watch { since: since.collect() }
     }
 
-    /// The partition that has stood still for the longest, and for how long.
+    /// The partition that has stalled the longest, and the duration.
     pub fn look(&mut self, cluster: &Cluster) -> Option<(Target, Nanos)> {
         let now = cluster.world.now;
         for (target, (count, at)) in &mut self.since {

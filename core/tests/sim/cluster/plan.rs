@@ -6,7 +6,7 @@ use weir_core::limits::ReplicaLimits;
 use weir_core::node::Unguarded;
 use weir_core::rng::Rng;
 
-/// As small beside what clients send as those of a gateway beside what a link brings.
+/// Scaled to the clients' traffic as a real gateway's limits are to its link.
 const REPLICA_LIMITS: ReplicaLimits = ReplicaLimits {
     fetch_min: 2 << 10,
     fetch_max: 16 << 10,
@@ -14,69 +14,70 @@ const REPLICA_LIMITS: ReplicaLimits = ReplicaLimits {
     pending: 8 << 10,
 };
 
-/// Bugs of the node's own joints, played by the driver around it. Each must be found.
+/// Bugs in the node's integration, injected by the driver around it. The checkers must find each
+/// one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
     #[default]
     None,
-    /// `acks=all` is answered when the leader's flash has it.
+    /// `acks=all` is acknowledged as soon as the leader has flushed.
     AcknowledgeAtDurableEnd,
     /// Followers report their log's end as durable.
     UndurableEnds,
-    /// Followers take what they are sent for committed.
+    /// Followers treat all records that they receive as committed.
     TellUncommitted,
     /// Some followers are sent batches with other values.
     SendAnother,
-    /// A gateway that is started again is taken for the same incarnation.
+    /// A restarted gateway counts as the same incarnation.
     SameIncarnation,
     /// A gateway is started on an old copy of its store.
     OldImage,
-    /// A connection that broke is not made again.
+    /// A broken connection is never re-established.
     ConnectOnce,
-    /// Followers are told less than they were told before.
+    /// Followers receive a lower high watermark than before.
     TellLess,
-    /// A group's leader is told its assignment, which is not stored.
+    /// A group's leader receives an assignment that is not stored.
     ForgetAssignments,
-    /// Offset commits are answered and not stored.
+    /// Offset commits are acknowledged but not stored.
     ForgetCommits,
-    /// ACLs are answered and not stored.
+    /// ACLs are acknowledged but not stored.
     ForgetAcls,
-    /// The removal of a voter is answered, and it votes on.
+    /// A voter's removal is acknowledged, but it keeps voting.
     ForgetVotes,
-    /// A gateway that is told to stop is gone at once.
+    /// A gateway stops immediately, without a controlled shutdown.
     StopAtOnce,
-    /// A gateway that nobody hears counts as one that says something.
+    /// A silent gateway counts as alive.
     HeardForEver,
-    /// A gateway learns late that another one has hung up.
+    /// A gateway learns late that a peer has disconnected.
     LateHangUps,
-    /// Whoever asks for votes says that it has every entry there is.
+    /// Every candidate claims to have all entries.
     BoastOfEntries,
     /// A partition without a leader gets one that is not in sync.
     ElectAnybody,
-    /// What a gateway has lost to damage the controller is not told.
+    /// The controller is not notified of records lost to damage.
     HideLosses,
     /// A gateway of an old release counts as one of the newest.
     TakenForNew,
-    /// Followers ask for more however much waits for their flash.
+    /// Followers keep fetching, however much data waits to be flushed.
     AskOnAndOn,
-    /// A replica that lacks something reports everything as durable.
+    /// A damaged replica reports its entire log as durable.
     WholeWhileDamaged,
-    /// What is lost is put in place before the logs are known to agree.
+    /// Lost ranges are repaired before the logs are known to match.
     UnmatchedRanges,
-    /// What is lost is asked for, though the cluster has older gateways.
+    /// Ranges are requested although the cluster has gateways that do not support that.
     RangesTooEarly,
-    /// What is lost is fetched with all of its partition.
+    /// A lost range is repaired by refetching the entire partition.
     WholePartitions,
-    /// Who is alone in sync serves past what it has lost.
+    /// The only in-sync replica lets readers skip its lost records.
     PastWhatIsLost,
-    /// When a deletion is replayed, all partitions go that the metadata does not know yet.
+    /// Replaying a deletion drops all partitions that the metadata does not know yet.
     DropsUnknown,
-    /// Followers do not say where their logs begin, as the first releases.
+    /// Followers do not report their log start offsets, like the first releases.
     HidesStarts,
 }
 
 impl Bug {
-    /// The guards of the node that are taken away.
+    /// The node's guards that this bug disables.
     pub fn unguarded(self) -> Unguarded {
         Unguarded {
             whole_while_damaged: self == Bug::WholeWhileDamaged,
@@ -95,44 +96,46 @@ pub struct Plan {
     /// The stores, and the clients' batches.
     pub store: plan::Plan,
     pub gateways: usize,
-    /// The first so many gateways are voters, the others observers.
+    /// The number of voters. They come first, and the other gateways are observers.
     pub voters: usize,
-    /// The last voter holds no partitions.
+    /// Whether the last voter holds no partitions.
     pub witness: bool,
     /// `min.insync.replicas` of all topics.
     pub min_insync: usize,
     pub producers: u64,
-    /// How many times slower than those of one gateway the clients are.
+    /// The factor by which clients are slower than in single-gateway runs.
     pub pace: u64,
     pub readers: u64,
     pub groups: bool,
     pub faults_ms: u64,
-    /// Between two faults at most.
+    /// The maximum time between two faults.
     pub fault_every_ms: u64,
     pub kills: bool,
-    /// Power cuts of one, of some, of all.
+    /// Whether power cuts hit one, some or all gateways.
     pub cuts: bool,
     pub partitions: bool,
     pub pauses: bool,
     pub clock_jumps: bool,
     pub wipes: bool,
     pub stops: bool,
-    /// Stores whose flushes lie until they are cut.
+    /// Whether stores may fake flushes until their next power cut.
     pub lies: bool,
-    /// Disks that fail and stall, of a minority of the gateways.
+    /// Whether a minority of the gateways has disks that fail and stall.
     pub sick_disks: bool,
-    /// Votes are given and taken.
+    /// Whether voters are added and removed.
     pub members: bool,
-    /// Replicas are moved, gateways drained, and leaderships given back.
+    /// Whether replicas are moved, gateways drained, and preferred leaders elected.
     pub moves: bool,
-    /// A topic is deleted before those of the run are made, and records are deleted all the time.
+    /// Whether a topic is deleted before the run's topics are created, and records are deleted
+    /// continuously.
     pub deletes: bool,
-    /// All gateways begin with the oldest release, and have the newest after some start.
+    /// Whether all gateways start with the oldest release, and are upgraded at some restart.
     pub upgrade: bool,
-    /// Of a hundred messages of the quorum, which the driver drops when a link is full.
+    /// The percentage of quorum messages that are lost, as when the driver drops them on a full
+    /// link.
     pub loss: u64,
     pub duplication: u64,
-    /// Messages between gateways take up to so long.
+    /// The maximum delay of messages between gateways.
     pub delay_us: u64,
     pub bug: Bug,
 }
@@ -185,8 +188,7 @@ impl Plan {
         }
     }
 
-    /// Nothing goes wrong, nothing has to go for want of room, and records are taken without one of
-    /// the gateways.
+    /// Disables faults and disk pressure, and makes writes succeed with one gateway down.
     pub fn calm(&mut self) {
         self.min_insync = self.min_insync.min(self.replication_factor() as usize - 1);
         self.store.slots = 300;
@@ -211,13 +213,13 @@ impl Plan {
         data_gateways.min(3) as i16
     }
 
-    /// Whether the gateway's disk is one of those that fail: a minority, and never a majority of
-    /// the replicas.
+    /// Whether the gateway's disk fails. Only a minority does, and never a majority of the
+    /// replicas.
     pub fn is_sick(&self, gateway: usize) -> bool {
         self.sick_disks && gateway == 0
     }
 
-    /// Whether records are taken without one of the gateways.
+    /// Whether writes succeed with one gateway down.
     pub fn stays_available(&self) -> bool {
         self.min_insync < self.replication_factor() as usize
     }

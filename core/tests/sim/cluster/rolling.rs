@@ -13,8 +13,7 @@ use weir_core::node::Input;
 use weir_core::rng::Rng;
 use weir_core::types::Nanos;
 
-/// While gateways are restarted on purpose, no partition stands still for long, and each gateway
-/// stops by itself.
+/// During a planned restart, no partition stalls for long, and each gateway completes its shutdown.
 pub struct RetriesCoverRestarts;
 
 impl RetriesCoverRestarts {
@@ -23,9 +22,10 @@ impl RetriesCoverRestarts {
     }
 }
 
-/// A partition's next leader is there before the last one goes; what is left is the clients' way.
+/// The maximum stall. The next leader is elected before the old one stops, so this is only the
+/// clients' time to find it.
 const STANDSTILL: Nanos = Nanos(1_500_000_000);
-/// A gateway waits for the others for five seconds, and writes its checkpoint then.
+/// A stopping gateway waits up to five seconds for the others, and then writes its checkpoint.
 const STOP_MS: u64 = 8_000;
 const WHOLE_MS: u64 = 40_000;
 const STEP_MS: u64 = 20;

@@ -14,8 +14,8 @@ use weir_core::peer::VERSION_MIN;
 use weir_core::rng::Rng;
 use weir_core::types::{Nanos, PartitionNumber};
 
-/// What is lost comes back by itself: no more is written for it than was damaged, and nothing is
-/// started over.
+/// Lost records are repaired automatically, with no more writes than were damaged, and without
+/// refetching a partition.
 pub struct RepairsTheRange;
 
 impl RepairsTheRange {
@@ -24,18 +24,18 @@ impl RepairsTheRange {
     }
 }
 
-/// What was damaged, and what was done about it.
+/// Counters of damage and repairs.
 #[derive(Debug, Default)]
 pub struct Repairs {
-    /// Which gateways a batch rotted on.
+    /// The gateways on which each batch has rotted.
     rotted: BTreeMap<Key, BTreeSet<usize>>,
     rotted_bytes: u64,
-    /// Of groups that a start did not find, whatever rotted.
+    /// The bytes of groups that recovery did not find, whichever part of them rotted.
     missing_bytes: u64,
-    /// By processes that are gone.
+    /// The bytes repaired by processes that have since ended.
     repaired_bytes: u64,
     pub refills: u64,
-    /// Times that something was known to be damaged.
+    /// The number of times that a gateway knew of damage.
     seen: u64,
 }
 
@@ -54,14 +54,14 @@ pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation>
     Ok(Tally { harms: cluster.repairs.seen, ..cluster.tally() })
 }
 
-/// What happens to gateways beside rot, now of this one, now of that one.
+/// The faults that accompany bit rot, which moves from gateway to gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Beside {
-    /// All are there.
+    /// All gateways stay up.
     Nothing,
-    /// They start over, one after the other.
+    /// The gateways restart one after the other.
     Starts,
-    /// The same, and the power goes while it comes back.
+    /// The gateways restart, and power is also cut during repairs.
     Cuts,
 }
 
@@ -75,7 +75,7 @@ pub fn restarted(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violati
     changing(seed, Beside::Starts, change)
 }
 
-/// What a leader has that nobody else has rots while others lead.
+/// A deposed leader's unreplicated records rot while other gateways lead.
 pub fn deposed(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut cluster = calm(seed, change);
     cluster.run_deposed()?;
@@ -101,7 +101,7 @@ impl Cluster {
                 self.boot(index)?;
             }
             self.cure()?;
-            // What only a reader finds, and is cured then.
+            // Some damage is found only by a read, and repaired afterwards.
             self.audit()?;
             self.cure()?;
         }
@@ -113,8 +113,8 @@ impl Cluster {
         self.faulty = false;
         self.begin()?;
         self.converge()?;
-        // What is whole on one gateway only has to be waited for when that is away; what rots on
-        // one is there without it, too.
+        // A batch that is intact on only one gateway is unavailable while that is offline. One that
+        // rots on a single gateway stays available.
         let most = 1 + self.world.rng.below(2) as usize;
         for _ in 0..6 {
             self.pass(Nanos::from_ms(1_000))?;
@@ -133,7 +133,7 @@ impl Cluster {
             if beside == Beside::Cuts {
                 self.cut_somebody()?;
             }
-            // Else it goes on while something is missing, perhaps on another one.
+            // Otherwise continue with the damage unrepaired, perhaps on another gateway.
             if self.world.rng.percent(40) {
                 self.cure()?;
                 self.audit()?;
@@ -149,7 +149,7 @@ impl Cluster {
         self.has_repaired_ranges()
     }
 
-    /// The power of a gateway goes, sooner or later after something rotted.
+    /// Cuts a gateway's power at a random time after some data has rotted.
     fn cut_somebody(&mut self) -> Verdict {
         let until = self.world.now + Nanos(self.world.rng.below(3_000_000_000));
         let eager = self.world.rng.percent(60);
@@ -178,7 +178,8 @@ impl Cluster {
         }
         self.pass(Nanos::from_ms(4_000))?;
         self.end(index, End::Kill);
-        // What it took while nobody heard it; the last group would only look torn.
+        // The groups that it accepted while isolated. Damage to the last would only look like a
+        // torn tail.
         let groups = self.gateways[index].disk.harm.groups_of_records();
         let mut alone: Vec<(u64, u64)> =
             groups.into_iter().filter(|group| !before.contains(group)).collect();
@@ -194,7 +195,7 @@ impl Cluster {
         self.hand_over()
     }
 
-    /// What a gateway knows of the cluster rots, in the middle: the others tell it again.
+    /// Damages the middle of a gateway's metadata log, which the others must resend.
     fn run_forgetful(&mut self) -> Verdict {
         self.faulty = false;
         self.begin()?;
@@ -205,7 +206,7 @@ impl Cluster {
             self.end(index, End::Kill);
             let harm = &self.gateways[index].disk.harm;
             let mut groups = harm.groups_of(|number| number == PartitionNumber::METADATA);
-            // The last one would only look torn.
+            // Damage to the last group would only look like a torn tail.
             groups.pop();
             if !groups.is_empty() {
                 let group = groups[self.world.rng.below(groups.len() as u64) as usize];
@@ -218,7 +219,7 @@ impl Cluster {
         self.hand_over()
     }
 
-    /// Old gateways know nothing of ranges: what is damaged is fetched whole.
+    /// Old gateways do not support range fetches, so a damaged partition is refetched entirely.
     pub fn run_old(&mut self) -> Verdict {
         self.faulty = false;
         for gateway in &mut self.gateways {
@@ -227,8 +228,7 @@ impl Cluster {
         self.run_rot()
     }
 
-    /// One group of records goes bad, not what the gateway knows of the cluster. A batch rots on so
-    /// many gateways at most.
+    /// Damages one group of client records. No batch rots on more than `most` gateways.
     fn rot(&mut self, index: usize, most: usize) {
         let (harm, rotted) = (&self.gateways[index].disk.harm, &self.repairs.rotted);
         let may =
@@ -240,7 +240,7 @@ impl Cluster {
         self.rot_group(index, group);
     }
 
-    /// A bit flips, or a sector cannot be read any more.
+    /// Flips a bit, or makes a sector unreadable.
     fn rot_group(&mut self, index: usize, (at, end): (u64, u64)) {
         let byte = at + self.world.rng.below(end - at);
         log::debug!("{:?} gateway {} rots at {byte}, of {at} to {end}", self.world.now, index + 1);
@@ -255,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the site is whole; notes whether it knew of damage.
+    /// Waits until the site is healthy, and counts whether it knew of damage.
     fn cure(&mut self) -> Verdict {
         let mut seen = false;
         self.converge_watched(50, |site| seen |= site.knows_of_damage())?;
@@ -269,7 +269,7 @@ impl Cluster {
         replicas.any(|replica| replica.is_damaged)
     }
 
-    /// A process is about to end: what it has done is not forgotten.
+    /// Saves the repair counters of a process that is about to end.
     pub fn count_repairs(&mut self, index: usize) {
         let Some(node) = &self.gateways[index].node else { return };
         let status = node.status();

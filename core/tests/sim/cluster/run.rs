@@ -21,15 +21,15 @@ use weir_core::peer::Message;
 use weir_core::peer::handshake::Hello;
 use weir_core::types::{ConnId, Nanos, OpId};
 
-/// How often gateways look for those that they have no connection with, at most.
+/// The maximum interval between attempts to connect to a peer.
 const DIAL_US: u64 = 300_000;
 
-/// How many events pass between two looks at all gateways together.
+/// The number of events between two site-wide checks.
 const LOOK_EVERY: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Something reaches a gateway.
+    /// An input arrives at a gateway.
     To {
         gateway: usize,
         what: What,
@@ -51,7 +51,7 @@ pub enum Event {
     Chaos(Chaos),
 }
 
-/// What reaches a gateway, unless its process is frozen: then later.
+/// An input for a gateway, which is delayed while its process is frozen.
 #[derive(Clone, Debug)]
 pub enum What {
     Disk { boot: u32, op: OpId },
@@ -65,19 +65,19 @@ pub struct Cluster {
     pub world: World<Event>,
     pub plan: Plan,
     pub gateways: Vec<Gateway>,
-    /// What frozen gateways will hear, in order.
+    /// The inputs that wait for frozen gateways, in order.
     pub held: Vec<(usize, What)>,
     pub net: Net,
     pub crowd: Crowd,
     pub truth: Truth,
     looked: u64,
-    /// Faults may happen.
+    /// Whether faults may happen.
     pub faulty: bool,
     pub repairs: Repairs,
-    /// Nothing else may go wrong before all is whole again.
+    /// Whether further faults must wait until the site is healthy again.
     pub fragile: bool,
     pub operator: Operator,
-    /// Gateways whose store was lost some time.
+    /// Gateways whose store has been wiped at some point.
     pub lost_stores: BTreeSet<usize>,
 }
 
@@ -108,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// Faults first, then all is well and the site must be alive.
+    /// Runs with faults, then heals the site and checks that it makes progress.
     pub fn run(&mut self) -> Verdict {
         self.begin()?;
         self.pass(Nanos::from_ms(self.plan.faults_ms))?;
@@ -118,7 +118,7 @@ impl Cluster {
         self.hand_over()
     }
 
-    /// Lets time pass.
+    /// Advances time.
     pub fn pass(&mut self, time: Nanos) -> Verdict {
         let end = self.world.now + time;
         while self.world.now < end {
@@ -127,10 +127,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Everything that was acknowledged or served is there.
+    /// Checks that all acknowledged and served records exist.
     pub fn audit(&mut self) -> Verdict {
         self.crowd.paused = true;
-        // What is under way comes to an end, and all gateways hear of it.
+        // Let requests in flight complete, and reach all gateways.
         self.pass(Nanos::from_ms(2_000))?;
         for (target, audit) in node_audit::audit(self, &crowd::targets())? {
             let history = self.crowd.shared.history(&target);
@@ -165,7 +165,7 @@ impl Cluster {
         self.pump(index)
     }
 
-    /// A gateway's process ends; those who are connected with it hear of that sooner or later.
+    /// Ends a gateway's process. Its peers notice after a delay.
     pub fn end(&mut self, index: usize, end: End) {
         log::debug!("{:?} gateway {} ends: {end:?}", self.world.now, index + 1);
         self.count_repairs(index);
@@ -175,7 +175,7 @@ impl Cluster {
         }
         self.held.retain(|(gateway, _)| *gateway != index);
         self.net.forget(index);
-        // A cut says no goodbye.
+        // A power cut does not close connections, so peers notice much later.
         let late = if end == End::Kill { 2_000 } else { 4_000_000 };
         let told = if self.plan.bug == Bug::LateHangUps { 4_000_000 } else { late };
         for other in (0..self.gateways.len()).filter(|other| *other != index) {
@@ -187,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// The second gateway of the way will notice that the connection is over.
+    /// Schedules the receiving gateway's discovery that the connection has closed.
     pub fn hang_up(&mut self, way: Way, late_us: u64) {
         let link = self.net.link((way.1, way.0));
         if link != 0 {
@@ -229,7 +229,7 @@ impl Cluster {
 
     pub fn reach(&mut self, index: usize, what: What) -> Verdict {
         let now = self.world.now;
-        // A process that is gone, or does not know yet who it is, ends no handshake.
+        // A process that has ended, or has not read its identity yet, completes no handshake.
         if let What::Peer { from, arrival: Arrival::Up, .. } = &what
             && [*from, index].iter().any(|end| self.gateways[*end].hello.is_none())
         {
@@ -268,7 +268,7 @@ impl Cluster {
                     self.tell_of_peer(index, from, arrival);
                 }
             }
-            // Of a connection with the process before this one: the system says that it is over.
+            // The connection belongs to an earlier process, so the operating system resets it.
             What::Request { conn, .. } => {
                 self.world.after(Nanos(0), Event::HangUp { conn });
                 return Ok(());
@@ -292,7 +292,7 @@ impl Cluster {
         self.gateways[index].handle(now, input);
     }
 
-    /// Two gateways look for each other, if they have no connection.
+    /// Connects two gateways that have no connection.
     fn dial(&mut self, way: Way) {
         let again = self.world.delay_us(DIAL_US / 4, DIAL_US);
         self.world.after(again, Event::Dial(way));
@@ -430,7 +430,7 @@ impl Cluster {
     }
 }
 
-/// A message as the driver hands it out: its records in one piece.
+/// A message as the driver delivers it, with its records in one chunk.
 fn received(message: Message) -> weir_core::peer::Message {
     use weir_core::peer::Message;
     let one_piece = |records: Vec<Bytes>| {

@@ -10,7 +10,7 @@ use weir_core::rng::Rng;
 use weir_core::types::Nanos;
 use weir_core::wire::metadata::{MetadataRequest, MetadataRequestTopic};
 
-/// Nobody is sent to a gateway that has hung up, and nobody waits long for another.
+/// No client is directed to a gateway that has disconnected, or waits long for a new leader.
 struct LeadersLive;
 
 impl LeadersLive {
@@ -19,7 +19,7 @@ impl LeadersLive {
     }
 }
 
-/// An election, and the time that a silent gateway is given.
+/// The time for an election, plus the session timeout of a silent gateway.
 const ANSWERED_WITHIN_MS: u64 = 3_000;
 
 fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {

@@ -12,28 +12,28 @@ use weir_core::peer::Message;
 use weir_core::replica::{Answer, Content, Fetch, RangeAnswer};
 use weir_core::types::{NodeId, PartitionNumber, Time};
 
-/// At most one start of one gateway leads a partition in an epoch.
+/// At most one incarnation of one gateway leads a partition in an epoch.
 pub struct SingleLeaderPerEpoch;
 
-/// A gateway that leads the quorum has every entry that anybody has applied.
+/// The quorum's leader has every entry that any gateway has applied.
 pub struct LeaderCompleteness;
 
-/// Gateways that have applied the same entries know the same.
+/// Gateways that have applied the same entries have the same metadata.
 pub struct MetadataLogMatching;
 
-/// What replicas hand each other at an offset, of an epoch, is always the same batch.
+/// Replicas always exchange the same batch for a given offset and epoch.
 pub struct LogMatching;
 
 /// Every in-sync replica has everything below the leader's high watermark on flash.
 pub struct StrongIsr;
 
-/// What was committed is in the log of every later leader.
+/// Committed records are in the log of every later leader.
 pub struct NoCommittedRecordLostGlobally;
 
-/// A replica that is out of sync and lacks something never says that it has it.
+/// An out-of-sync replica never reports records that it lacks as durable.
 pub struct WholeInSync;
 
-/// The high watermark of a leader never goes back in its epoch, nor does what followers are told.
+/// A leader's high watermark never decreases in its epoch, nor does the value sent to followers.
 pub struct MonotonicHighWatermark;
 
 macro_rules! fails {
@@ -59,27 +59,27 @@ fails!(
 
 #[derive(Default)]
 pub struct Truth {
-    /// Who has led a partition in an epoch, and the highest high watermark there.
+    /// The leader of each partition in each epoch, and its highest high watermark.
     led: BTreeMap<(u32, i32), (Who, i64)>,
-    /// By partition, base offset and epoch: what a batch is, and the epoch of the one before it, if
-    /// that is known.
+    /// By partition, base offset and epoch: the batch's checksum, and the previous batch's epoch if
+    /// known.
     batches: BTreeMap<(u32, i64, i32), (u32, Option<i32>)>,
-    /// By the last entry that is applied.
+    /// The checksum of the metadata image, by last applied entry.
     images: BTreeMap<u64, u32>,
     terms: BTreeMap<u64, Who>,
-    /// The high watermark that a follower was told last, of a partition in an epoch.
+    /// The last high watermark sent to a follower, by partition and epoch.
     told: BTreeMap<(Way, u32, i32), i64>,
     applied: BTreeMap<NodeId, u64>,
     pub deleted: Deleted,
-    /// What gateways lacked when they were looked at last: from where on.
+    /// The first offset that each gateway lacked at its last check.
     lacked: BTreeMap<(Who, u32), i64>,
 }
 
-/// A gateway, and which start of it.
+/// A gateway and its boot number.
 type Who = (NodeId, u32);
 
 impl Truth {
-    /// Looks at a gateway after something has happened to it.
+    /// Checks a gateway after an event.
     pub fn look(&mut self, now: Time, gateway: &Gateway) -> Verdict {
         let Some(node) = &gateway.node else { return Ok(()) };
         let who = (gateway.id, gateway.boot);
@@ -108,8 +108,8 @@ impl Truth {
         Ok(())
     }
 
-    /// From its election on, before it has said anything to anybody. Of an older term than another
-    /// leader it may lack what that one has committed.
+    /// Checks a quorum leader from its election on, before it has sent anything. A leader of an
+    /// older term may lack entries that a newer one has committed.
     fn decides(&mut self, who: Who, site: &SiteStatus) -> Verdict {
         let term = site.term;
         let is_new = !self.terms.contains_key(&term);
@@ -120,7 +120,7 @@ impl Truth {
         }
         let is_newest = self.terms.last_key_value().is_some_and(|(newest, _)| *newest == term);
         let applied = self.images.last_key_value().map_or(0, |(index, _)| *index);
-        // The first entry of its term it has made itself.
+        // The leader wrote the first entry of its term itself.
         let last = site.last_index - u64::from(is_new);
         if is_newest && last < applied {
             let what = format!("{who:?} leads with {last} entries, applied were {applied}");
@@ -165,7 +165,7 @@ impl Truth {
         Ok(())
     }
 
-    /// Holds what in-sync replicas have against their leaders' high watermarks.
+    /// Checks the in-sync replicas' logs against their leaders' high watermarks.
     pub fn check_isr(gateways: &[Gateway]) -> Verdict {
         let mut held: BTreeMap<u32, Vec<(NodeId, ReplicaStatus)>> = BTreeMap::new();
         for gateway in gateways.iter().filter(|gateway| gateway.serves) {
@@ -197,7 +197,8 @@ impl Truth {
         Ok(())
     }
 
-    /// What a follower asks for. It may have been made before the damage was known, and sent after.
+    /// Checks a follower's fetch, which may have been built before its damage was known and sent
+    /// afterwards.
     pub fn fetched(&self, gateway: &Gateway, message: &Message) -> Verdict {
         let (Message::Fetch(bytes), Some(node)) = (message, &gateway.node) else { return Ok(()) };
         let Ok((number, fetch)) = Fetch::decode(bytes) else {
@@ -217,7 +218,7 @@ impl Truth {
         Ok(())
     }
 
-    /// What a leader sends to a follower, and replicas to one that has lost something.
+    /// Checks the batches in a fetch or repair response.
     pub fn sent(&mut self, way: Way, message: &Message) -> Verdict {
         if let Message::Range(head, records) = message {
             let head = postcard::from_bytes::<(PartitionNumber, RangeAnswer)>(head);

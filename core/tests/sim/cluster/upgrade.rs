@@ -17,7 +17,7 @@ use weir_core::peer::{VERSION, VERSION_MIN};
 use weir_core::rng::Rng;
 use weir_core::types::Nanos;
 
-/// Nothing is written of a level that a gateway which reads it does not know.
+/// No gateway receives data of a feature level that it does not support.
 pub struct AllUnderstand;
 
 impl AllUnderstand {
@@ -27,7 +27,7 @@ impl AllUnderstand {
 }
 
 impl Cluster {
-    /// The next start is one of the newest release.
+    /// Makes the gateway's next boot use the newest release.
     pub fn upgrade(&mut self, index: usize) {
         if self.gateways[index].version < VERSION {
             log::debug!("{:?} gateway {} is upgraded", self.world.now, index + 1);
@@ -35,8 +35,8 @@ impl Cluster {
         }
     }
 
-    /// What a gateway says of itself from now on. Connections with others that do not speak what it
-    /// asks for are over.
+    /// Sets a gateway's hello, and closes its connections to peers below the version that it
+    /// requires.
     pub fn introduce(&mut self, index: usize, mut hello: Hello, level: u16) {
         hello.version = match self.plan.bug {
             Bug::TakenForNew => VERSION,
@@ -56,7 +56,7 @@ impl Cluster {
         }
     }
 
-    /// Requests for ranges are of the second level, and those that say who asks of the fourth.
+    /// Range fetches need level 2, and requests with a client identity need level 4.
     pub fn may_be_sent(&self, to: usize, message: &Message) -> Verdict {
         let ranges = matches!(message, Message::RangeFetch(_) | Message::Range(..));
         let says_who = matches!(message, Message::ClientRequest(..));
@@ -67,7 +67,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A gateway cannot go on with what is on its flash.
+    /// Handles a gateway that cannot open its store.
     pub fn refused(&mut self, index: usize, error: &OpenError) -> Verdict {
         let version = self.gateways[index].version;
         match error {
@@ -79,7 +79,7 @@ impl Cluster {
                 let number = index + 1;
                 AllUnderstand::fails(format!("gateway {number}, which knows level {version}"))
             }
-            // The power went while it was formatted.
+            // Power was cut during formatting.
             OpenError::Blank | OpenError::NotALog if !self.gateways[index].formatted => {
                 self.end(index, End::Kill);
                 self.gateways[index].empty();
@@ -89,8 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Once all are of the newest release, the cluster uses what that knows; before that it must
-    /// not.
+    /// Checks that the cluster uses the newest level once all gateways support it, and not before.
     pub fn has_its_level(&self) -> Result<(), String> {
         let least = self.gateways.iter().map(|gateway| gateway.version).min();
         let now = self.world.now;
@@ -103,7 +102,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One gateway gets the older release again when all are above it.
+    /// Downgrades one gateway after the cluster's level has been raised.
     fn run_back(&mut self) -> Verdict {
         self.faulty = false;
         self.begin()?;

@@ -7,36 +7,35 @@ use weir_core::metadata::configs::Configs;
 use weir_core::metadata::{Image, PartitionState, Record};
 use weir_core::types::{NodeId, PartitionNumber};
 
-/// Who begins to lead was in sync or eligible, and is in sync then; an unclean leader was asked
-/// for.
+/// A new leader was in sync or eligible, and is in sync afterwards. An unclean election must have
+/// been requested.
 pub struct LeaderIsInSyncOrElr;
 
-/// A partition with a leader has an in-sync set, of gateways that are there.
+/// A partition with a leader has an in-sync set, of live gateways.
 pub struct InSyncSetNeverEmptyUnlessOffline;
 
-/// Leader, partition and broker epochs and producer ids never go back, and another leader is
-/// another leader epoch.
+/// Leader, partition and broker epochs and producer ids never decrease, and each new leader has a
+/// new leader epoch.
 pub struct EpochsOnlyGrow;
 
-/// Whoever leads has everything that was ever committed, unless an operator wanted an unclean
-/// leader.
+/// Every leader has all committed records, unless an operator requested an unclean election.
 pub struct NoUncleanElection;
 
-/// When everybody is there and heard, reassignments end, everybody is in sync, and the preferred
+/// Once all gateways are alive, reassignments complete, all replicas are in sync, and the preferred
 /// leaders lead.
 pub struct ReassignmentEnds;
 
-/// New partitions use as many racks as they can, and load nobody more than others.
+/// New partitions use as many racks as possible, and load the gateways evenly.
 pub struct PlacementIsSpread;
 
-/// A snapshot, and all records again, build the same image.
+/// A snapshot and a replay of all records build the same image.
 pub struct SnapshotEqualsReplay;
 
 fn fails(checker: &'static str, what: String) -> Verdict {
     Err(Violation { checker, what })
 }
 
-/// The partitions that a decision has changed or made, and their states before.
+/// The partitions that a decision has changed or created, with their old and new states.
 fn changed<'a>(
     before: &'a Image,
     after: &'a Image,
@@ -68,8 +67,9 @@ impl InSyncSetNeverEmptyUnlessOffline {
 }
 
 impl LeaderIsInSyncOrElr {
-    /// `unclean`: partitions for which an operator wanted one. `requested`: whom the leader wants
-    /// in sync and has waited for: one of them leads at once where the leader is drained or goes.
+    /// `unclean` lists the partitions with a requested unclean election. `requested` lists the
+    /// replicas that the leader asked to add and has waited for; one of them may take over
+    /// immediately if the leader is drained or leaves.
     pub fn check(
         before: &Image,
         after: &Image,
@@ -122,7 +122,8 @@ impl EpochsOnlyGrow {
 }
 
 impl NoUncleanElection {
-    /// A gateway begins to lead, or commits more: its log against what was committed.
+    /// Checks the log of a gateway that starts to lead, or commits more, against the committed
+    /// records.
     pub fn check(number: PartitionNumber, node: NodeId, committed: &[u64], log: &[u64]) -> Verdict {
         match log.starts_with(committed) {
             true => Ok(()),
@@ -151,7 +152,7 @@ impl ReassignmentEnds {
 }
 
 impl PlacementIsSpread {
-    /// After a topic was made on gateways of the planner's choice.
+    /// Checks a topic whose replicas the planner chose.
     pub fn check(before: &Image, after: &Image) -> Verdict {
         let name = "PlacementIsSpread";
         let active: Vec<_> = after.brokers().filter(|broker| broker.is_active()).collect();

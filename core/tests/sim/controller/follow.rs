@@ -10,7 +10,7 @@ use weir_core::metadata::controller::IsrChange;
 use weir_core::types::{NodeId, PartitionNumber};
 
 impl Site {
-    /// The gateway reads the metadata to their end, and leads what it is to lead.
+    /// Lets the gateway apply all metadata, and take up its leaderships.
     pub fn look(&mut self, node: NodeId) -> Verdict {
         let gateway = self.gateways.get_mut(&node).unwrap();
         if !gateway.running || gateway.isolated {
@@ -65,7 +65,8 @@ impl Site {
         self.raise(node, number)
     }
 
-    /// A follower gets some records, and says how far it is; both have to mean the same epoch.
+    /// Lets a follower fetch records and report its position, if it and the leader are in the same
+    /// epoch.
     pub fn fetch(&mut self, number: PartitionNumber, from: NodeId, count: usize) -> Verdict {
         let follower = &self.gateways[&from];
         let (Some(state), Some(epoch)) = (follower.view.state(number), follower.epoch) else {
@@ -91,7 +92,7 @@ impl Site {
         self.raise(leader, number)
     }
 
-    /// Commits what the maximal in-sync set has.
+    /// Commits the records that the maximal in-sync set has.
     fn raise(&mut self, node: NodeId, number: PartitionNumber) -> Verdict {
         let gateway = self.gateways.get_mut(&node).unwrap();
         let (Some(state), Some(leading)) =
@@ -123,7 +124,8 @@ impl Site {
         Ok(())
     }
 
-    /// The leader asks for another in-sync set: who has caught up comes in, who is slow goes.
+    /// Lets the leader request a new in-sync set, which adds caught-up replicas and drops slow
+    /// ones.
     pub fn alter_partition(&mut self, node: NodeId, number: PartitionNumber) -> Verdict {
         let slow = !self.quiet && self.rng.percent(20);
         let gateway = self.gateways.get_mut(&node).unwrap();

@@ -15,25 +15,25 @@ use site::Site;
 use weir_core::metadata::Record;
 use weir_core::types::{NodeId, PartitionNumber};
 
-/// Bugs that the simulation plays around the controller.
+/// Bugs that the simulation injects around the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     None,
-    /// A preferred leader is given back what it is not in sync with.
+    /// A preferred leader is elected although it is out of sync.
     GiveBackBlindly,
     /// The last member leaves an in-sync set while it leads.
     EmptyInSyncSet,
     /// A change is decided before the one before it is applied.
     DecideOnOldImage,
-    /// A gateway with an empty store says that it has its old one.
+    /// A gateway with an empty store claims to have its old one.
     TrustWipedLog,
     /// A leader commits with fewer in sync than are required.
     CommitBelowMinimum,
     /// No leader's AlterPartition request arrives.
     LoseAlterPartitions,
-    /// New partitions are placed without a look at racks and loads.
+    /// New partitions are placed without regard to racks and load.
     PlaceBlindly,
-    /// A snapshot leaves broker epochs out.
+    /// A snapshot omits broker epochs.
     ForgetEpochs,
 }
 
@@ -83,7 +83,7 @@ fn step(site: &mut Site) -> Verdict {
     site.operate(node)
 }
 
-/// Everybody comes back, and what operators have to do is done.
+/// Brings all gateways back, and performs the necessary operator actions.
 fn heal(site: &mut Site) -> Verdict {
     site.quiet = true;
     for node in site.gateways.keys().copied().collect::<Vec<_>>() {

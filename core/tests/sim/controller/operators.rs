@@ -31,7 +31,7 @@ impl Site {
         }
     }
 
-    /// The gateway is there and heard again.
+    /// Restarts and reconnects the gateway.
     pub fn repair(&mut self, node: NodeId) {
         let incarnation = self.rng.uuid();
         let gateway = self.gateways.get_mut(&node).unwrap();
@@ -160,7 +160,7 @@ impl Site {
         self.elect_in(election, &[(topic, index)], &[number])
     }
 
-    /// Partitions that nobody has whole get a leader all the same.
+    /// Elects leaders for the partitions that have no complete replica.
     pub fn elect_unclean_leaders(&mut self) -> Verdict {
         let all: Vec<PartitionNumber> = self.image.states().map(|(number, _)| number).collect();
         let named = all.iter().filter_map(|number| {
@@ -180,7 +180,7 @@ impl Site {
         let decision = self.controller.elect(&self.image, election, Some(named));
         let before: Vec<Option<PartitionState>> =
             numbers.iter().map(|number| self.image.state(*number).cloned()).collect();
-        // What becomes of it is known when it is applied; until then it may be.
+        // The outcome is known only once the decision is applied, so allow it until then.
         let were = self.unclean.clone();
         if election == Election::Unclean {
             self.unclean.extend(numbers);

@@ -30,14 +30,14 @@ pub struct Gateway {
     pub leading: BTreeMap<PartitionNumber, Leading>,
 }
 
-/// What a leader knows in one epoch.
+/// A leader's state in one epoch.
 #[derive(Clone, Default)]
 pub struct Leading {
     pub epoch: i32,
     pub partition_epoch: i32,
     pub start: usize,
     pub high_watermark: usize,
-    /// How far each follower is, and which incarnation of it said so.
+    /// Each follower's position, and the broker epoch that reported it.
     pub acked: BTreeMap<NodeId, (usize, BrokerEpoch)>,
     pub requested: BTreeSet<NodeId>,
 }
@@ -53,7 +53,8 @@ pub struct Site {
     pub controller: Controller,
     pub gateways: BTreeMap<NodeId, Gateway>,
     pub committed: BTreeMap<PartitionNumber, Vec<u64>>,
-    /// An operator takes the loss of records for a leader, from this leader epoch on.
+    /// The partitions for which an operator accepted data loss, and (`forgiven`) from which leader
+    /// epoch on.
     pub unclean: BTreeSet<PartitionNumber>,
     pub forgiven: BTreeMap<PartitionNumber, i32>,
     /// The in-sync set that the next decision grants a leader.
@@ -116,7 +117,7 @@ impl Site {
         (plan.into_records(), answer)
     }
 
-    /// What a planner sees that knows neither racks nor loads.
+    /// The image for a planner that ignores racks and load.
     fn blind(&self) -> Option<Image> {
         if self.bug != Bug::PlaceBlindly {
             return None;
@@ -145,7 +146,7 @@ impl Site {
         }
     }
 
-    /// Makes a decision true, unless the controller loses its office first.
+    /// Applies a decision, unless the controller is replaced first.
     pub fn commit(&mut self, mut records: Vec<Record>) -> Result<bool, Violation> {
         if records.is_empty() {
             return Ok(true);
@@ -196,7 +197,7 @@ impl Site {
         self.commit(records).map(drop)
     }
 
-    /// Registers a gateway or lets it beat.
+    /// Registers a gateway or sends its heartbeat.
     pub fn beat(&mut self, node: NodeId) -> Verdict {
         let gateway = &self.gateways[&node];
         if !gateway.running || gateway.isolated {

@@ -6,7 +6,8 @@ use crate::checks::{StateAsAcknowledged, Verdict};
 use crate::client::Target;
 use std::collections::BTreeMap;
 
-/// When it is, and whether the disk budget may have run out: then old records go early.
+/// The current time, and whether the disk budget may have run out, which lets old records expire
+/// early.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub true_ms: i64,
@@ -14,7 +15,7 @@ pub struct Moment {
 }
 
 impl StateAsAcknowledged {
-    /// `ledger` is what must be there, `seen` what a client reads now.
+    /// Compares the expected state in `ledger` with the state that a client has `seen`.
     pub fn check(ledger: &Ledger, seen: &Seen, at: Moment) -> Verdict {
         let extra = seen.topics.keys().find(|name| !ledger.topics.contains_key(*name));
         if let Some(name) = extra {

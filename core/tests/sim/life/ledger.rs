@@ -15,9 +15,9 @@ pub struct Ledger {
 
 #[derive(Clone, Debug, Default)]
 pub struct Topic {
-    /// `None` until somebody has read it.
+    /// `None` until it has been read.
     pub id: Option<TopicId>,
-    /// What was set for this topic; the rest is Kafka's defaults.
+    /// The explicitly set configs. The others have Kafka's defaults.
     pub configs: Configs,
     pub partitions: Vec<Partition>,
 }
@@ -26,9 +26,9 @@ pub type Configs = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
 pub struct Partition {
-    /// Where it was told to begin by DeleteRecords.
+    /// The log start offset set by DeleteRecords.
     pub log_start: i64,
-    /// By offset, those that were deleted as well.
+    /// All records by offset, including deleted ones.
     pub records: Vec<Record>,
 }
 
@@ -37,22 +37,22 @@ pub struct Record {
     pub key: Option<Vec<u8>>,
     /// Unique in a run, or a tombstone.
     pub value: Option<Vec<u8>>,
-    /// `None`: the gateway's own time, as the topic wants it.
+    /// `None` if the topic uses the gateway's append time.
     pub timestamp: Option<i64>,
-    /// The true time, in milliseconds, before which it cannot have arrived.
+    /// The earliest time at which it can have arrived, in milliseconds of true time.
     pub sent_ms: i64,
-    /// A policy has let it go at some time. It may be there all the same.
+    /// Whether a policy has allowed its deletion at some point. It may still exist.
     pub may_go: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub offset: i64,
-    /// The true time before which it cannot have arrived.
+    /// The earliest true time at which it can have arrived.
     pub sent_ms: i64,
 }
 
-/// What a user asks for that is to last.
+/// A durable change that a user requests.
 #[derive(Clone, Debug)]
 pub enum Change {
     Create {
@@ -67,7 +67,7 @@ pub enum Change {
     Delete {
         topic: String,
     },
-    /// All configs that are set from then on, and whether the old AlterConfigs says so.
+    /// The topic's new configs, and whether to set them with the legacy AlterConfigs.
     Configure {
         topic: String,
         configs: Configs,
@@ -129,7 +129,7 @@ impl Ledger {
         }
     }
 
-    /// Whether the group of a change may be gone by itself.
+    /// Whether the change's group may have expired.
     pub fn may_lack_group(&self, change: &Change, now_ms: i64) -> bool {
         let (Change::DeleteGroup { group } | Change::DeleteOffset { group, .. }) = change else {
             return false;
@@ -145,13 +145,13 @@ impl Ledger {
         &mut self.topic(topic).partitions[*index as usize]
     }
 
-    /// Notes which records the topics' configs let go by now.
+    /// Marks the records that the topics' configs allow to be deleted by now.
     pub fn expire(&mut self, now_ms: i64) {
         self.topics.values_mut().for_each(|topic| topic.expire(now_ms));
     }
 }
 
-/// Without the filling.
+/// Omits the value's padding.
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let value = self.value.as_deref().map(|value| value.get(..8).unwrap_or(value));
@@ -160,8 +160,8 @@ impl fmt::Debug for Record {
 }
 
 impl Change {
-    /// Whether a gateway knows a batch of an idempotent producer again. Kafka forgets producers
-    /// that were silent for `producer.id.expiration.ms`, a day.
+    /// Whether a gateway would still recognise a resent batch of an idempotent producer. Kafka
+    /// forgets producers that were silent for `producer.id.expiration.ms`, a day.
     pub fn may_be_repeated(&self, now_ms: i64) -> bool {
         let Change::Produce { records, stamp: Some(_), .. } = self else { return false };
         records.iter().all(|record| now_ms - record.sent_ms < 24 * 3_600_000)

@@ -61,7 +61,7 @@ fn plan(seed: u64) -> Plan {
     plan
 }
 
-/// What the broker serves and nobody asks for, with the reason.
+/// The APIs that the broker serves but no user calls, each with the reason.
 const LEFT_OUT: &[(ApiKey, &str)] = &[
     (ApiKey::SaslHandshake, LOGINS),
     (ApiKey::SaslAuthenticate, LOGINS),
@@ -96,7 +96,7 @@ fn users_ask_for_everything_that_is_not_left_out_for_a_reason() {
     let mut asked = BTreeSet::new();
     for seed in 1..=20 {
         let mut run = NodeRun::new(seed, plan(seed));
-        // What it finds is for others to say.
+        // Other tests report the run's violations.
         drop(run.run());
         asked.append(&mut run.shared.apis);
     }

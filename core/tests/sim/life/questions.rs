@@ -25,8 +25,8 @@ use weir_core::wire::txn::*;
 
 const TIMEOUT_MS: i32 = 30_000;
 
-/// Whatever the default of their fields asks for: gateway 0, which does not exist, no group, or all
-/// that there is.
+/// Requests with default fields. These refer to gateway 0 (which does not exist), to no group, or
+/// to everything.
 const PLAIN: &[fn(&mut Context<'_>)] = &[
     plain::<AddOffsetsToTxnRequest, 4>,
     plain::<AddPartitionsToTxnRequest, 3>,
@@ -58,7 +58,7 @@ const PLAIN: &[fn(&mut Context<'_>)] = &[
     plain::<WriteTxnMarkersRequest, 2>,
 ];
 
-/// Asks one of them, about partition 0 of a topic if it needs one.
+/// Sends a random request, about partition 0 of a topic if it needs one.
 pub fn ask(context: &mut Context<'_>, prefix: &str, topic: Option<&String>) {
     let group = format!("{prefix}g0");
     match context.rng.below(8) {

@@ -44,10 +44,10 @@ pub struct SeenRecord {
     pub timestamp: i64,
 }
 
-/// `None`: a crash came first.
+/// `None` if a crash came first.
 type Reading<T> = Result<Option<T>, Violation>;
 
-/// Answers in a row that may say "try again" before that is a failure of the broker.
+/// The number of consecutive retriable errors that counts as a broker failure.
 const RETRIES_MAX: u32 = 20_000;
 
 const TOPIC: i8 = 2;
@@ -139,7 +139,7 @@ fn read_partition(of: &mut impl Audited, target: &Target) -> Reading<SeenPartiti
     }
 }
 
-/// Notes the records from `from` on, and says where the next one would be.
+/// Collects the records from offset `from` on, and returns the next offset.
 fn take_records(mut bytes: bytes::Bytes, from: i64, into: &mut BTreeMap<i64, SeenRecord>) -> i64 {
     let mut next = from;
     while let Some(Ok((header, batch))) = batch::next_batch(&mut bytes) {
@@ -188,7 +188,7 @@ fn read_offset(of: &mut impl Audited, target: &Target, timestamp: i64) -> Readin
     missing(target, "its offsets are never told")
 }
 
-/// A gateway that has not read all of them yet says so.
+/// Retries while the gateway is still loading its groups.
 fn read_groups(of: &mut impl Audited) -> Reading<Vec<ListedGroup>> {
     for _ in 0..RETRIES_MAX {
         let listed = or_crash!(ask(of, &ListGroupsRequest::default(), 5));

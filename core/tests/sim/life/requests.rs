@@ -13,7 +13,7 @@ use weir_core::wire::offsets::*;
 use weir_core::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use weir_core::wire::topics::*;
 
-/// Reads an answer's error code.
+/// Extracts a response's error code.
 pub type Answer = fn(&Bytes) -> Result<ErrorCode, Violation>;
 
 const TIMEOUT_MS: i32 = 30_000;
@@ -22,7 +22,7 @@ const TOPIC: i8 = 2;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-/// A change is asked for alone: the first code is its answer.
+/// Each request has one change, so the first code is its result.
 fn first(mut codes: impl Iterator<Item = ErrorCode>) -> Result<ErrorCode, Violation> {
     codes.next().ok_or_else(|| super::violation("an answer without an error code".into()))
 }
@@ -91,7 +91,7 @@ fn grow(context: &mut Context<'_>, name: &str, partitions: usize) -> Answer {
     }
 }
 
-/// By id where that is known.
+/// Uses the topic id if it is known.
 fn delete(context: &mut Context<'_>, name: &str, id: Option<TopicId>) -> Answer {
     let topic = match id {
         Some(topic_id) => DeleteTopicState { name: None, topic_id },
@@ -150,7 +150,7 @@ fn change_configs(
     }
 }
 
-/// By id where that is known, as new clients do.
+/// Uses the topic id if it is known, as new clients do.
 fn produce(
     context: &mut Context<'_>,
     (name, index): &Target,
@@ -191,7 +191,7 @@ fn delete_records(context: &mut Context<'_>, (name, index): &Target, offset: i64
     }
 }
 
-/// As a tool that sets offsets, or a consumer that is in no group: without a member.
+/// Commits without a member id, like an admin tool or a consumer outside any group.
 fn commit(
     context: &mut Context<'_>,
     group: &str,

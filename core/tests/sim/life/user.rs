@@ -25,20 +25,20 @@ const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 const AHEAD_MAX_MS: i64 = 60 * MINUTE_MS;
 
 pub struct User {
-    /// What the names of its topics and groups begin with.
+    /// The name prefix of its topics and groups.
     pub prefix: String,
     ledger: Ledger,
     asked: Option<Asked>,
     doubt: Option<Change>,
-    /// What is sent again, and whether it is there already.
+    /// The change to resend, and whether it is already stored.
     repeats: Option<(Change, bool)>,
     producer: Option<Producer>,
-    /// Acts seldom: lives are long.
+    /// Whether it acts seldom, for runs with long lifetimes.
     quiet: bool,
 }
 
-/// An idempotent producer, with the next sequence of each partition. They go on where a topic is
-/// deleted and made again.
+/// An idempotent producer, with the next sequence of each partition. Sequences continue when a
+/// topic is deleted and recreated.
 #[derive(Debug, Default)]
 struct Producer {
     id: i64,
@@ -49,7 +49,7 @@ struct Producer {
 struct Asked {
     change: Change,
     answer: Answer,
-    /// It was sent before, and was there.
+    /// Whether this is a resend of a batch that is already stored.
     is_there: bool,
     /// The gateway's wall clock.
     wall_ms: i64,
@@ -169,9 +169,9 @@ impl User {
                 self.ledger.apply(&change);
                 Ok(())
             }
-            // Its offsets have expired, or their topics are gone.
+            // Its offsets have expired, or their topics were deleted.
             ErrorCode::GROUP_ID_NOT_FOUND if self.ledger.may_lack_group(&change, now_ms) => Ok(()),
-            // Nothing was done yet.
+            // The request had no effect.
             ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
             | ErrorCode::COORDINATOR_NOT_AVAILABLE
             | ErrorCode::NOT_COORDINATOR => Ok(()),
@@ -182,7 +182,7 @@ impl User {
             ErrorCode::INVALID_TIMESTAMP
                 if is_ahead(&change, wall_ms.min(context.shared.wall_ms)) =>
             {
-                // As clients do: what follows a batch that is given up has another producer id.
+                // Like real clients, use a new producer id after abandoning a batch.
                 self.producer = None;
                 Ok(())
             }
@@ -194,8 +194,8 @@ impl User {
         self.doubt = self.doubt.take().or(self.asked.take().map(|asked| asked.change));
     }
 
-    /// Holds what a client reads against the ledger. Only a start tells what became of a request in
-    /// doubt.
+    /// Checks the state that a client reads against the ledger. Only a restart resolves a request
+    /// in doubt.
     pub fn compare(&mut self, seen: &Seen, started: bool, at: Moment) -> Verdict {
         if self.doubt.is_some() && !started {
             return Ok(());
@@ -215,7 +215,7 @@ impl User {
             }
             match change.may_be_repeated(at.true_ms) {
                 true => self.repeats = Some((change, is_there)),
-                // A sequence may be missing: what comes next has another producer id.
+                // A sequence may be missing, so continue with a new producer id.
                 false => self.producer = None,
             }
         }
@@ -236,7 +236,7 @@ impl Producer {
     }
 }
 
-/// Whether a gateway with that clock may refuse a timestamp.
+/// Whether a gateway with this clock may reject a timestamp.
 fn is_ahead(change: &Change, wall_ms: i64) -> bool {
     let Change::Produce { records, .. } = change else { return false };
     let newest = records.iter().filter_map(|record| record.timestamp).max();
@@ -259,16 +259,16 @@ fn some_configs(rng: &mut Rng) -> Configs {
     configs
 }
 
-/// Records of one device, which has its own idea of the time.
+/// Records of one device, whose clock may be wrong.
 fn some_records(context: &mut Context<'_>, topic: &Topic) -> Vec<Record> {
     let true_ms = context.shared.true_ms;
     let time = match context.rng.below(6) {
         0 => -1,
-        // Readings that were kept while there was no link.
+        // Readings that were buffered while the link was down.
         1 => true_ms - context.rng.below(9 * DAY_MS as u64) as i64,
         2 => true_ms + context.rng.below(50 * MINUTE_MS as u64) as i64,
         3 => true_ms,
-        // As the gateway stamps what has no time of its own.
+        // The gateway's stamp for readings without their own time.
         _ => context.shared.wall_ms,
     };
     let stamped = topic.configs.get("message.timestamp.type").is_some_and(|v| v == "LogAppendTime");

@@ -6,20 +6,21 @@ use weir_core::types::{Nanos, Time, WallTime};
 
 /// The true time when a run begins, in milliseconds since 1970.
 const BEGIN_MS: i64 = 1_750_000_000_000;
-/// Before it no clock is right: the day of the program, as the driver knows it.
+/// The program's build date, as the driver knows it. Any earlier clock reading is wrong.
 const PROGRAM_MS: i64 = BEGIN_MS - 30 * DAY_MS;
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WallClock {
-    /// How long the gateway was off, in all.
+    /// The total time that the gateway was off.
     off_ms: i64,
-    /// What it shows beyond the true time.
+    /// The clock's error. Positive means ahead.
     error_ms: i64,
-    /// When the log was written last, as the clock said it.
+    /// The clock's reading at the last write to the log.
     floor_ms: i64,
-    /// There is a battery clock, or what sets the time says that it did.
+    /// Whether there is a battery-backed clock, or the time service reports that it has
+    /// synchronised.
     vouched: bool,
 }
 
@@ -32,20 +33,20 @@ impl WallClock {
         WallTime(self.true_ms(now) + self.error_ms)
     }
 
-    /// As the driver decides it.
+    /// The driver's rule for trusting the clock.
     pub fn is_trusted(&self, now: Time) -> bool {
         let WallTime(shown) = self.shown(now);
         shown >= PROGRAM_MS && (shown > self.floor_ms || self.vouched)
     }
 
-    /// The gateway was off for a while.
+    /// Simulates a boot after a random time without power.
     pub fn start(&mut self, rng: &mut Rng, now: Time) {
         self.floor_ms = self.shown(now).0;
         self.off_ms += [0, 0, 60_000, 3 * HOUR_MS, 2 * DAY_MS][rng.below(5) as usize];
         self.vouched = rng.percent(50);
     }
 
-    /// Right in half of all cases.
+    /// Sets the clock, correctly in half of all cases.
     pub fn set(&mut self, rng: &mut Rng, now: Time) {
         let since_1970 = self.true_ms(now);
         self.error_ms = match rng.below(10) {
@@ -58,7 +59,7 @@ impl WallClock {
         };
     }
 
-    /// Time until it is set again.
+    /// The delay until the clock is set again.
     pub fn next_set(rng: &mut Rng) -> Nanos {
         Nanos::from_ms(500 + rng.below(30_000))
     }

@@ -15,7 +15,7 @@ use weir_core::log::{
 };
 use weir_core::types::{LeaderEpoch, Nanos, NodeId, Offset, OpId, PartitionNumber, Time, WallTime};
 
-/// How often the node applies retention.
+/// The interval at which the node applies retention.
 const EXPIRE_EVERY_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +127,7 @@ impl Gateway {
         self.log.partition(number).unwrap().durable_end
     }
 
-    /// Appends a batch of one record; returns whether the log had room.
+    /// Appends a batch of one record, and returns whether the log accepted it.
     pub fn append(&mut self, partition: PartitionNumber, key: u64, value_bytes: usize) -> bool {
         let mut builder = Builder::new();
         builder.push(0, Some(&key.to_be_bytes()), Some(&vec![7; value_bytes]), &[]);

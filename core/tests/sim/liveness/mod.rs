@@ -38,13 +38,13 @@ const RETAINED: PartitionNumber = PartitionNumber(4);
 const OFFSETS: PartitionNumber = PartitionNumber(5);
 const FOREVER: PartitionNumber = PartitionNumber(6);
 
-/// What a slot needs besides the value of its only record, in bytes.
+/// The bytes that a slot needs besides the value of its only record.
 const OVERHEAD_BYTES: usize = 8_500;
 
 struct Run {
     gateway: Gateway,
     rng: Rng,
-    /// How often an append is followed by restarts, in thousandths.
+    /// The number of appends per thousand that are followed by restarts.
     restart_per_mille: u64,
     accepted: u64,
 }
@@ -129,7 +129,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the log comes to rest and has lost nothing.
+    /// Checks that the log becomes idle and has lost nothing.
     fn finish(mut self) -> Result<Tally, Violation> {
         let mut flushes = 0;
         for _ in 0..3 {

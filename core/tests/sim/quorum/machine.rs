@@ -9,7 +9,7 @@ use weir_core::quorum::{
 use weir_core::rng::Rng;
 use weir_core::types::{NodeId, Time};
 
-/// What is flushed, and what was handed over since.
+/// The flushed state, and the writes submitted since.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     pub directory: Directory,
@@ -23,7 +23,7 @@ pub struct Store {
     ahead: (u64, Vec<Entry>),
 }
 
-/// The state machine: what was applied, as one number.
+/// The state machine: a hash of the applied entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub last: u64,
@@ -35,9 +35,9 @@ pub struct Machine {
     /// `None` while the power is off.
     pub quorum: Option<Quorum>,
     pub state: State,
-    /// When it was last started or wiped: what was scheduled before does not concern it.
+    /// Increases with each start or wipe, which cancels the events scheduled before.
     pub boot: u64,
-    /// And which store it has: what a wiped store sent does not arrive any more.
+    /// Increases with each wipe, which drops the old store's messages in flight.
     pub generation: u64,
     pub paused_until: Time,
     pub tick_at: Option<Time>,
@@ -68,7 +68,7 @@ impl Machine {
         }
     }
 
-    /// The power comes back. The store's content is what was flushed.
+    /// Restores power. The store has only its flushed contents.
     pub fn start(&mut self, now: Time, me: usize, plan: &Plan, rng: &mut Rng) {
         let voters = (0..plan.voters).map(|node| NodeId(node as i32)).collect();
         let settings = Settings::new(NodeId(me as i32), voters, rng.next_u64());
@@ -83,7 +83,7 @@ impl Machine {
         self.quorum = Some(Quorum::start(now, settings, found).expect("the store is whole"));
     }
 
-    /// The power goes: of what was not flushed, some of the first may be there all the same.
+    /// Cuts the power. A prefix of the unflushed writes may survive.
     pub fn crash(&mut self, rng: &mut Rng, bug: Bug) {
         self.quorum = None;
         self.boot += 1;
@@ -93,7 +93,7 @@ impl Machine {
         if let Some((_, Persist::Snapshot { snapshot, restart: true })) = next
             && rng.percent(30)
         {
-            // The snapshot is there, and the log was not restarted yet.
+            // The snapshot is durable, but the log has not been restarted yet.
             self.store.snapshot = Some(snapshot.clone());
         }
         self.store.pending.clear();
@@ -128,7 +128,7 @@ impl Store {
         self.pending.len()
     }
 
-    /// The first so many become durable; says up to which token.
+    /// Makes the first `count` writes durable, and returns the last token.
     pub fn flush(&mut self, count: usize, bug: Bug) -> Option<Token> {
         let mut last = None;
         for (token, what) in self.pending.drain(..count).collect::<Vec<_>>() {
@@ -138,7 +138,7 @@ impl Store {
         last
     }
 
-    /// The log as it will be when everything is flushed: the entry at an index.
+    /// The entry at an index, once all writes are flushed.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         let (start, entries) = &self.ahead;
         entries.get(index.checked_sub(start + 1)? as usize)
@@ -184,7 +184,7 @@ impl Store {
     }
 }
 
-/// What something that is persisted does to the log.
+/// Applies a write to the log.
 fn apply(start: &mut u64, entries: &mut Vec<Entry>, what: &Persist) {
     match what {
         Persist::ElectionState(_) => {}
@@ -200,7 +200,7 @@ fn apply(start: &mut u64, entries: &mut Vec<Entry>, what: &Persist) {
         }
         Persist::Snapshot { snapshot, restart: false } => {
             let index = snapshot.position.index;
-            // A store may drop what the snapshot stands for, or do so later.
+            // A store may drop the entries that the snapshot covers now or later.
             if index % 2 == 0 {
                 entries.drain(..(index - *start) as usize);
                 *start = index;

@@ -27,7 +27,7 @@ fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     Run::new(seed, plan).run()
 }
 
-/// Plays a seed, and adds what happened in it.
+/// Runs a seed, and adds its statistics to `seen`.
 fn observed(seed: u64, seen: &Cell<Seen>) -> Result<Tally, Violation> {
     let mut run = Run::new(seed, Plan::random(&mut Rng::new(seed)));
     let tally = run.run()?;

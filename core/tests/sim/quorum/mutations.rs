@@ -4,7 +4,7 @@ use super::plan::{Bug, Plan};
 use super::{random, rejoin};
 use crate::runner::must_find;
 
-/// Where votes and entries are lost, any of these may be the first to see it.
+/// The checkers that may be the first to notice lost votes and entries.
 const SAFETY: &[&str] = &[
     "SingleLeaderPerTerm",
     "MetadataLogMatching",
@@ -25,7 +25,7 @@ fn quorum_must_find(bug: Bug, checkers: &[&str], change: impl Fn(&mut Plan)) {
 
 #[test]
 fn a_vote_that_is_not_flushed_is_found() {
-    // Two candidates of one term are rare: short lives of leaders, slow messages.
+    // Two candidates in one term are rare, so use short-lived leaders and slow messages.
     quorum_must_find(Bug::VoteNotFlushed, SAFETY, |plan| {
         plan.vote_reboots = 50;
         plan.fault_ms = 500;
@@ -39,8 +39,8 @@ fn a_term_that_is_not_flushed_is_found() {
     quorum_must_find(Bug::TermNotFlushed, SAFETY, |_| {});
 }
 
-/// A leader never looks behind what a follower has acknowledged: one that has lost that is stuck,
-/// and with it the cluster.
+/// A leader never resends acknowledged entries, so a follower that has lost them gets stuck, and
+/// the cluster with it.
 const SAFETY_OR_LIVENESS: &[&str] = &[
     "SingleLeaderPerTerm",
     "MetadataLogMatching",

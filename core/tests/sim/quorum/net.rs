@@ -8,7 +8,7 @@ use weir_core::types::Nanos;
 
 #[derive(Debug, Default)]
 pub struct Net {
-    /// One way each: from, to.
+    /// The blocked directions, as (from, to).
     cut: BTreeSet<(usize, usize)>,
     loss: u64,
     duplication: u64,
@@ -27,7 +27,7 @@ impl Net {
         }
     }
 
-    /// How long each copy of a message takes; none arrives if it is empty.
+    /// The delay of each copy of a message. Empty if the message is lost.
     pub fn send(&self, rng: &mut Rng, from: usize, to: usize) -> Vec<Nanos> {
         let copies = match () {
             () if self.cut.contains(&(from, to)) || rng.percent(self.loss) => 0,
@@ -70,7 +70,7 @@ impl Net {
         self.cut.clear();
     }
 
-    /// Nothing is lost any more.
+    /// Stops losing messages.
     pub fn heal(&mut self) {
         *self = Net { delay_us: 2_000, delay_rare_us: 2_000, ..Net::default() };
     }

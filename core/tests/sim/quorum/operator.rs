@@ -9,12 +9,12 @@ use weir_core::types::NodeId;
 
 #[derive(Debug, Default)]
 pub struct Operator {
-    /// A store that was lost, and what is to become of it.
+    /// The node whose wiped store is being replaced.
     wiped: Option<usize>,
 }
 
 impl Operator {
-    /// Whether a wiped store has been replaced and everybody is at work.
+    /// Whether any wiped store has been replaced.
     pub fn is_done(&self, run: &Run) -> bool {
         self.wiped.is_none() || run.plan.bug == Bug::WipedVoterVotes
     }
@@ -65,8 +65,8 @@ impl Run {
         self.settle(leader)
     }
 
-    /// Takes a voter's store away, if a majority of the voters remains without it and no change is
-    /// on its way anywhere.
+    /// Wipes a voter's store, if a majority of the voters remains and no node has a membership
+    /// change in progress.
     pub fn wipe(&mut self, node: usize) -> Verdict {
         let Some(leader) = self.leader() else {
             return Ok(());

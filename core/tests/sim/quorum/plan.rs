@@ -5,52 +5,52 @@ use weir_core::rng::Rng;
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub nodes: usize,
-    /// Of the nodes, those in the configured list.
+    /// The number of nodes in the configured voter list.
     pub voters: usize,
-    /// The first node brings entries of a time without quorum.
+    /// The number of entries that the first node has from before it used a quorum.
     pub old_entries: usize,
     pub chaos_ms: u64,
-    /// Of a hundred messages.
+    /// The percentage of messages that are lost.
     pub loss: u64,
     pub duplication: u64,
-    /// Messages take up to so long; few take up to `delay_rare_us`.
+    /// The maximum delay of most messages. A few take up to `delay_rare_us`.
     pub delay_us: u64,
     pub delay_rare_us: u64,
     pub flush_us: u64,
-    /// Between two faults at most.
+    /// The maximum time between two faults.
     pub fault_ms: u64,
     pub partitions: bool,
     pub crashes: bool,
-    /// Of a hundred votes, those behind which the voter reboots at once.
+    /// The percentage of votes after which the voter reboots immediately.
     pub vote_reboots: u64,
     pub pauses: bool,
     pub wipes: bool,
     pub changes: bool,
-    /// Between two proposals at most.
+    /// The maximum time between two proposals.
     pub propose_ms: u64,
     pub payload_bytes_max: u64,
-    /// Entries between two snapshots, and how large a snapshot is at most.
+    /// The number of entries between two snapshots, and a snapshot's maximum size.
     pub snapshot_entries: u64,
     pub snapshot_bytes_max: u64,
     pub bug: Bug,
 }
 
-/// Bugs that the simulator can play at the borders of the core. Each must be found.
+/// Bugs that the simulator can inject at the core's boundary. The checkers must find each one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
     #[default]
     None,
-    /// A store keeps a election_state's term and loses its vote.
+    /// A store keeps the term of its election state, but loses the vote.
     VoteNotFlushed,
-    /// A store keeps no term but that of its entries.
+    /// A store keeps only the terms of its entries.
     TermNotFlushed,
-    /// Entries are said to be durable when they are handed over.
+    /// Entries are reported as durable when they are submitted.
     EntriesNotFlushed,
-    /// Everything is said to be durable when it is handed over, so messages leave too early.
+    /// All writes are reported as durable when they are submitted, so messages are sent too early.
     SendBeforePersist,
-    /// A node that asks whether it could win is told so by everybody.
+    /// Every pre-vote is granted.
     NoPreVote,
-    /// A store that was wiped comes back under the directory id that it had.
+    /// A wiped store returns with its old directory id.
     WipedVoterVotes,
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use weir_core::quorum::{Directory, Message, Output, Persist, Quorum, Snapshot};
 use weir_core::types::{NodeId, Time};
 
-/// A message, its payloads and a chunk's bytes have bounds of their own; the rest is small.
+/// Payloads and snapshot chunks have their own limits, and the rest of a message is small.
 const MESSAGE_BYTES_MAX: usize = (256 << 10) + 2_048;
 
 /// More messages than this between two nodes in one second can only be a feedback loop.
@@ -24,7 +24,7 @@ const PRE_VOTE: u8 = 2;
 const PRE_VOTE_REPLY: u8 = 3;
 const VOTE_REPLY: u8 = 5;
 
-/// How long after the last fault everything may take.
+/// The time allowed for recovery after the last fault.
 const HEALED_MS: u64 = 60_000;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub enum Event {
     Phase,
 }
 
-/// What happened in runs: a test that never saw one of these has proven little.
+/// Counts of notable events. A test that never saw one of them has proven little.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
     pub leaders: u64,
@@ -126,7 +126,7 @@ impl Run {
         Ok(self.tally)
     }
 
-    /// Plays everything that happens until then.
+    /// Runs all events up to this time.
     pub fn play_until(&mut self, until: Time) -> Verdict {
         self.world.at(until, Event::Phase);
         while let Some(event) = self.world.next() {
@@ -202,7 +202,7 @@ impl Run {
         }
     }
 
-    /// Does what a node asks for until it asks for nothing.
+    /// Performs a node's outputs until there are no more.
     pub fn settle(&mut self, node: usize) -> Verdict {
         loop {
             let machine = &mut self.machines[node];
@@ -281,7 +281,7 @@ impl Run {
             self.forge_pre_vote(from, to, &bytes);
         }
         if self.chaos && bytes[8] == VOTE_REPLY && self.world.rng.percent(self.plan.vote_reboots) {
-            // The moment at which it shows what a node has forgotten.
+            // A reboot right after a vote reveals whether the node has forgotten it.
             let (delay, boot) = (self.world.delay_us(0, 20_000), self.machines[from].boot);
             self.world.after(delay, Event::Reboot { node: from, boot });
         }
@@ -293,8 +293,8 @@ impl Run {
         Ok(())
     }
 
-    /// Says yes in another node's name. A question has round, term and position, an answer round,
-    /// term and a yes.
+    /// Forges a granted pre-vote from another node. A request has round, term and position; a reply
+    /// has round, term and the grant.
     fn forge_pre_vote(&mut self, from: usize, to: usize, bytes: &[u8]) {
         if bytes[8] == PRE_VOTE {
             let ((round, term), _) = postcard::take_from_bytes::<(u32, u64)>(&bytes[9..]).unwrap();
@@ -323,7 +323,7 @@ impl Run {
         Ok(())
     }
 
-    /// What a node waits for: its deadline, and the flush.
+    /// Schedules a node's deadline and its flush.
     fn schedule(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         let boot = machine.boot;
@@ -376,7 +376,8 @@ impl Run {
             3 | 4 => self.net.join(),
             5 if self.plan.crashes => self.crash_some(node, 5_000_000)?,
             6 if self.plan.crashes => {
-                // An instant reboot: nobody notices but by what the node has forgotten.
+                // An instant reboot, which other nodes notice only if this one has forgotten
+                // something.
                 self.crash(node);
                 self.start(node)?;
             }
@@ -405,7 +406,7 @@ impl Run {
         Ok(())
     }
 
-    /// Everything works from now on, and nobody changes the members for no reason.
+    /// Ends all faults and unnecessary membership changes.
     fn heal(&mut self) -> Verdict {
         self.chaos = false;
         self.net.heal();
@@ -420,7 +421,8 @@ impl Run {
         Ok(())
     }
 
-    /// A leader that decides, nothing unfinished, and all members have everything.
+    /// Whether there is a working leader, no change is in progress, and all members have all
+    /// entries.
     fn is_settled(&self) -> bool {
         let Some(leader) = self.leader() else {
             return false;
@@ -436,7 +438,7 @@ impl Run {
             && members.all().all(|member| has_all(member.node))
     }
 
-    /// The node that decides, by its own word.
+    /// The node that considers itself the leader.
     pub fn leader(&self) -> Option<usize> {
         let leads =
             |machine: &Machine| machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader());

@@ -12,16 +12,16 @@ pub struct SingleLeaderPerTerm;
 /// Two logs that have an entry of the same index and term are the same up to there.
 pub struct MetadataLogMatching;
 
-/// What is committed stands in the log of every leader of a later term.
+/// Committed entries are in the log of every leader of a later term.
 pub struct LeaderCompleteness;
 
-/// What is committed is never lost or changed: no node ever says another payload at that index.
+/// A committed entry is never lost or changed: no node ever delivers another payload at its index.
 pub struct CommittedStays;
 
 /// Every node applies the same sequence, through snapshots too.
 pub struct StateMachineOrder;
 
-/// When the faults have ended, a leader is found, commits, and everybody catches up.
+/// Once the faults end, a leader is elected and commits, and all nodes catch up.
 pub struct Liveness;
 
 /// A node that was cut off and comes back does not depose a leader that a majority hears.
@@ -51,11 +51,12 @@ fails!(
     Bounded
 );
 
-/// What stands at an index for good.
+/// The committed entry at an index.
 struct Committed {
     term: u64,
     payload: u64,
-    /// The highest term that the first node to say so knew: it was committed in that one or before.
+    /// The highest term known to the first node that delivered it. It was committed in that term or
+    /// earlier.
     known_in: u64,
     state: u64,
 }
@@ -63,7 +64,7 @@ struct Committed {
 #[derive(Default)]
 pub struct Truth {
     leaders: BTreeMap<u64, usize>,
-    /// By index and term: what the entry holds, and the term of the one before it, once known.
+    /// By index and term: the entry's content, and the previous entry's term once known.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     committed: BTreeMap<u64, Committed>,
 }
@@ -95,7 +96,7 @@ impl Truth {
         Ok(())
     }
 
-    /// A node asks for entries to be persisted; `store` has taken them.
+    /// Checks entries that a node has submitted to `store`.
     pub fn appends(&mut self, node: usize, store: &Store, from: u64, new: &[Entry]) -> Verdict {
         let mut before = store.entry(from - 1).map(|entry| entry.term);
         for (index, entry) in (from..).zip(new) {
@@ -112,7 +113,7 @@ impl Truth {
         Ok(())
     }
 
-    /// A node hands out an entry: its state goes on from `state`.
+    /// Checks an entry that a node delivers on top of `state`.
     pub fn applies(
         &mut self,
         node: usize,
@@ -147,7 +148,7 @@ impl Truth {
         Ok(next)
     }
 
-    /// A node starts over from a snapshot.
+    /// Checks a node that restores a snapshot.
     pub fn restores(&self, node: usize, state: State) -> Verdict {
         let before = self.committed.range(..=state.last).next_back();
         let expected =

@@ -5,7 +5,7 @@ use crate::checks::{Verdict, Violation};
 use std::collections::BTreeMap;
 use weir_core::types::{LeaderEpoch, NodeId};
 
-/// At most one start of one gateway leads in an epoch.
+/// At most one incarnation of one gateway leads in an epoch.
 pub struct SingleLeaderPerEpoch;
 
 /// Two logs that have a record of the same epoch at the same offset are the same up to there.
@@ -14,34 +14,34 @@ pub struct LogMatching;
 /// Every in-sync replica has everything below the high watermark on flash.
 pub struct StrongIsr;
 
-/// What was committed or acknowledged is in the log of every later leader, unchanged, and on some
-/// gateway's flash at any time.
+/// Committed and acknowledged records are in the log of every later leader, unchanged, and always
+/// on some gateway's flash.
 pub struct NoCommittedRecordLostGlobally;
 
-/// The high watermark of a leader never goes back, and what a new leader tells is not below what
-/// any before it has told.
+/// A leader's high watermark never decreases, and a new leader never reports a lower one than its
+/// predecessors.
 pub struct MonotonicHighWatermark;
 
-/// What a consumer reads, from leader or follower, is committed.
+/// Consumers read only committed records, from the leader or a follower.
 pub struct ConsumersSeeOnlyCommitted;
 
-/// Records whose deletion was answered are with no later leader.
+/// No later leader has records whose deletion was acknowledged.
 pub struct DeletedStaysDeleted;
 
-/// When the faults end, all replicas get in sync, alike, and take records again.
+/// Once the faults end, all replicas become in sync and identical, and accept records again.
 pub struct Converges;
 
-/// All that the checkers remember.
+/// The history that the checkers need.
 #[derive(Default)]
 pub struct History {
     /// By offset, from zero.
     pub committed: Vec<Entry>,
-    /// The newest epoch that somebody has led in.
+    /// The newest epoch that has had a leader.
     pub newest_epoch: i32,
-    /// What is below was deleted, as an answer said.
+    /// The deletion of records below this offset was acknowledged.
     pub deleted: i64,
     leaders: BTreeMap<LeaderEpoch, (NodeId, u64)>,
-    /// What was ever written at an offset in an epoch, and the epoch of the record before it.
+    /// The record written at each offset in each epoch, and the previous record's epoch.
     written: BTreeMap<(i64, i32), (u64, Option<i32>)>,
 }
 
@@ -61,7 +61,7 @@ impl SingleLeaderPerEpoch {
 }
 
 impl LogMatching {
-    /// Looks at what was appended from `from` on.
+    /// Checks the records appended from `from` on.
     pub fn check(history: &mut History, node: NodeId, log: &Content, from: i64) -> Verdict {
         for offset in from..log.end() {
             let entry = log.at(offset).expect("it is in the log");
@@ -81,7 +81,7 @@ impl LogMatching {
     }
 }
 
-/// The first offset below `end` at which a log lacks what is committed.
+/// The first offset below `end` at which a log lacks the committed record.
 fn lacks(history: &History, log: &Content, end: usize) -> Option<i64> {
     let from = log.start.max(0);
     (from..end as i64).find(|offset| log.at(*offset) != Some(history.committed[*offset as usize]))
@@ -97,14 +97,14 @@ impl StrongIsr {
 }
 
 impl NoCommittedRecordLostGlobally {
-    /// A leader takes over with this log.
+    /// Checks the log of a new leader.
     pub fn check_leader(history: &History, node: NodeId, log: &Content) -> Verdict {
         let Some(at) = lacks(history, log, history.committed.len()) else { return Ok(()) };
         let (there, committed) = (log.at(at), history.committed[at as usize]);
         Self::fails(format!("{node:?} leads with {there:?} at {at}, where {committed:?} was"))
     }
 
-    /// What all gateways have on flash.
+    /// Checks the durable logs of all gateways.
     pub fn check_all<'a>(
         history: &History,
         mut durable: impl Iterator<Item = &'a Content>,
@@ -116,7 +116,7 @@ impl NoCommittedRecordLostGlobally {
         Self::fails(format!("nobody has all {end} committed records on flash"))
     }
 
-    /// A leader says that everything below `end` is committed.
+    /// Records that a leader has committed everything below `end`.
     pub fn commit(history: &mut History, node: NodeId, log: &Content, end: i64) -> Verdict {
         let known = history.committed.len() as i64;
         for offset in log.start..end.min(known) {
@@ -171,7 +171,7 @@ impl ConsumersSeeOnlyCommitted {
 }
 
 impl DeletedStaysDeleted {
-    /// A leader takes over with this log.
+    /// Checks the log of a new leader.
     pub fn check(history: &History, node: NodeId, log: &Content) -> Verdict {
         if log.start >= history.deleted {
             return Ok(());

@@ -12,7 +12,7 @@ use weir_core::metadata::PartitionState;
 use weir_core::replica::AlterPartition;
 use weir_core::types::{NodeId, Time};
 
-/// What the controller tells everyone, newer ones with higher versions.
+/// The state that the controller broadcasts. Newer states have higher versions.
 #[derive(Clone, Debug)]
 pub struct Metadata {
     pub version: u64,
@@ -34,7 +34,7 @@ pub struct Controller {
 /// One registered gateway.
 struct Broker {
     broker_epoch: i64,
-    /// Which start of the gateway has registered.
+    /// The boot of the gateway that has registered.
     boot: u64,
     heard: Time,
     fenced: bool,
@@ -66,7 +66,7 @@ impl Controller {
         }
     }
 
-    /// Gives a start of a gateway its broker epoch. Whatever an earlier start was, it is no more.
+    /// Assigns a broker epoch to a gateway's boot, superseding any earlier one.
     pub fn register(&mut self, now: Time, node: NodeId, boot: u64) -> Option<i64> {
         let known = self.brokers.get(&node);
         if let Some(broker) = known.filter(|broker| broker.boot >= boot) {
@@ -81,7 +81,7 @@ impl Controller {
         self.fence(node);
         self.version += 1;
         let broker_epoch = self.version as i64;
-        // Before the first leader all logs are empty, so nobody has anything to prove.
+        // Before the first leader all logs are empty, so there is nothing to prove.
         let fresh = self.state.leader_epoch == 0;
         let broker = Broker { broker_epoch, boot, heard: now, fenced: true, proven: fresh };
         self.brokers.insert(node, broker);
@@ -101,7 +101,7 @@ impl Controller {
         self.elect();
     }
 
-    /// Fences whoever is silent.
+    /// Fences silent gateways.
     pub fn tick(&mut self, now: Time) {
         let session_ms = self.session_ms;
         let silent = self
@@ -122,7 +122,7 @@ impl Controller {
         }
     }
 
-    /// Kafka's AlterPartition, by its rules. `None`: refused.
+    /// Handles AlterPartition by Kafka's rules. `None` if it is rejected.
     pub fn alter(&mut self, from: NodeId, alter_partition: &AlterPartition) -> Option<()> {
         let state = &mut self.state;
         let epochs = (alter_partition.leader_epoch.0, alter_partition.partition_epoch);
@@ -162,7 +162,7 @@ impl Controller {
         }
     }
 
-    /// Who leaves a set that is too small to commit stays eligible (KIP-966).
+    /// Sets the in-sync set. Replicas that leave a set too small to commit stay eligible (KIP-966).
     fn set_isr(&mut self, isr: Vec<NodeId>) {
         let state = &mut self.state;
         let before = state.elr.iter().chain(&state.isr).copied().collect::<Vec<_>>();

@@ -19,9 +19,9 @@ use weir_core::rng::Rng;
 use weir_core::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 
 const HEARTBEAT_MS: u64 = 100;
-/// How long a leader holds a fetch that it has nothing for.
+/// The time for which a leader delays a fetch that has no new data.
 const HOLD_MS: u64 = 200;
-/// Records that travel in one answer at most.
+/// The maximum number of records in one response.
 const ANSWER_ENTRIES_MAX: usize = 20;
 
 pub struct Gateway {
@@ -30,15 +30,15 @@ pub struct Gateway {
     pub up: bool,
     pub store: Store,
     pub liar: bool,
-    /// When it wants to be woken.
+    /// Its next deadline.
     pub wake: Time,
-    /// Records that were acknowledged since somebody asked: offset and id.
+    /// The offsets and ids of the records acknowledged since they were last collected.
     pub acked: Vec<(i64, u64)>,
     plan: Plan,
     broker_epoch: Option<i64>,
     metadata: Option<Metadata>,
     role: Role,
-    /// As far as it is known here in this life.
+    /// The highest value known since the last boot.
     high_watermark: Offset,
     heartbeat: Time,
     out: Vec<(NodeId, Message)>,
@@ -52,13 +52,13 @@ enum Role {
 
 struct Leads {
     leader: Leader,
-    /// Fetches that wait for news: sequence, offset, until when.
+    /// The delayed fetches: sequence, offset and deadline.
     held: BTreeMap<NodeId, (u64, Offset, Time)>,
     /// Records that wait for the high watermark, by offset.
     waiting: BTreeMap<i64, u64>,
     settled: bool,
     told: i64,
-    /// What is below is to be deleted, and nobody was told yet that it is.
+    /// The offset of a deletion that has not been acknowledged yet.
     deleting: Option<Offset>,
 }
 
@@ -99,7 +99,7 @@ impl Gateway {
         }
     }
 
-    /// Messages that want to go out.
+    /// Removes and returns the outgoing messages.
     pub fn sends(&mut self) -> Vec<(NodeId, Message)> {
         std::mem::take(&mut self.out)
     }
@@ -136,13 +136,13 @@ impl Gateway {
         }
     }
 
-    /// Takes a client's record with `acks=all`.
+    /// Appends a client's record with `acks=all`.
     pub fn produce(&mut self, now: Time, id: u64, history: &mut History) -> Verdict {
         let Role::Leads(leads) = &mut self.role else { return Ok(()) };
         if leads.leader.check_insync().is_err() {
             return Ok(());
         }
-        // An idempotent producer's record that is there already is acknowledged where it is.
+        // A duplicate from an idempotent producer is acknowledged at its existing offset.
         let log = &self.store.log;
         let known = log.entries.iter().position(|entry| entry.id == id);
         let offset = log.start + known.unwrap_or(log.entries.len()) as i64;
@@ -155,7 +155,7 @@ impl Gateway {
         self.step(now, history)
     }
 
-    /// A consumer reads all that it may.
+    /// Lets a consumer read everything that is visible.
     pub fn consume(&self, history: &History, from: i64) -> Verdict {
         let state = self.store.state();
         let end = match &self.role {
@@ -169,7 +169,7 @@ impl Gateway {
         ConsumersSeeOnlyCommitted::check(history, self.node, &self.store.log, from, end.0)
     }
 
-    /// A client deletes some of what is committed.
+    /// Lets a client delete some committed records.
     pub fn delete(&mut self, now: Time, rng: &mut Rng, history: &mut History) -> Verdict {
         let Role::Leads(leads) = &mut self.role else { return Ok(()) };
         let start = self.store.log.start;
@@ -324,7 +324,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Everything that is due after anything has happened.
+    /// Performs all work that is due. Runs after every event.
     pub fn step(&mut self, now: Time, history: &mut History) -> Verdict {
         if !self.up {
             return Ok(());
@@ -375,7 +375,7 @@ impl Gateway {
         NoCommittedRecordLostGlobally::commit(history, self.node, log, high_watermark.0)?;
         let tells = match self.plan.bug {
             Bug::TellUnsettled => true,
-            // Its leaders take themselves for settled.
+            // With this bug, leaders wrongly consider themselves settled.
             Bug::EpochStartIgnored => false,
             _ => leads.leader.is_settled(),
         };
@@ -394,7 +394,7 @@ impl Gateway {
             let Some((sequence, from, _)) = leads.held.remove(&node) else { continue };
             let entries = (from.0..log.end()).map_while(|offset| log.at(offset));
             let entries: Vec<Entry> = entries.take(ANSWER_ENTRIES_MAX).collect();
-            // What was trimmed meanwhile is not there any more; the next fetch hears so.
+            // Records trimmed meanwhile are omitted, which the next fetch reveals.
             let content = Content::Batches { from, bytes: entries.len() as u64 };
             let answer = leads.leader.answer(sequence, content);
             self.out.push((node, Message::Answer(answer, entries)));

@@ -18,10 +18,10 @@ fn finds(bug: Bug, checkers: &[&str], change: impl Fn(&mut Plan)) {
 }
 
 impl Bug {
-    /// The request that goes out, as the bug has it.
+    /// The leader's request, as altered by the bug.
     pub fn alter_partition(self, leader: &mut Leader, now: Time) -> Option<AlterPartition> {
         match self {
-            // The leader does not know that it has asked.
+            // The leader forgets that it has made the request.
             Bug::NoMaximalSet => leader.clone().alter_partition(now),
             Bug::ExpandTooEarly => {
                 let mut alter_partition = leader.alter_partition(now)?;

@@ -2,38 +2,38 @@
 
 use weir_core::rng::Rng;
 
-/// Bugs of replication, played by the gateways' driver at the borders of the core. Each must be
-/// found.
+/// Replication bugs that the gateways' driver injects at the core's boundary. The checkers must
+/// find each one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
     #[default]
     None,
-    /// A new follower drops what is above its high watermark, and compares no epochs: Kafka before
+    /// A new follower truncates to its high watermark without comparing epochs, like Kafka before
     /// KIP-101.
     TruncateByHighWatermark,
     /// Fetches do not carry the epoch of the last record: Kafka before KIP-279.
     NoEpochInFetch,
-    /// Fetches and answers of another leader epoch are taken: Kafka before KIP-320.
+    /// Fetches and responses of another leader epoch are accepted, like Kafka before KIP-320.
     NoFencing,
-    /// The leader counts what it has not flushed.
+    /// The leader counts records that it has not flushed.
     AcknowledgeBeforeFlush,
-    /// The leader counts what followers have not flushed, as Kafka does.
+    /// The leader counts records that followers have not flushed, as Kafka does.
     UndurableEnds,
-    /// The in-sync set is joined by whoever fetches.
+    /// Any follower that fetches joins the in-sync set.
     ExpandTooEarly,
-    /// The in-sync set is joined with the high watermark on flash, though the epoch's start is not:
-    /// Kafka before KAFKA-7128.
+    /// A follower joins the in-sync set once it has flushed up to the high watermark, even below
+    /// the epoch's start, like Kafka before KAFKA-7128.
     EpochStartIgnored,
     /// The high watermark is the least end of the committed in-sync set only.
     NoMaximalSet,
-    /// Offsets of a new leader are told before its epoch's start is committed: Kafka before
+    /// A new leader reports offsets before its epoch's start is committed, like Kafka before
     /// KIP-207.
     TellUnsettled,
     /// Consumers read up to the log's end.
     ServeUncommitted,
-    /// A leader that comes back soon goes on in its epoch.
+    /// A leader that restarts quickly continues in its epoch.
     LeadOnAfterCut,
-    /// The controller takes the word of whoever comes back from a cut for what it has.
+    /// The controller trusts the log of a gateway that returns from a power cut.
     TrustAfterCut,
     /// Records count as deleted when the leader does not serve them any more.
     DeleteOnLeaderOnly,
@@ -45,21 +45,21 @@ pub enum Bug {
 pub struct Plan {
     pub replicas: i32,
     pub min_insync: usize,
-    /// Gateways, from the first on, whose flushes say "done" and are not.
+    /// The number of gateways, from the first on, that report flushes without performing them.
     pub liars: i32,
     pub session_ms: u64,
     pub lag_ms: u64,
-    /// How long the phase with faults is.
+    /// The duration of the phase with faults.
     pub faults_ms: u64,
     /// The mean time between two faults, and between two records.
     pub fault_every_ms: u64,
     pub produce_every_ms: u64,
     pub flush_us: u64,
     pub delay_us: u64,
-    /// Of a hundred messages.
+    /// The percentage of messages that are lost.
     pub loss: u64,
     pub duplication: u64,
-    /// Of a thousand messages, those that come seconds later.
+    /// The number of messages per thousand that arrive seconds late.
     pub late: u64,
     pub bug: Bug,
 }
@@ -68,7 +68,7 @@ impl Plan {
     pub fn random(rng: &mut Rng) -> Plan {
         let replicas = 3 + rng.below(3) as i32;
         let min_insync = 1 + rng.below(replicas as u64 / 2 + 1) as usize;
-        // A record that is committed is on one honest gateway's flash at least.
+        // A committed record must be on at least one honest gateway's flash.
         let liars = if rng.percent(40) { rng.below(min_insync as u64) as i32 } else { 0 };
         Plan {
             replicas,

@@ -13,7 +13,7 @@ use weir_core::replica::{AlterPartition, Answer, Fetch};
 use weir_core::types::{LeaderEpoch, Nanos, NodeId, Time};
 
 const CONTROLLER: NodeId = NodeId(0);
-/// How long everything may take to be well again when the faults have ended.
+/// The time allowed for recovery after the faults have ended.
 const HEALING_MS: u64 = 20_000;
 
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ pub struct Site {
     controller: Controller,
     gateways: Vec<Gateway>,
     history: History,
-    /// Links that carry nothing now, each in one direction.
+    /// The blocked directions of links.
     blocked: BTreeSet<(NodeId, NodeId)>,
     paused: Vec<Time>,
     faulty: bool,
@@ -188,7 +188,7 @@ impl Site {
         self.check_isr()
     }
 
-    /// Lets a gateway do what is due, and sends what it wants to say.
+    /// Lets a gateway do the work that is due, and sends its messages.
     fn step(&mut self, at: usize) -> Verdict {
         let now = self.world.now;
         let gateway = &mut self.gateways[at];
@@ -235,7 +235,7 @@ impl Site {
         }
     }
 
-    /// A producer sends a record, again or a new one, and consumers read.
+    /// Lets a producer send or resend a record, and consumers read.
     fn client(&mut self) -> Verdict {
         let now = self.world.now;
         let pause = self.world.delay_us(1_000, 2_000 * self.plan.produce_every_ms);
@@ -252,7 +252,7 @@ impl Site {
         };
         for at in 0..self.gateways.len() {
             let gateway = &mut self.gateways[at];
-            // Whoever thinks that it leads is found by some client.
+            // Any gateway that considers itself the leader gets requests from some client.
             let found = gateway.up && self.paused[at] <= now && gateway.leads().is_some();
             if found && self.world.rng.percent(70) {
                 gateway.produce(now, id, &mut self.history)?;
@@ -267,7 +267,7 @@ impl Site {
         Ok(())
     }
 
-    /// Nothing new is produced any more.
+    /// Whether producers have stopped sending new records.
     fn ending(&self) -> bool {
         self.world.now.since(self.began) > Nanos::from_ms(self.plan.faults_ms + HEALING_MS / 4)
     }
@@ -337,7 +337,7 @@ impl Site {
         self.check_isr()
     }
 
-    /// Gateways whose storage is honest keep what their place in the in-sync set promises.
+    /// Checks that in-sync replicas with honest storage have all committed records.
     fn check_isr(&self) -> Verdict {
         for gateway in &self.gateways {
             if self.controller.state.is_in_sync(gateway.node) && !gateway.liar {

@@ -60,12 +60,12 @@ pub enum Change {
 #[derive(Default)]
 pub struct Store {
     pub log: Content,
-    /// What a cut cannot take.
+    /// The contents that survive a power cut.
     pub durable: Content,
-    /// Of `pending`, so many the medium claims to have flushed.
+    /// The number of `pending` changes that the device claims to have flushed.
     claimed: usize,
     pending: VecDeque<Change>,
-    /// Of `pending`, so many the flush covers that is going on.
+    /// The number of `pending` changes that the flush in progress covers.
     flushing: Option<usize>,
 }
 
@@ -85,8 +85,9 @@ impl Store {
         }
     }
 
-    /// As the medium says it: a truncation counts at once, all else when it is flushed. Until a
-    /// restart is, a cut brings back what was disowned, so nothing of it counts.
+    /// The durable end as the device reports it. A truncation counts immediately, and other changes
+    /// once flushed. Until a restart is flushed, a power cut would bring back the discarded log, so
+    /// nothing counts.
     fn durable_end(&self) -> i64 {
         let mut end = self.durable.end();
         for (at, change) in self.pending.iter().enumerate() {
@@ -132,7 +133,7 @@ impl Store {
         }
     }
 
-    /// What was not flushed is there up to some place.
+    /// Cuts the power. A random prefix of the unflushed changes survives.
     pub fn cut(&mut self, rng: &mut Rng) {
         let kept = rng.below(self.pending.len() as u64 + 1) as usize;
         let mut pending = std::mem::take(&mut self.pending);
