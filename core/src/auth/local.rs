@@ -40,8 +40,8 @@ pub struct AclFile {
     users: Arc<BTreeSet<String>>,
 }
 
-/// How `[mqtt]` maps MQTT topics to Kafka topics and back. The node does not interpret it, and only
-/// reports it to `weir acl check`.
+/// The mapping in `[mqtt]` from MQTT topics to Kafka topics and back. The node does not interpret
+/// it, and only reports it to `weir acl check`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mapping {
     /// The `filter` and `topic` of each rule.

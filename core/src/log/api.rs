@@ -11,25 +11,25 @@ use core::ops::Range;
 /// A disk operation for the driver, to be performed in the order of [`Log::poll_io`].
 #[derive(Clone, Debug)]
 pub enum Io {
-    /// Write at a byte position of the medium; durable when a later [`Io::Flush`] is done. A write
-    /// beyond the end grows the medium, and the gap reads as zeros.
+    /// Writes at a byte position of the device. The data is durable once a later [`Io::Flush`]
+    /// completes. A write beyond the end grows the device, and the gap reads as zeros.
     Write { op: OpId, at: u64, bytes: Bytes },
-    /// Make every write that was asked for before durable (`fdatasync`).
+    /// Makes all earlier writes durable (`fdatasync`).
     Flush { op: OpId },
-    /// Read `len` bytes; what lies beyond the end of the medium reads as zeros. Of them only
-    /// `parts` matter, counted from `at`, if there are any: the rest may be anything. May overtake
-    /// writes and flushes, and other reads.
+    /// Reads `len` bytes; anything beyond the end of the device reads as zeros. If `parts` is not
+    /// empty, only those ranges, relative to `at`, need valid data. May be reordered with any other
+    /// operation.
     Read { op: OpId, at: u64, len: u32, parts: Vec<Range<u32>> },
-    /// Like [`Io::Read`], but from the medium itself: a cache would hide damage.
+    /// Like [`Io::Read`], but bypasses the page cache, which would hide damage.
     Verify { op: OpId, at: u64, len: u32 },
-    /// Write zeros, growing the file if need be: so that later writes there are cheap. In its turn,
-    /// as writes are; nothing depends on it.
+    /// Writes zeros, growing the file if necessary, so that later writes there are cheap. Ordered
+    /// like a write, but correctness does not depend on it.
     Zero { op: OpId, at: u64, len: u32 },
-    /// Decompress the records of a batch; the answer is the whole batch, uncompressed
-    /// ([`crate::batch::repack`]). It fails if they are not what their codec writes, or are more
-    /// than `bytes_max`. Beside everything else, as reads are.
+    /// Decompresses a batch's records and returns the complete uncompressed batch
+    /// ([`crate::batch::repack`]). Fails if the data is invalid or expands beyond `bytes_max`.
+    /// Unordered, like a read.
     Unpack { op: OpId, batch: Bytes, bytes_max: usize },
-    /// Compress the records of an uncompressed batch; the answer is the whole batch.
+    /// Compresses the records of an uncompressed batch and returns the complete batch.
     Pack { op: OpId, batch: Bytes, codec: Codec },
 }
 
@@ -47,14 +47,13 @@ impl Io {
     }
 }
 
-/// How an operation ended.
+/// The result of a disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IoResult {
     Done,
-    /// What was read, unpacked or packed.
+    /// The output of a read, decompression or compression.
     Read(Bytes),
-    /// The device reported an error. A failed write or flush is never repeated: see the module
-    /// `commit`.
+    /// The device reported an error. A failed write or flush is never retried; see `store::commit`.
     Failed,
 }
 
@@ -67,36 +66,36 @@ impl IoResult {
     }
 }
 
-/// Whether the medium is new.
+/// Whether to format the device or recover an existing log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// The medium is empty: write superblocks with these figures.
+    /// The device is empty: write superblocks with this geometry.
     Format { store: [u8; 16], slot_bytes: u32, slots: u32 },
-    /// The medium has been used before: its superblock says everything.
+    /// The device holds a log, whose superblock has the geometry.
     Recover,
 }
 
-/// The default flush window: shorter than a flush of any medium, so that it adds no noticeable
+/// The default flush window. It is shorter than a flush on any device, so it adds no noticeable
 /// delay.
 pub const FLUSH_WINDOW: Nanos = Nanos(800_000);
 
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub start: Start,
-    /// Length of the medium in bytes at startup.
+    /// Size of the device in bytes at startup.
     pub medium_bytes: u64,
     pub node: NodeId,
-    /// Flushes a second on average, and how many may come at once. `None`: no cap.
+    /// Limits the average flush rate and the burst size. `None` means unlimited.
     pub flush_cap: Option<FlushCap>,
-    /// How long a commit waits for more records that may share its flush: [`FLUSH_WINDOW`].
+    /// Time that a commit waits for more records to share its flush; see [`FLUSH_WINDOW`].
     pub flush_window: Nanos,
     /// Write a checkpoint after this many bytes, so that recovery reads no more than that.
     pub checkpoint_bytes: u64,
-    /// Bytes of memory for the newest groups, from which the tail is read.
+    /// Size of the cache of the newest groups, which serves reads of recent records.
     pub tail_cache_bytes: usize,
-    /// Bytes of memory for slots' footers.
+    /// Size of the cache of slot footers.
     pub footer_cache_bytes: usize,
-    /// How many runs the index has at most, of 16 to 24 bytes each.
+    /// Maximum number of runs in the index, at 16 to 24 bytes each.
     pub index_runs_max: u32,
 }
 
@@ -106,7 +105,7 @@ pub struct FlushCap {
     pub burst: u32,
 }
 
-/// How the medium is looked after, and its wear so far.
+/// Maintenance settings for the device, and its wear so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Upkeep {
     /// Lets the wear governor set the flush cap.
@@ -122,16 +121,17 @@ pub struct Append {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub header: BatchHeader,
-    /// The whole batch, as it came. Its checksum must be correct, as the log may build on it.
+    /// The complete batch as received. Its checksum must be correct, because the log may derive its
+    /// own checksums from it.
     pub batch: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendError {
     UnknownPartition,
-    /// The disk budget is used up: retriable, and reads go on.
+    /// The disk budget is exhausted. Retriable; reads still work.
     Full,
-    /// A slot of this log does not hold the batch (`flash.slot_bytes`).
+    /// The batch does not fit in a slot (`flash.slot_bytes`).
     TooLarge,
     /// Two writes or flushes failed: the node is fenced until it is restarted.
     Fenced,
@@ -140,7 +140,7 @@ pub enum AppendError {
 /// Replaces records of a partition: see [`Log::replace`](super::Log::replace).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replacement {
-    /// A batch, for the offsets from its base offset to its last.
+    /// A batch that replaces all offsets from its base offset to its last offset.
     Batch(Bytes),
     /// Removes the records at these offsets.
     Hole(Range<Offset>),
@@ -149,30 +149,30 @@ pub enum Replacement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplaceError {
     UnknownPartition,
-    /// A part of the partition is being replaced already.
+    /// Another replacement in this partition is in progress.
     Busy,
-    /// There is no room for the replacements.
+    /// There is no space for the replacements.
     Full,
     Fenced,
 }
 
-/// What a reader asks for. Whole batches are returned, the first of which may begin before `from`.
+/// A read request. Only complete batches are returned, so the first may start before `from`.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchSpec {
     pub partition: PartitionNumber,
     pub from: Offset,
-    /// Only batches that lie wholly below this offset.
+    /// Return only batches that lie entirely below this offset.
     pub end: Offset,
     pub bytes_max: usize,
     /// Return the first batch even if it is larger than `bytes_max` (KIP-74).
     pub at_least_one: bool,
 }
 
-/// A question to the log that needs the disk; its answer is an [`Event`].
+/// Identifies a request whose result is delivered later, in an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// The answer, or the ticket of the [`Event`] that will bring it.
+/// An immediate result, or the id of the [`Event`] that will deliver it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer<T> {
     Now(T),
@@ -184,15 +184,15 @@ pub enum FetchError {
     UnknownPartition,
     /// `from` is below the log start offset or beyond the log end offset.
     OutOfRange,
-    /// The bytes are quarantined up to this offset.
+    /// The offsets up to `until` are damaged.
     Damaged {
         until: Offset,
     },
-    /// The device could not read.
+    /// The device failed to read.
     Device,
 }
 
-/// Whole record batches in offset order, each a slice of what was read; empty when there are none.
+/// Complete record batches in offset order, as slices of the read buffer. May be empty.
 pub type Batches = Vec<Bytes>;
 
 /// The result of a search by timestamp.
@@ -203,61 +203,61 @@ pub struct TimestampHit {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// The node polls events after every call.
+/// A notification for the log's owner, which polls for events after every call.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The start is over. Partitions are known, reads and appends are served.
+    /// Recovery has finished. Partitions are known, and reads and appends are served.
     Ready,
-    /// The medium cannot be used; nothing on it was changed.
+    /// The device cannot be used. Nothing on it was changed.
     Refused(OpenError),
-    /// A commit group is on flash: these partitions' durable ends have moved.
+    /// A commit is durable and has advanced these partitions' durable ends.
     Durable { partitions: Vec<PartitionNumber> },
-    /// A fetch that needed the disk.
+    /// The result of a fetch that needed the disk.
     Fetched { ticket: Ticket, result: Result<Batches, FetchError> },
-    /// A search by timestamp that needed the disk.
+    /// The result of a timestamp search that needed the disk.
     Found { ticket: Ticket, result: Result<Option<TimestampHit>, FetchError> },
-    /// The answer to [`super::Log::unpack`]: the uncompressed batch; `None` if it is not what its
-    /// codec writes, or too large.
+    /// The result of [`super::Log::unpack`]: the uncompressed batch, or `None` if it is invalid or
+    /// too large.
     Unpacked { ticket: Ticket, batch: Option<Bytes> },
-    /// What was handed to [`super::Log::replace`] is durable, or was truncated.
+    /// The replacements passed to [`super::Log::replace`] are durable, or were truncated.
     Replaced { partition: PartitionNumber },
     /// The extent of damage in a partition is known: see [`super::Log::probe`].
     Probed { partition: PartitionNumber },
-    /// The transactions of a partition are known again: its last stable offset may have moved.
+    /// A partition's transaction state has been rebuilt, so its last stable offset may have moved.
     Stable { partition: PartitionNumber },
-    /// Retention or pressure moved a log start offset.
+    /// Retention or a shortage of space advanced a log start offset.
     Trimmed { partition: PartitionNumber, log_start: Offset },
-    /// A write or flush failed: unacknowledged records are being written again to other slots, and
-    /// nothing is lost. Reported once a failure.
+    /// A write or flush failed. The unacknowledged records are being rewritten to other slots, and
+    /// nothing is lost. Reported once per failure.
     WriteFailed,
-    /// The scrub has found damage that was not known.
+    /// The scrub has found new damage.
     Damage(Damage),
-    /// The log cannot write any more.
+    /// The log can no longer write.
     Fenced,
 }
 
-/// Why a medium is refused. `Display` is a sentence that says what to do.
+/// The reason that a device cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// There is nothing on it but zeros: new, or a format was cut short. It may be formatted.
+    /// The device holds only zeros: it is new, or formatting was interrupted. It is safe to format.
     Blank,
     NotALog,
     NewerFormat {
         found: u16,
         known: u16,
     },
-    /// The log is whole, but a gateway's metadata in it is of a level above the one that is known.
+    /// The log is intact, but its metadata has a feature level above the supported one.
     NewerMetadata {
         known: u16,
     },
     SuperblocksDiffer,
-    /// The log refers to slots beyond the end of the medium.
+    /// The log refers to slots beyond the end of the device.
     MediumTooShort {
         bytes: u64,
         needed: u64,
     },
-    /// Slots are in each other's places: the medium was assembled wrongly. A single misplaced slot
-    /// may be a misdirected write, which is treated as damage.
+    /// Slots are swapped, so the device was assembled incorrectly. A single misplaced slot may be a
+    /// misdirected write, which is treated as damage.
     SlotsOutOfOrder {
         slot: u32,
         holds: u32,
@@ -266,16 +266,16 @@ pub enum OpenError {
     Settings(String),
 }
 
-/// What one partition holds.
+/// A read-only view of one partition's state.
 #[derive(Clone, Debug)]
 pub struct PartitionView<'a> {
     pub log_start: Offset,
-    /// The log start offset that is durable: no restart brings back records below.
+    /// The durable log start offset. No restart can bring back records below it.
     pub durable_start: Offset,
     pub log_end: Offset,
-    /// Everything below is on flash.
+    /// All records below this offset are durable.
     pub durable_end: Offset,
-    /// Truncations that are not on flash yet: recovery may bring back what they took.
+    /// The number of truncations that are not durable yet. Recovery may restore their records.
     pub truncations: usize,
     /// A replacement ([`Log::replace`]) is not durable yet.
     pub rewriting: bool,
@@ -285,11 +285,11 @@ pub struct PartitionView<'a> {
     pub was_compacted: bool,
     /// Whether offsets are quarantined, or a read failed.
     pub is_damaged: bool,
-    /// Quarantined offsets in order, each range without its end.
+    /// Quarantined offsets, as sorted half-open ranges.
     pub damaged: &'a [(Offset, Offset)],
-    /// Where a read failed outside of these ranges: see [`super::Log::probe`].
+    /// The offset of a failed read outside those ranges; see [`super::Log::probe`].
     pub suspect: Option<Offset>,
-    /// Of the last record; `None` where there never was one.
+    /// The leader epoch of the last record; `None` if there has never been one.
     pub last_epoch: Option<LeaderEpoch>,
     pub producers: &'a crate::batch::Producers,
 }
@@ -298,7 +298,7 @@ impl PartitionView<'_> {
     /// The last stable offset, given the high watermark.
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let stable = self.producers.transactions().last_stable_offset(high_watermark);
-        // Of an open transaction, the begin may have been deleted.
+        // The first records of an open transaction may have been deleted.
         stable.max(self.log_start).min(high_watermark)
     }
 }

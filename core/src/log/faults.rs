@@ -9,19 +9,19 @@ pub enum Fault {
     /// Sequence numbers continue after the last valid group, and no boot epoch invalidates stale
     /// ones.
     NoBootEpoch,
-    /// Groups are accepted though the next one names another as its predecessor.
+    /// A group is accepted even though the next group names a different predecessor.
     NoChain,
-    /// Groups behind the end that a footer states are accepted.
+    /// Groups after the end recorded in a footer are accepted.
     NoSealing,
     /// Groups of an earlier segment in the slot are accepted.
     NoSegSeq,
-    /// A slot that is cleaned is reused before what was copied is durable.
+    /// A cleaned slot is reused before its copies are durable.
     FreeBeforeReplace,
     /// Truncations are not written.
     NoTruncateFrames,
     /// Every checkpoint is treated as damaged.
     NoCheckpoints,
-    /// Recovery does not ask a damaged checkpoint for the one before.
+    /// Recovery does not fall back from a damaged checkpoint to the previous one.
     NoOlderCheckpoint,
     /// Recovery by footers ignores truncations.
     NoTruncationByFooters,
@@ -33,9 +33,9 @@ pub enum Fault {
     UncutMoves,
     /// The index has no limit.
     NoIndexCap,
-    /// Gathering loses the last batch of each read.
+    /// Defragmentation loses the last batch of each read.
     GatherLoses,
-    /// Gathering copies batches that were replaced while it read them.
+    /// Defragmentation copies batches that were replaced while it read them.
     GatherStale,
     /// After a move, the size of the remaining run is estimated by offsets, and retention relies on
     /// that estimate.
@@ -48,17 +48,17 @@ pub enum Fault {
     TruncateFromReserve,
     /// Records are salvaged from slots that were free at the checkpoint.
     SalvageFreed,
-    /// Recovery with few free slots does not begin with a checkpoint.
+    /// Recovery with few free slots does not start by writing a checkpoint.
     NoFirstCheckpoint,
-    /// Without a checkpoint, records missing at the start of a partition are taken for trimmed.
+    /// Without a checkpoint, records missing at the start of a partition are treated as trimmed.
     NoLostBegins,
-    /// Groups at the wrong place of their slot are accepted.
+    /// Groups at the wrong position in their slot are accepted.
     NoPlaces,
-    /// One commit relocates everything that waits.
+    /// One commit relocates all queued frames.
     UnboundedMoves,
-    /// Retention's clock is the wall clock.
+    /// The retention clock follows the wall clock.
     FollowWallClock,
-    /// Records behind a truncation inherit the arrival times of the truncated ones.
+    /// Records appended after a truncation inherit the arrival times of the truncated ones.
     UncutArrivals,
     /// Recovery forgets transactions.
     ForgetTransactions,
@@ -75,7 +75,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// These faults and one more.
+    /// Adds a fault.
     #[cfg(feature = "faults")]
     pub fn and(self, fault: Fault) -> Faults {
         Faults { bits: self.bits | 1 << fault as u32 }

@@ -39,11 +39,11 @@ pub struct Partition {
     pub bytes: u64,
     pub max_timestamp: i64,
     pub producers: usize,
-    /// Offsets that are lost: `from` up to and without `until`.
+    /// Lost offsets, as half-open ranges.
     pub damaged: Vec<(i64, i64)>,
 }
 
-/// The contents of a slot, in their order on flash.
+/// An element of a slot. [`walk`] reports them in their order on flash.
 #[derive(Clone, Debug, serde::Serialize)]
 pub enum Item {
     Slot {
@@ -51,7 +51,7 @@ pub enum Item {
         lane: u8,
         seg_seq: u64,
         boot_epoch: u32,
-        /// Whether there is a footer: the slot is sealed.
+        /// Whether the slot has a footer.
         sealed: bool,
     },
     Group {
@@ -70,35 +70,32 @@ pub enum Item {
         last_offset: i64,
         leader_epoch: i32,
         bytes: u32,
-        /// Records in it, their compression and largest timestamp, if it is a batch.
+        /// The record count, compression and largest timestamp, if the frame is a batch.
         records: Option<(i32, &'static str, i64)>,
     },
-    /// Bytes between groups of the slot, or before its end as the footer states it, that are no
-    /// group.
+    /// Invalid bytes between groups, or before the end recorded in the footer.
     Damage { slot: u32, at: u32, bytes: u32 },
-    /// Bytes behind the last group of a slot without footer that are not free: a power cut tore
-    /// them.
+    /// A group that a power cut tore, after the last intact group of a slot without a footer.
     Torn { slot: u32, at: u32 },
-    /// A slot whose header cannot be read though it is not empty.
+    /// A slot that is not empty but has no valid header.
     NoHeader { slot: u32 },
 }
 
-/// The length of a medium with `slots` slots of `slot_bytes` each.
+/// The size of a device with `slots` slots of `slot_bytes` each.
 pub fn bytes_of(slot_bytes: u32, slots: u32) -> u64 {
     u64::from(slot_bytes) * (u64::from(slots) + 2)
 }
 
-/// The superblocks of a medium and their positions.
+/// The superblocks of a device and their positions.
 pub fn superblocks(geometry: &Geometry) -> [(u64, Bytes); 2] {
     let block = superblock::encode(geometry);
     [(u64::from(geometry.slot_bytes), block.clone()), (0, block)]
 }
 
-/// The bytes at the begin of a slot that recovery reads; all zeros mean that the slot was never
-/// used.
+/// Bytes at the start of a slot that recovery reads. All zeros means that the slot was never used.
 pub const SLOT_HEAD_BYTES: usize = 2 * BLOCK as usize;
 
-/// Writes the superblocks of a new log; what is performed fails as the caller says.
+/// Writes the superblocks of a new log, stopping at the first error from `perform`.
 pub fn format<E>(
     start: Start,
     node: i32,
@@ -126,10 +123,10 @@ fn settings(start: Start, medium_bytes: u64, node: NodeId) -> Settings {
     }
 }
 
-/// Reads from a position of the medium; beyond its end there are zeros. `None`: the device failed.
+/// Reads a range of the device, with zeros beyond its end. Returns `None` if the device fails.
 pub type Read<'a> = &'a mut dyn FnMut(u64, u32) -> Option<Bytes>;
 
-/// What the superblock says, or its copy.
+/// Reads the geometry from the superblock or its copy.
 pub fn geometry(read: Read<'_>) -> Result<Geometry, OpenError> {
     let mut at = |at| read(at, BLOCK).map(|block| superblock::parse(&block));
     let first = at(0).ok_or(OpenError::Device)?;
@@ -147,7 +144,7 @@ pub fn geometry(read: Read<'_>) -> Result<Geometry, OpenError> {
     }
 }
 
-/// Starts the log as a node would, without changing anything.
+/// Recovers the log as a node would, without changing the device.
 pub fn overview(medium_bytes: u64, read: Read<'_>) -> Result<Overview, OpenError> {
     let mut medium = Overlay { read, written: Vec::new() };
     Ok(describe(&open(medium_bytes, &mut |io| medium.perform(io))?))
@@ -155,7 +152,7 @@ pub fn overview(medium_bytes: u64, read: Read<'_>) -> Result<Overview, OpenError
 
 #[derive(Debug)]
 pub enum Checked<'a> {
-    /// The check goes on with that slot.
+    /// The check has advanced to this slot.
     Slot(u32),
     Damage(&'a Damage),
 }
@@ -170,8 +167,8 @@ pub fn check(
     repair(medium_bytes, &mut |io| medium.perform(io), visit)
 }
 
-/// Like [`check`], and quarantines what is damaged: readers get a definite answer from then on, and
-/// the next check finds nothing. `perform` executes disk operations as a driver does.
+/// Like [`check`], but also quarantines the damage, so that readers get a definite error and the
+/// next check finds nothing. `perform` executes disk operations as a driver does.
 pub fn repair(
     medium_bytes: u64,
     perform: Perform<'_>,
@@ -205,7 +202,7 @@ pub fn repair(
 
 pub type Perform<'a> = &'a mut dyn FnMut(&Io) -> IoResult;
 
-/// Starts the log of a medium that no node has.
+/// Recovers the log on a device that no node has open.
 pub(crate) fn open(medium_bytes: u64, perform: Perform<'_>) -> Result<Log, OpenError> {
     let mut read = |at, len| perform(&Io::Read { op: OpId(0), at, len, parts: Vec::new() }).bytes();
     let node = NodeId(geometry(&mut read)?.node);
@@ -242,7 +239,7 @@ fn step(log: &mut Log, now: &mut Time, perform: Perform<'_>) {
     }
 }
 
-/// A read-only medium: the few writes of recovery stay in memory.
+/// Makes a device read-only by keeping recovery's few writes in memory.
 struct Overlay<'a> {
     read: Read<'a>,
     written: Vec<(u64, Bytes)>,
@@ -294,7 +291,7 @@ fn describe(log: &Log) -> Overview {
     Overview { store, node, slot_bytes, slots, partitions, stats: log.stats() }
 }
 
-/// Goes through all slots, one after the other; `visit` returns false to stop.
+/// Visits the contents of all slots in order, until `visit` returns false.
 pub fn walk(
     medium_bytes: u64,
     read: Read<'_>,

@@ -4,6 +4,19 @@
 //! [`Log::done`] accepts their results, and [`Log::poll_event`] reports what happened. The driver
 //! performs writes, flushes and zeroing in the order in which they were requested.
 //!
+//! Terms used throughout the log:
+//! - A *slot* is a fixed-size region of the device, and the unit in which space is reused. A
+//!   *segment* is the contents of a slot from opening until reuse; `seg_seq` identifies it.
+//! - A *lane* is a sequence of slots for data with a similar lifetime. Each has one open slot.
+//! - A *frame* is one change to one partition, usually a record batch. A *group* is a checksummed
+//!   sequence of frames in one lane. A *commit* is one or more groups and their shared flush.
+//! - A *run* is a range of a partition's offsets in one slot. The in-memory index is a list of
+//!   runs.
+//! - An *extent* is a contiguous sequence of one partition's frames. A sealed slot's *footer* lists
+//!   its extents.
+//! - A *hole* is a frame that marks offsets as having no records, for example after compaction.
+//! - A *checkpoint* is a copy of the index on flash. Recovery replays only the groups after it.
+//!
 //! | from the bottom up | |
 //! |---|---|
 //! | `api`, `policy`, `stats` | settings, requests, events and statistics |
@@ -59,12 +72,12 @@ impl Log {
         Log { store, jobs: Jobs::default(), events: VecDeque::new() }
     }
 
-    /// The store's UUID: it changes when the medium is formatted.
+    /// The store's UUID. It changes when the device is formatted.
     pub fn store(&self) -> [u8; 16] {
         self.store.geometry().store
     }
 
-    /// The next disk operation to perform, until `None`.
+    /// Returns the next disk operation to perform. Call it until it returns `None`.
     pub fn poll_io(&mut self, now: Time) -> Option<Io> {
         self.jobs.run(now, &mut self.store);
         self.dispatch(now);
@@ -89,17 +102,18 @@ impl Log {
         self.events.pop_front().or_else(|| self.store.poll_event())
     }
 
-    /// When [`Log::poll_io`] has to be called again without another event: flush window, scrub.
+    /// The time at which [`Log::poll_io`] must be called if nothing else happens: the end of the
+    /// flush window, or the next step of a background job.
     pub fn deadline(&self) -> Option<Time> {
         let due = self.store.closes_at().into_iter().chain(self.jobs.deadline(&self.store));
         due.min().filter(|_| self.store.is_running())
     }
 
-    /// Makes a partition known, or changes its policy. After `Ready` the partitions found on flash
-    /// are known already, and kept for ever.
+    /// Registers a partition or changes its policy. Partitions found by recovery are already
+    /// registered at [`Event::Ready`], with unlimited retention.
     pub fn set_partition(&mut self, number: PartitionNumber, policy: Policy) {
         if self.store.set_partition(number, policy) {
-            // A topic that is compacted from now on, or keeps less, does not wait.
+            // Apply a shorter retention or newly enabled compaction immediately.
             self.jobs.retention.look_again();
         }
     }
@@ -111,8 +125,8 @@ impl Log {
         self.jobs.holds_changed();
     }
 
-    /// The prospects of a mirror's records, given its first unsent offset in each partition and the
-    /// rank of its holds.
+    /// Estimates when a mirror's unsent records will be deleted, given its first unsent offset in
+    /// each partition and the rank of its holds.
     pub fn outlook(&self, unsent: &BTreeMap<PartitionNumber, Offset>, rank: Rank) -> Outlook {
         let mut outlook = upkeep::outlook::outlook(&self.store, unsent, rank);
         if self.jobs.retention.is_losing(&self.store, unsent, rank) {
@@ -125,13 +139,13 @@ impl Log {
         self.store.partition(number)
     }
 
-    /// Partitions of which something is quarantined, or could not be read, in order of number.
+    /// Partitions with quarantined offsets or a failed read, in ascending order.
     pub fn damaged(&self) -> impl Iterator<Item = PartitionNumber> {
         let all = self.store.partitions().iter();
         all.filter(|(_, partition)| partition.is_damaged()).map(|(&number, _)| number)
     }
 
-    /// The partitions that are known, in order of number.
+    /// All registered partitions with their lanes, in ascending order.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionNumber, RetentionClass)> {
         self.store.partitions().iter().map(|(&number, partition)| (number, partition.lane))
     }
@@ -152,35 +166,38 @@ impl Log {
         self.store.flush_by(time);
     }
 
-    /// When the commit in flight began, or else when the last one became durable.
+    /// The start time of the commit in flight, or else the time at which the last one became
+    /// durable.
     pub fn committed_at(&self) -> Time {
         self.store.committed_at()
     }
 
-    /// Whether batches of so many bytes may find no room behind a backlog of pending ones. This
-    /// ends by itself, when less than a group is pending.
+    /// Whether appending this many bytes may fail because pending frames need the free slots. This
+    /// clears by itself once less than one group is pending.
     pub fn is_too_busy_for(&self, bytes: usize) -> bool {
         self.store.is_too_busy_for(bytes)
     }
 
-    /// Orders writes: after a power cut, recovery never finds records that are appended from now on
-    /// without those that were appended to partitions of [`RetentionClass::Meta`] before. By
-    /// default it may: the lanes of a commit are separate writes, and the meta lane comes last.
+    /// Adds a write barrier: recovery never finds records appended after this call without those
+    /// appended earlier to [`RetentionClass::Meta`] partitions. Without it that is possible,
+    /// because each lane of a commit is a separate write and the meta lane comes last.
     pub fn write_meta_first(&mut self) {
         self.store.write_meta_first();
     }
 
-    /// Logs a new log start offset (DeleteRecords); durable with the next group, also where what is
-    /// below has expired already and was to be logged when there is something else to write. Above
-    /// the durable end, or below the log start, it is moved there.
+    /// Advances the log start offset (DeleteRecords), clamped between the current log start and the
+    /// durable end. Requests a commit even if the records have already expired and the new offset
+    /// was only waiting to be written with other data.
     pub fn trim(&mut self, now: Time, number: PartitionNumber, log_start: Offset) {
         self.store.trim(now, number, log_start);
     }
 
-    /// Ends a partition at `to`, where a batch begins; it is on flash with the next group, before
-    /// what is appended from now on. Below the log start it is moved there; at or beyond the end
-    /// there is nothing to do. What is in memory only is not cut in two: the partition then ends
-    /// where the batch begins that holds `to`.
+    /// Truncates a partition to `to`, which should be a batch boundary. The truncation is written
+    /// with the next group, ahead of any later append.
+    ///
+    /// An offset below the log start is raised to it, and one at or beyond the log end has no
+    /// effect. A batch that is not durable yet is never split: the partition then ends at the base
+    /// offset of the batch that contains `to`.
     ///
     /// Below the high watermark ([`Log::set_high_watermark`]), compaction may have removed records
     /// in favour of newer ones that are truncated now.
@@ -189,8 +206,8 @@ impl Log {
         self.truncated(now, number, from);
     }
 
-    /// Discards all records of a partition, which then begins at `start`. Its durable end does not
-    /// move beyond the old one before that is durable: recovery may bring the old end back.
+    /// Discards all records of a partition and restarts it at `start`. The durable end does not
+    /// pass its old value until the restart is durable, because recovery could restore the old end.
     pub fn restart_at(&mut self, now: Time, number: PartitionNumber, start: Offset) {
         let from = self.store.restart_at(now, number, start);
         self.truncated(now, number, from);
@@ -201,14 +218,14 @@ impl Log {
         self.dispatch(now);
     }
 
-    /// Sets the high watermark: compaction and retention leave alone what lies above, as it may be
-    /// truncated. Until it is set, everything that is durable is final.
+    /// Sets the high watermark. Compaction and retention skip records above it, which may still be
+    /// truncated. Until it is set, all durable records are final.
     pub fn set_high_watermark(&mut self, number: PartitionNumber, high_watermark: Offset) {
         self.store.set_high_watermark(number, high_watermark);
     }
 
-    /// Puts batches and holes in the place of what a partition has lost; [`Event::Replaced`] says
-    /// that they are durable. One part of a partition at a time.
+    /// Restores lost offsets with the given batches and holes. [`Event::Replaced`] reports when
+    /// they are durable. Each partition allows one replacement at a time.
     pub fn replace(
         &mut self,
         now: Time,
@@ -220,8 +237,7 @@ impl Log {
         Ok(ticket)
     }
 
-    /// Drops these partitions, because their topics were deleted, and no others. Those that the log
-    /// does not have are passed over.
+    /// Drops the partitions of deleted topics. Unknown numbers are ignored.
     pub fn drop_partitions(&mut self, now: Time, numbers: &[PartitionNumber]) {
         self.store.drop_partitions(now, numbers);
         numbers.iter().for_each(|&number| self.jobs.dropped(number));
@@ -237,12 +253,12 @@ impl Log {
         self.store.keep_unnamed(is_named)
     }
 
-    /// Record batches from an offset on: see [`FetchSpec`].
+    /// Reads record batches; see [`FetchSpec`].
     pub fn fetch(&mut self, spec: FetchSpec) -> Result<Answer<Batches>, FetchError> {
         self.store.fetch(spec)
     }
 
-    /// The first record whose timestamp is at least this.
+    /// Finds the first record whose timestamp is at least `timestamp`.
     pub fn find_timestamp(
         &mut self,
         number: PartitionNumber,
@@ -251,7 +267,7 @@ impl Log {
         self.store.find_timestamp(number, timestamp)
     }
 
-    /// The last leader epoch that is at most this, and where it ends (OffsetForLeaderEpoch).
+    /// The largest leader epoch that is at most `epoch`, and its end offset (OffsetForLeaderEpoch).
     pub fn epoch_end(
         &self,
         number: PartitionNumber,
@@ -260,14 +276,14 @@ impl Log {
         self.store.partitions().get(&number)?.epoch_end(epoch)
     }
 
-    /// Asks the driver to decompress a batch that is no part of the log yet; the answer is an
-    /// [`Event::Unpacked`]. Batches take turns.
+    /// Has the driver decompress a batch that has not been appended yet. [`Event::Unpacked`]
+    /// delivers the result. Requests are queued.
     pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> Ticket {
         self.store.unpack(batch, bytes_max)
     }
 
-    /// Applies retention; to be called from time to time. `wall` is what the wall clock shows,
-    /// right or wrong, if that is known: that it jumped is logged, and nothing expires by it.
+    /// Applies retention. Call it periodically. `wall` is the wall clock's reading, if available.
+    /// It may be wrong: jumps are logged, and never cause records to expire.
     pub fn expire(&mut self, now: Time, wall: Option<WallTime>) {
         self.jobs.expire(now, &mut self.store, wall);
         self.dispatch(now);
@@ -278,68 +294,68 @@ impl Log {
         self.store.limit_producers(memory);
     }
 
-    /// Determines which offsets are lost around a failed read; [`Event::Probed`] reports the end.
-    /// Does nothing if that is under way, or if no read failed.
+    /// Determines which offsets are lost around a failed read. [`Event::Probed`] reports
+    /// completion. Does nothing if a probe is already running or no read has failed.
     pub fn probe(&mut self, number: PartitionNumber) {
         self.jobs.prober.begin(&mut self.store, number);
     }
 
-    /// Begins to scrub, or ends it.
+    /// Starts the scrub, or stops it if `plan` is `None`.
     pub fn set_scrub(&mut self, now: Time, plan: Option<ScrubPlan>) {
         self.jobs.scrub.set_plan(now, &self.store, plan);
     }
 
-    /// Sets the card's endurance, if known, and its wear so far. Before that, flushes are not
-    /// limited by it.
+    /// Sets the scrub plan, and the card's endurance and wear so far. Until this is called, the
+    /// wear governor does not limit flushes.
     pub fn set_upkeep(&mut self, now: Time, upkeep: Upkeep) {
         self.set_scrub(now, upkeep.scrub);
         self.jobs.set_card(now, &mut self.store, upkeep.card, upkeep.life);
     }
 
-    /// Starts no cleaning and no compaction any more, so that the log becomes idle. The next
-    /// restart goes on with them.
+    /// Stops starting cleaning and compaction, so that the log becomes idle. They resume after the
+    /// next restart.
     pub fn wind_down(&mut self) {
         self.jobs.winding_down = true;
     }
 
-    /// No partition ever had a transaction: none has to be read for them.
+    /// Skips rebuilding transaction state, because no partition has ever had a transaction.
     pub fn forget_transactions(&mut self) {
         self.store.end_transaction_reading();
     }
 
-    /// Other files have filled the disk, or made room again. Meanwhile user data is rejected, and
-    /// nothing is relocated.
+    /// Reports whether other files have filled the disk. While it is full, user data is rejected
+    /// and nothing is relocated.
     pub fn set_disk_full(&mut self, full: bool) {
         self.store.set_disk_full(full);
     }
 
-    /// Asks for a checkpoint in the next group: at a clean stop.
+    /// Requests a checkpoint with the next commit, for a clean shutdown.
     pub fn checkpoint(&mut self, now: Time) {
         self.store.checkpoint(now);
     }
 
-    /// Bytes of frames that wait for the next commits, all in memory.
+    /// Bytes of frames that are buffered in memory for the next commits.
     pub fn pending_bytes(&self) -> usize {
         self.store.pending_bytes()
     }
 
-    /// Whether nothing is waiting for the disk.
+    /// Whether no disk operation is pending.
     pub fn is_idle(&self) -> bool {
         self.store.is_idle()
     }
 
-    /// Retention time as a date, in milliseconds since 1970. It advances while the gateway runs,
-    /// whatever happens to the wall clock. `None` until the wall clock was seen once.
+    /// The retention clock as a date, in milliseconds since 1970. It advances while the gateway
+    /// runs, regardless of the wall clock. `None` until the wall clock has been read once.
     pub fn date_ms(&self) -> Option<i64> {
         self.store.clock().date_ms()
     }
 
-    /// What a copy of the log has to hold: see [`SlotUse`].
+    /// The regions that a backup must copy; see [`SlotUse`].
     pub fn slot_uses(&self) -> Vec<SlotUse> {
         self.store.slot_uses()
     }
 
-    /// Whether what was read of a slot meanwhile is of that use.
+    /// Whether a slot still holds segment `seg_seq`, so that data just read from it is valid.
     pub fn has_slot_use(&self, slot: u32, seg_seq: u64) -> bool {
         self.store.has_slot_use(slot, seg_seq)
     }

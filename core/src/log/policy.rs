@@ -3,8 +3,8 @@
 use crate::batch::Codec;
 use crate::types::Offset;
 
-/// Where a frame goes: partitions whose data dies together share a lane, so that slots become free
-/// whole.
+/// The lane that a frame is written to. Partitions whose data expires together share a lane, so
+/// that entire slots become free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum RetentionClass {
@@ -12,11 +12,11 @@ pub enum RetentionClass {
     Short = 0,
     /// Records that are kept longer.
     Long = 1,
-    /// Compacted topics, what survived the cleaning of any slot, and records that expire within
-    /// [`RetentionClass::MEDIUM_MS_MAX`]: beside those of a week they would leave slots half dead.
+    /// Compacted topics, records that survived cleaning, and records that expire within
+    /// [`RetentionClass::MEDIUM_MS_MAX`]. Mixed with records that are kept for a week, the last
+    /// would leave slots half dead.
     Compacted = 2,
-    /// The node's own records, and checkpoints. Appends to it may use slots that are kept back from
-    /// user data.
+    /// The node's own records, and checkpoints. This lane may use slots that user data may not.
     Meta = 3,
 }
 
@@ -28,10 +28,10 @@ impl RetentionClass {
         RetentionClass::Meta,
     ];
     pub const SHORT_MS_MAX: i64 = 6 * 3_600_000;
-    /// The longest `retention.ms` of the lane of survivors: two days.
+    /// The longest `retention.ms` that uses the compacted lane: two days.
     pub const MEDIUM_MS_MAX: i64 = 48 * 3_600_000;
 
-    /// The lane of a topic of users.
+    /// Chooses the lane of a user topic.
     pub fn of_policy(retention: Retention, cleanup: Cleanup) -> RetentionClass {
         let within = |ms_max| cleanup.delete && (0..=ms_max).contains(&retention.ms);
         match cleanup.compact {
@@ -55,19 +55,18 @@ impl RetentionClass {
         RetentionClass::ALL.into_iter().find(|&lane| lane as u8 == byte)
     }
 
-    /// The lane of a byte that was looked at when it was read.
+    /// Converts a lane byte that was validated when it was read.
     pub(crate) fn checked(byte: u8) -> RetentionClass {
         RetentionClass::of(byte).expect("what names another lane is not taken from flash")
     }
 }
 
-/// How long a partition's records are kept: Kafka's `retention.ms` and `retention.bytes`; -1 is for
-/// ever.
+/// Kafka's `retention.ms` and `retention.bytes`. -1 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     pub ms: i64,
     pub bytes: i64,
-    /// Whether records may be expired before their time when the disk budget runs out.
+    /// Whether records may expire early when the disk budget runs out.
     pub yields_to_pressure: bool,
 }
 
@@ -75,7 +74,7 @@ impl Retention {
     pub const FOR_EVER: Retention = Retention { ms: -1, bytes: -1, yields_to_pressure: false };
 }
 
-/// Keeps the records from an offset on beyond their retention, while the disk budget allows.
+/// Keeps the records from `from` onwards beyond their retention, while the disk budget allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hold {
     pub from: Offset,
@@ -93,12 +92,12 @@ pub enum Rank {
     Unknown,
 }
 
-/// How a partition's old records go: Kafka's `cleanup.policy`.
+/// Kafka's `cleanup.policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanup {
-    /// `delete`: by retention.
+    /// `delete`: records expire by retention.
     pub delete: bool,
-    /// `compact`: when a later record has the same key.
+    /// `compact`: a record is removed when a later one has the same key.
     pub compact: Option<Compaction>,
 }
 
@@ -106,22 +105,22 @@ impl Cleanup {
     pub const DELETE: Cleanup = Cleanup { delete: true, compact: None };
 }
 
-/// How a compacted partition is compacted, by its topic's configs.
+/// The compaction settings of a partition's topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
     /// `min.cleanable.dirty.ratio`, in thousandths.
     pub dirty_ratio_per_mille: u32,
-    /// `max.compaction.lag.ms`: the longest that a record waits.
+    /// `max.compaction.lag.ms`: the longest that a record waits for compaction.
     pub max_lag_ms: i64,
-    /// `min.compaction.lag.ms`: younger records are left alone.
+    /// `min.compaction.lag.ms`: younger records are not compacted.
     pub min_lag_ms: i64,
     /// `delete.retention.ms`: how long a tombstone stays.
     pub delete_retention_ms: i64,
-    /// `compression.type`; `None`: as the producer compressed it.
+    /// `compression.type`; `None` keeps the producer's codec.
     pub codec: Option<Codec>,
 }
 
-/// What the owner of the log decides about a partition.
+/// The settings of a partition, supplied by the log's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The lane of new records. Existing records stay in theirs.
@@ -134,7 +133,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// The policy of a topic of users: the lane follows from the rest.
+    /// Creates the policy of a user topic, deriving the lane from retention and cleanup.
     pub fn new(retention: Retention, cleanup: Cleanup) -> Policy {
         let lane = RetentionClass::of_policy(retention, cleanup);
         Policy { lane, retention, cleanup, keeps_tail: false }

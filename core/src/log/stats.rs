@@ -5,11 +5,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
 
-/// Counters and levels for status, console and metrics.
+/// Counters and gauges for status, console and metrics.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Stats {
-    /// The number of the last commit group on flash. It never goes back, not even at a start.
+    /// The sequence number of the last durable group. It never decreases, even across restarts.
     #[serde(skip)]
     pub durable_group: u64,
     pub slot_bytes: u64,
@@ -17,65 +17,65 @@ pub struct Stats {
     pub slots_free: u32,
     /// Bytes of record batches that were appended since startup.
     pub payload_bytes: u64,
-    /// Bytes that were written for them and for everything else, zeroing left out.
+    /// Bytes written since startup, including overhead and rewrites but not zeroing.
     pub written_bytes: u64,
     pub zeroed_bytes: u64,
-    /// Bytes of frames in memory that wait for the next commits.
+    /// Bytes of frames that are buffered in memory for the next commits.
     pub pending_bytes: u64,
     pub groups: u64,
     pub flushes: u64,
     pub flush_ns_last: u64,
     pub flush_ns_max: u64,
     pub flush_ns_total: u64,
-    /// How long a commit waits for more records at present.
+    /// The time that a commit currently waits for more records.
     pub window_ns: u64,
-    /// Commits that waited for the flush cap, and for how long in all.
+    /// Commits that were delayed by the flush cap, and their total delay.
     pub cap_waits: u64,
     pub cap_wait_ns_total: u64,
     pub checkpoints: u64,
     pub write_failures: u64,
-    /// Ranges of offsets that are lost to damage now: not those that have come back or expired.
+    /// Offset ranges that are currently lost to damage. Restored and expired ranges do not count.
     pub damaged_ranges: u32,
-    /// Those that were known before startup.
+    /// Damaged ranges that were already known before startup.
     pub quarantined_ranges: u32,
-    /// Groups that had been acknowledged and were not found, or not whole, at startup.
+    /// Acknowledged groups that were missing or damaged at startup.
     pub damaged_groups: u64,
-    /// Groups after the last acknowledged one that a power cut tore: nothing that was promised is
-    /// in them.
+    /// Groups dropped at startup because a power cut tore their commit. None was acknowledged.
     pub torn_groups_dropped: u64,
     pub start_bytes_read: u64,
     pub index: super::IndexStats,
-    /// Bytes of record batches that count, but for an estimate where a slot is in part expired.
+    /// Bytes of live record batches. An estimate for slots that have partly expired.
     pub live_bytes: u64,
-    /// What is written for a byte that is appended, over the life of the medium.
+    /// Bytes written per byte appended, over the device's lifetime.
     pub write_amplification: f64,
     pub slots_cleaned: u64,
-    /// Bytes of frames that cleaning and recovery moved, that key compaction wrote, and that took
-    /// the place of what was lost.
+    /// Bytes of frames moved by cleaning and recovery, written by key compaction, and restored
+    /// after damage, respectively.
     pub cleaned_bytes: u64,
     pub rewritten_bytes: u64,
     pub repaired_bytes: u64,
     pub compaction: CompactionStats,
-    /// Times that the wall clock jumped, ahead or back; retention does not delete for it.
+    /// Jumps of the wall clock in either direction. They do not affect retention.
     pub clock_jumps: u64,
-    /// How short the disk budget is, and how many free slots its next states begin at.
+    /// The state of the disk budget, and the numbers of free slots at which early expiry and
+    /// rejection start.
     pub pressure: Pressure,
     pub slots_expire_below: u32,
     pub slots_refuse_below: u32,
-    /// Batches refused because the disk budget is used up, or the disk is full.
+    /// Batches rejected because the disk budget is exhausted or the disk is full.
     pub full_refusals: u64,
-    /// Others have filled the disk: user data is refused until there is room again.
+    /// Other files have filled the disk. User data is rejected until space is freed.
     pub disk_full: bool,
-    /// Offsets that were expired before their time because the disk budget ran out.
+    /// Offsets that expired early because the disk budget ran out.
     pub expired_early_records: u64,
-    /// Whole flash pages that the writes cost since startup, and at what rate of late.
+    /// Bytes of flash pages programmed since startup, and the recent rate.
     pub programmed_bytes: u64,
     pub programmed_bytes_per_second: u64,
-    /// Flushes a second on average that are allowed at present.
+    /// The current limit on the average flush rate.
     pub cap_per_second: Option<u32>,
     pub life: Life,
     pub card: Option<Card>,
-    /// How long the card lasts from its first day on, if it goes on like this.
+    /// The card's predicted total lifetime at the current write rate.
     pub forecast_days: Option<u64>,
     pub scrub: ScrubStats,
 }
@@ -83,27 +83,27 @@ pub struct Stats {
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct CompactionStats {
-    /// Compactions of a partition that came to their end and got further.
+    /// Compactions that completed and made progress.
     pub jobs: u64,
-    /// Bytes of batches that were read for it; what was written is `rewritten_bytes`.
+    /// Bytes of batches read by compaction. Its writes are counted in `rewritten_bytes`.
     pub read_bytes: u64,
     pub removed_records: u64,
-    /// Keys in the map of the running job or the last one, and how many it takes.
+    /// The number of keys in the current or last job's map, and the map's capacity.
     pub map_keys: u32,
     pub map_keys_max: u32,
 }
 
-/// What the index takes in memory.
+/// Memory usage of the index.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct IndexStats {
-    /// Which slots hold what of each partition: 16 to 24 bytes each. All of it is in memory.
+    /// Runs in the index, 16 to 24 bytes each. All are held in memory.
     pub runs: u64,
     pub runs_bytes: u64,
-    /// How many there may be, and how many were rewritten so that they are fewer.
+    /// The limit on runs, and the number merged by defragmentation.
     pub runs_max: u64,
     pub runs_gathered: u64,
-    /// What of a slot belongs to which partition, for the slots that were looked into last.
+    /// Extents in the footer cache.
     pub extents: u64,
     pub extents_bytes: u64,
     pub extents_bytes_max: u64,
@@ -146,11 +146,11 @@ impl Pressure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubPlan {
-    /// How long one pass over everything takes; 0 is as fast as it goes, for tools.
+    /// The duration of one full pass. 0 means as fast as possible, for tools.
     pub pass: Nanos,
-    /// The slot to begin with.
+    /// The slot to start with.
     pub slot: u32,
-    /// Quarantine what the device cannot read, too.
+    /// Also quarantine data that the device fails to read.
     pub quarantine_unreadable: bool,
 }
 
@@ -158,24 +158,24 @@ pub struct ScrubPlan {
 #[serde(default)]
 pub struct ScrubStats {
     pub passes: u64,
-    /// The slot that comes next.
+    /// The next slot to verify.
     pub slot: u32,
     pub slots: u64,
     pub groups: u64,
     pub bytes: u64,
-    /// Places that were found damaged.
+    /// Damaged regions found.
     pub damages: u64,
-    /// Offsets that were lost with them.
+    /// Offsets lost in those regions.
     pub lost_offsets: u64,
-    /// Slots of which the device could not read something.
+    /// Slots with unreadable blocks.
     pub unreadable: u64,
 }
 
-/// Damage that was not known before.
+/// Newly found damage.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Damage {
     pub slot: u32,
-    /// Where in the slot, and how many bytes.
+    /// The position in the slot, and the length.
     pub at: u32,
     pub bytes: u32,
     pub what: Part,
@@ -184,7 +184,7 @@ pub struct Damage {
     /// which are in other slots.
     pub groups: Option<(u64, u64)>,
     pub unreadable: bool,
-    /// Partition, first offset that is lost, and the first that is not.
+    /// Lost offsets, as (partition, first offset, exclusive end).
     pub lost: Vec<(u32, i64, i64)>,
 }
 
@@ -194,7 +194,7 @@ pub enum Part {
     Header,
     Groups,
     Footer,
-    /// Groups of the slot that the next restart would read first.
+    /// Groups in a slot that holds a checkpoint, which the next recovery would read first.
     Checkpoint,
 }
 
@@ -226,20 +226,20 @@ impl core::fmt::Display for Damage {
 /// Seconds of a year of 365.25 days.
 pub const YEAR_SECONDS: u64 = 31_557_600;
 
-/// What the card's maker states, and how long it should last, in time that the gateway runs.
+/// A card's rated endurance, and its target lifetime in seconds of gateway uptime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Card {
     pub endurance_bytes: u64,
     pub wanted_seconds: u64,
 }
 
-/// Counters over the life of the medium, which the owner keeps over restarts.
+/// Counters over the device's lifetime. The log's owner persists them across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Life {
     /// Time that the log was open.
     pub seconds: u64,
-    /// Whole flash pages that were programmed for everything below.
+    /// Bytes of flash pages programmed by all writes and zeroing.
     pub programmed_bytes: u64,
     pub payload_bytes: u64,
     pub written_bytes: u64,
@@ -248,7 +248,7 @@ pub struct Life {
 }
 
 impl Life {
-    /// Bytes written for each byte of record batches, zeroing left out.
+    /// Bytes written per byte of record batches, excluding zeroing.
     pub fn write_amplification(&self) -> f64 {
         self.written_bytes as f64 / self.payload_bytes.max(1) as f64
     }

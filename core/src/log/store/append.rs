@@ -48,7 +48,7 @@ impl Store {
         }
         partition.lane = self.writer.lane_of(append.partition, partition);
         let lane = partition.lane;
-        // A truncation waits in another lane, because slots are short.
+        // A truncation was diverted to the meta lane for lack of slots, and must be written first.
         let waits = lane == RetentionClass::Meta && partition.policy.lane != lane;
         if waits || !self.admit(lane, append) {
             self.stats.full_refusals += 1;
@@ -68,13 +68,13 @@ impl Store {
         Ok((lane, pending))
     }
 
-    /// Returns whether its records have another policy now.
+    /// Returns whether the policy changed for a partition that has records.
     pub fn set_partition(&mut self, number: PartitionNumber, policy: Policy) -> bool {
         let known = self.partitions.entry(number);
         let partition = known.or_insert_with(|| Partition::new(policy.lane, Offset::ZERO));
         let changes = partition.policy != policy && partition.log_end > partition.log_start;
         partition.policy = policy;
-        // Recovery assumes the lane of the first slot that holds something of it.
+        // Recovery only guesses the lane, from the first slot that holds the partition's records.
         partition.lane = self.writer.lane_of(number, partition);
         changes
     }
@@ -96,7 +96,7 @@ impl Store {
         self.settings.index_runs_max.into()
     }
 
-    /// Whether no more runs may be made by user data.
+    /// Whether the index is at its limit, so that user data may not add runs.
     pub fn is_index_full(&self) -> bool {
         let waiting = self.writer.pending() as u64;
         let full = self.space.runs + waiting >= self.runs_max();

@@ -20,7 +20,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 impl Store {
-    /// A write or the flush of the commit in flight ended.
+    /// Handles the completion of one write, or the flush, of the commit in flight.
     pub(super) fn commit_done(&mut self, now: Time, result: IoResult) {
         let commit =
             self.commit.as_mut().expect("operations of a commit end while it is in flight");
@@ -118,7 +118,8 @@ impl Store {
                     moved.entry(number).or_insert(false);
                 }
                 Kind::Truncate => {
-                    // The partition restarts there, unless it has begun even earlier since.
+                    // The partition restarts at this offset, unless a later restart moved it
+                    // further back.
                     if Truncation::of(&frame.header).restart {
                         let start = frame.header.base_offset.min(partition.log_start);
                         partition.durable_end = partition.durable_end.max(start);
@@ -169,8 +170,7 @@ impl Store {
         writer.epoch_base = writer.durable_seq;
         writer.epoch_first = writer.next_group_seq;
         writer.meta_first |= commit.meta_first;
-        // Failed frames come before pending ones, also if a partition has changed its lane
-        // meanwhile.
+        // Failed frames precede pending ones, even if their partition has changed lanes since.
         let mut again: Vec<(RetentionClass, Pending)> = Vec::new();
         for group in &commit.groups {
             let left = group.frames.iter().filter_map(|frame| commit.truncations.left_of(frame));
@@ -226,7 +226,7 @@ impl Store {
                 partition.sizes.cancel_measurement();
                 let run = partition.runs.last().expect("the commit added to a run");
                 let last = partition.runs.len() - 1;
-                // Where the run was truncated, its bytes are an estimate.
+                // If the run was truncated, its size is an estimate.
                 let gone = if run.base_offset >= base { run.bytes } else { run.bytes.min(bytes) };
                 partition.bytes -= u64::from(gone);
                 if run.base_offset >= base {
@@ -246,7 +246,7 @@ impl Store {
         open.chain(sealed).find(|&(open, _)| open == slot).map(|(_, index)| index)
     }
 
-    /// Never writes again to the slots of a commit that failed.
+    /// Stops writing to the slots of a failed commit.
     fn abandon(&mut self, commit: &Commit) {
         let slots: BTreeSet<u32> = commit.groups.iter().map(|group| group.place.slot).collect();
         let durable_seq = self.writer.durable_seq;

@@ -11,20 +11,20 @@ use crate::log::store::layout::BLOCK;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// The durable part of one segment: of what a slot holds until it is used again.
+/// The durable part of one segment, which is a slot's contents until it is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotUse {
     pub slot: u32,
     /// Unique for each segment.
     pub seg_seq: u64,
-    /// Position on the medium, and how many bytes are valid.
+    /// The position on the device, and the number of valid bytes.
     pub at: u64,
     pub bytes: u32,
 }
 
 impl Store {
-    /// The slots in use, as of the last commit. Recovery that finds these, and zeros elsewhere,
-    /// finds everything that was durable at this moment.
+    /// The slots in use as of the last commit. A device with these regions, and zeros elsewhere,
+    /// recovers everything that is durable now.
     pub fn slot_uses(&self) -> Vec<SlotUse> {
         let slot_bytes = self.geometry.slot_bytes;
         // A footer that is not durable yet would claim a commit whose other slots are not copied.
@@ -40,7 +40,7 @@ impl Store {
         uses.filter(|it| it.bytes > BLOCK).collect()
     }
 
-    /// Whether a slot was not taken for something else since.
+    /// Whether a slot still holds segment `seg_seq`.
     pub fn has_slot_use(&self, slot: u32, seg_seq: u64) -> bool {
         slot < self.space.count() && self.space.slot(slot).seg_seq == seg_seq
     }

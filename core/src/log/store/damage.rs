@@ -7,7 +7,8 @@ use crate::log::store::layout::slot::SlotHeader;
 use crate::types::{Offset, PartitionNumber};
 
 impl Store {
-    /// These offsets are lost from now on: readers get a definite answer. A checkpoint keeps it.
+    /// Marks offsets as lost, so that readers get a definite error, and requests a checkpoint to
+    /// persist that.
     pub fn quarantine(&mut self, number: PartitionNumber, from: Offset, until: Offset) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.quarantine(from, until);
@@ -21,7 +22,7 @@ impl Store {
         }
     }
 
-    /// Rewrites header and footer of a sealed slot, with the next commit.
+    /// Rewrites the header or footer of a sealed slot with the next commit.
     pub fn repair_slot(&mut self, slot: u32, header: Option<SlotHeader>, index: Option<SlotIndex>) {
         self.writer.headers.extend(header);
         if let Some(index) = index {
@@ -30,7 +31,7 @@ impl Store {
         }
     }
 
-    /// What an open slot holds; `None` while something is being written.
+    /// The index of an open slot that has groups; `None` while a commit is in flight.
     pub fn open_index(&self, slot: u32) -> Option<&SlotIndex> {
         let open = self.writer.lanes.iter().filter_map(|lane| lane.open.as_ref());
         let index = &open.into_iter().find(|open| open.slot == slot)?.index;
@@ -45,7 +46,8 @@ impl Store {
             || self.space.pinned.contains(&number)
             || slot.last_seq > self.checkpointer.as_of();
         let known = match slot.state {
-            // It holds a checkpoint whose commit was interrupted: no valid group, and so no footer.
+            // The slot holds a checkpoint from an interrupted commit: no valid group, hence no
+            // footer.
             SlotState::Sealed if slot.last_seq == 0 => false,
             SlotState::Sealed => self.unwritten().all(|(slot, _)| slot != number),
             SlotState::Open => true,

@@ -23,22 +23,22 @@ pub enum Purpose {
     Commit,
     /// Zeroing a slot, in the background or right before it is used.
     Zero,
-    /// A read for a question.
+    /// A read for a fetch or a timestamp search.
     Data(Ticket),
-    /// Bytes of a slot, for upkeep.
+    /// A read of a slot's raw bytes, for maintenance.
     Slot,
-    /// The same, read from the medium itself and not from a cache.
+    /// A read for the scrub, which bypasses the page cache.
     Verify,
-    /// A read of the footer of a slot, or of the slot when the footer is bad.
+    /// A read of a slot's footer, or of its groups if the footer is invalid.
     Footer(u32),
-    /// A batch that a search by timestamp looks into.
+    /// Decompression for a timestamp search.
     Unpacked(Ticket),
-    /// A batch that upkeep or the log's owner has unpacked or packed.
+    /// Decompression or compression for maintenance or the log's owner.
     Repacked(Ticket),
 }
 
-/// How often a read is tried. Unlike a write or a flush it may be repeated: it changes nothing, and
-/// cards fail reads now and then that succeed a moment later.
+/// Attempts per read. Unlike a write or flush, a read is safe to retry, and cards sometimes fail
+/// reads that succeed a moment later.
 const READ_ATTEMPTS: u32 = 3;
 
 #[derive(Debug)]
@@ -52,8 +52,7 @@ struct Asked {
 pub struct Ended {
     pub purpose: Purpose,
     pub result: IoResult,
-    /// Some blocks of what was read are zeros, as the device cannot read them. Nothing verifies in
-    /// them.
+    /// Whether unreadable blocks were replaced with zeros. No checksum verifies in those.
     pub unread: bool,
 }
 
@@ -70,7 +69,7 @@ struct Pieces {
     at: u64,
     bytes: Vec<u8>,
     parts: Vec<Range<u32>>,
-    /// Everything below was read, could not be read, or is not needed.
+    /// Everything before this position has been read, has failed, or is not needed.
     done: usize,
     unread: bool,
 }
@@ -109,7 +108,7 @@ impl Pieces {
     }
 }
 
-/// What a small write programs at least: a card writes whole pages.
+/// The size of a flash page. A card programs entire pages, however small the write.
 pub const PAGE_BYTES: u64 = 16 << 10;
 
 /// The pages that a write touches, in bytes.
@@ -122,12 +121,12 @@ pub struct Disk {
     queue: VecDeque<Io>,
     asked: BTreeMap<OpId, Asked>,
     next_op: u64,
-    /// Unpacking and packing that waits for its turn, and how much is going on.
+    /// Queued compression and decompression requests, and the number in flight.
     codec_queue: VecDeque<Io>,
     codecs: usize,
     pub written_bytes: u64,
     pub zeroed_bytes: u64,
-    /// Whole flash pages that this cost.
+    /// Bytes of flash pages programmed by writes and zeroing.
     pub programmed_bytes: u64,
 }
 
@@ -147,7 +146,7 @@ impl Disk {
         self.write_pieces(purpose, at, [bytes]);
     }
 
-    /// Writes adjacent pieces, with one operation for each.
+    /// Writes adjacent chunks, with one operation for each.
     pub fn write_pieces(
         &mut self,
         purpose: Purpose,
@@ -173,7 +172,7 @@ impl Disk {
         self.read_parts(purpose, at, len, Vec::new());
     }
 
-    /// Reads bytes of which only `parts` matter, if there are any.
+    /// Reads a range. If `parts` is not empty, only those subranges are needed.
     pub fn read_parts(&mut self, purpose: Purpose, at: u64, len: u32, parts: Vec<Range<u32>>) {
         self.try_read(purpose, Reading { at, len, parts, attempt: 1 }, None);
     }
@@ -214,8 +213,8 @@ impl Disk {
         self.queue.pop_front()
     }
 
-    /// What an operation that ended was for; `None` for one that was not asked, and for a read that
-    /// goes on.
+    /// Completes an operation and returns its purpose and result. Returns `None` for an unknown
+    /// operation, and for a read that is being retried.
     pub fn take(&mut self, op: OpId, result: IoResult) -> Option<Ended> {
         let Asked { purpose, read, pieces } = self.asked.remove(&op)?;
         if matches!(purpose, Purpose::Unpacked(_) | Purpose::Repacked(_)) {
@@ -256,7 +255,7 @@ impl Disk {
 mod tests {
     use super::*;
 
-    /// Ends reads until the whole one has ended; those that touch a bad block fail.
+    /// Drives a read to completion, failing every attempt that touches a bad block.
     fn read(
         purpose: Purpose,
         at: u64,

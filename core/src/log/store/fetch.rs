@@ -33,7 +33,7 @@ enum Look {
     Footer(u32),
     Read(Span),
     Unpack(Bytes),
-    /// Nothing here: continue at that offset.
+    /// Nothing was found; continue at this offset.
     Onward(Offset),
 }
 
@@ -63,7 +63,7 @@ impl Store {
         }
     }
 
-    /// Queues a question until its data arrives; searches take turns.
+    /// Queues a read until its data arrives. Only a few searches run concurrently.
     fn begin(&mut self, ticket: Ticket, question: Question, look: Look) {
         if matches!(question, Question::Find { .. }) && !self.questions.searches.begin(ticket) {
             self.questions.open.insert(ticket, Waiting::new(question));
@@ -91,7 +91,7 @@ impl Store {
         self.questions.open.insert(ticket, job);
     }
 
-    /// Evaluates a question again: the data that it waited for has arrived.
+    /// Re-evaluates a pending read after its data has arrived.
     pub(super) fn resume(&mut self, ticket: Ticket) {
         if ticket == INDEX {
             return self.notices.push_back(Notice::Index);
@@ -159,14 +159,14 @@ impl Store {
         }
     }
 
-    /// The bytes that a question waited for are there, but for some blocks if it is `unread`.
+    /// Handles the data for a pending read. If `unread` is set, some blocks are missing.
     pub(super) fn data_done(&mut self, ticket: Ticket, result: IoResult, unread: bool) {
         let Some(job) = self.questions.open.get_mut(&ticket) else { return };
         let Some(span) = job.span.take() else { return };
         let mut question = job.question;
         let IoResult::Read(bytes) = result else {
             if let (Question::Fetch(spec), [first, _, ..]) = (&mut question, &span.extents[..]) {
-                // What cannot be read may be another extent, or lie between them.
+                // The unreadable block may be in a later extent or a gap, so retry the first alone.
                 spec.bytes_max = first.bytes as usize;
                 self.questions.open.insert(ticket, Waiting::new(question));
                 return self.resume(ticket);
@@ -200,7 +200,7 @@ impl Store {
             }
             Ok(look @ Look::Unpack(_)) => self.wait_for(ticket, question, look),
             Ok(_) => unreachable!("chunks are answered, unpacked or passed over"),
-            // What cannot be read may be there the next time.
+            // An unreadable block may be readable next time, so do not report it as damage.
             Err(FetchError::Damaged { until }) if unread => {
                 self.answer_failed(ticket, FetchError::Device, Some(until));
             }
@@ -208,7 +208,7 @@ impl Store {
         }
     }
 
-    /// The offsets among which an answer may lie.
+    /// The range of offsets in which the result may lie.
     pub(super) fn bounds(&self, question: &Question) -> Result<(Offset, Offset), FetchError> {
         let partition =
             self.partitions.get(&question.partition()).ok_or(FetchError::UnknownPartition)?;
@@ -273,7 +273,8 @@ impl Store {
         self.tail.forget_old();
     }
 
-    /// Records that should be at the requested offset are missing.
+    /// Handles records that are missing at the requested offset: a fetch fails, a search skips
+    /// them.
     fn pass_over(&mut self, question: &Question, until: Offset) -> Result<Look, FetchError> {
         let (from, _) = self.bounds(question)?;
         match question {
@@ -309,8 +310,7 @@ impl Store {
             Question::Find { timestamp, .. } => Ok(match walk.hit(*timestamp, chunks) {
                 Hit::Record(hit) => Look::Answer(Found::Hit(Some(hit))),
                 Hit::Packed(batch) => Look::Unpack(batch),
-                // The span ends beyond the offset that it was chosen for, whatever was trimmed
-                // since.
+                // The span ends after the offset that it was chosen for, even after a trim.
                 Hit::Nothing => Look::Onward(span.end),
             }),
         }

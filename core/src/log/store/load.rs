@@ -29,7 +29,7 @@ impl Store {
         }
     }
 
-    /// The slots whose footer is not on flash yet, and their indexes.
+    /// The slots whose footers are not durable yet, with their indexes.
     pub(super) fn unwritten(&self) -> impl Iterator<Item = (u32, &SlotIndex)> {
         let open = self.writer.lanes.iter().filter_map(|lane| lane.open.as_ref());
         let in_flight = self.commit.iter().flat_map(|commit| &commit.sealed);
@@ -42,23 +42,25 @@ impl Store {
         unwritten.map(|(_, index)| index).or_else(|| self.footers.get(slot))
     }
 
-    /// Reads what a slot holds; [`Notice::Index`] says that it is in memory. One at a time.
+    /// Loads a slot's index into memory, and then emits [`Notice::Index`]. Only one such request
+    /// may be in flight.
     pub fn load_index(&mut self, slot: u32) {
         self.load_footer(slot, INDEX);
     }
 
-    /// Reads bytes of a slot: [`Notice::Slot`] brings them.
+    /// Reads raw bytes of a slot. [`Notice::Slot`] delivers them.
     pub fn read_slot(&mut self, slot: u32, at: u32, len: u32) {
         self.disk.read(Purpose::Slot, self.geometry.place(slot, at), len);
     }
 
-    /// Like [`Store::read_slot`], but from the medium itself; the answer is a [`Notice::Verified`].
+    /// Like [`Store::read_slot`], but bypasses the page cache. [`Notice::Verified`] delivers the
+    /// result.
     pub fn verify_slot(&mut self, slot: u32, at: u32, len: u32) {
         self.disk.read(Purpose::Verify, self.geometry.place(slot, at), len);
     }
 
-    /// Asks the driver to decompress a batch; the answer is a [`Notice::Repacked`]. Batches take
-    /// turns.
+    /// Has the driver decompress a batch. [`Notice::Repacked`] delivers the result. Requests are
+    /// queued.
     pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> Ticket {
         let ticket = self.questions.next_ticket();
         let bytes_max = bytes_max.min(UNPACKED_BYTES_MAX);
@@ -73,7 +75,7 @@ impl Store {
         ticket
     }
 
-    /// Reads the footer of a slot, and evaluates the question of the ticket again when it is there.
+    /// Loads a slot's footer, and then resumes the given pending read.
     pub(super) fn load_footer(&mut self, slot: u32, ticket: Ticket) {
         if let Some(load) = self.footers.loads.get_mut(&slot) {
             load.waiting.push(ticket);

@@ -76,7 +76,7 @@ enum Phase {
     Starting(Box<Recovery>),
     Running,
     Refused,
-    /// Two writes or flushes failed in a row: reads go on.
+    /// Two consecutive writes or flushes failed. Reads still work.
     Fenced,
 }
 
@@ -93,66 +93,67 @@ pub struct Store {
     window: Window,
     commit: Option<Commit>,
     moves: Moves,
-    /// Truncations whose frames are not durable, in order: the slots that have a run less then.
+    /// Each partition's truncations that are not durable yet, in order. Each lists the slots that
+    /// lose a run once it is.
     truncations: BTreeMap<PartitionNumber, VecDeque<Vec<u32>>>,
     checkpointer: Checkpointer,
     tail: Tail,
     footers: Footers,
     questions: Questions,
-    /// There may be partitions whose transactions have to be read again.
+    /// Whether some partition may need its transaction state rebuilt.
     transactions_unread: bool,
     clock: RetentionClock,
     /// The retention clock when arrival times were last written.
     arrivals_logged_ms: i64,
-    /// Partitions with a new log start offset that is not logged yet, and since when by the
-    /// retention clock.
+    /// Partitions whose new log start offset has not been written yet, and the retention clock when
+    /// the first of them expired records.
     expired: BTreeSet<PartitionNumber>,
     expired_since_ms: i64,
-    /// Appends that were rejected for lack of slots since upkeep last asked.
+    /// Appends that were rejected for lack of slots, until maintenance clears them.
     rejected: Rejected,
     notices: VecDeque<Notice>,
     stats: Stats,
 }
 
-/// What the store reports to the jobs and to the log's owner.
+/// A notification from the store to the jobs or the log's owner.
 #[derive(Debug)]
 pub enum Notice {
     Event(Event),
     Committed(Committed),
-    /// A fetch that needed the disk. Where the device failed: up to where the extent counts that
-    /// it could not read.
+    /// The result of a fetch that needed the disk. After a device error, `unreadable_until` is the
+    /// end offset of the unreadable extent.
     Fetched {
         ticket: Ticket,
         result: Result<Batches, FetchError>,
         unreadable_until: Option<Offset>,
     },
-    /// The index that [`Store::load_index`] asked for is in memory, if it can be read.
+    /// [`Store::load_index`] has finished. The index is in memory unless it was unreadable.
     Index,
     Slot(Option<Bytes>),
-    /// What [`Store::verify_slot`] asked for; `unread`: some blocks are zeros, as the device cannot
-    /// read them.
+    /// The result of [`Store::verify_slot`]. If `unread` is set, unreadable blocks were replaced
+    /// with zeros.
     Verified {
         bytes: Option<Bytes>,
         unread: bool,
     },
-    /// A batch that was to be unpacked or packed; `None` if that cannot be.
+    /// A decompressed or compressed batch; `None` if that failed.
     Repacked {
         ticket: Ticket,
         batch: Option<Bytes>,
     },
-    /// What was handed to [`Store::replace`] is durable, or was truncated.
+    /// The replacements passed to [`Store::replace`] are durable, or were truncated.
     Replaced {
         ticket: Ticket,
         partition: PartitionNumber,
     },
 }
 
-/// What a durable commit changed.
+/// The effects of a durable commit that the jobs react to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Committed {
     /// Bytes of new batches in partitions that are compacted.
     pub compacted_bytes: u64,
-    /// Records of a slot have expired, or were truncated or replaced.
+    /// Whether any records expired, or were truncated or replaced.
     pub something_died: bool,
 }
 
@@ -324,7 +325,7 @@ impl Store {
         self.writer.lanes.iter().map(|lane| lane.pending_bytes).sum()
     }
 
-    /// Counters of writes since startup; the duration is not known here.
+    /// Write counters since startup. The store does not know the duration, so `seconds` is 0.
     pub fn written(&self) -> Life {
         Life {
             seconds: 0,

@@ -58,9 +58,8 @@ pub struct Began {
 }
 
 impl Store {
-    /// Puts batches and holes in the place of what a partition has at their offsets, or has lost.
-    /// Compaction hears when they are durable, and others by [`Event::Replaced`]. See the module
-    /// `moves`.
+    /// Replaces the records at some offsets, or restores lost ones, with batches and holes.
+    /// [`Notice::Replaced`] reports when they are durable. See the module docs for the rules.
     pub fn replace(
         &mut self,
         now: Time,
@@ -108,7 +107,7 @@ impl Store {
             .queue
             .retain(|(_, frame)| !frame.header.copied || frame.header.partition != number);
         if reason == RewriteReason::Compaction {
-            // So that no reader waits for a marker that is removed.
+            // Consumers must not wait for a marker that is being removed.
             self.forget_markers(number, &frames);
         }
         let ticket = self.questions.next_ticket();
@@ -118,12 +117,12 @@ impl Store {
         Ok(ticket)
     }
 
-    /// Queues copies of what is on flash, which take its place when they are durable.
+    /// Queues copies of frames, which supersede the originals once they are durable.
     pub fn copy(&mut self, frames: Vec<Pending>) {
         frames.into_iter().for_each(|frame| self.moves.push(RetentionClass::Compacted, frame));
     }
 
-    /// How far the copies are; those that no commit takes are dropped where slots ran short.
+    /// Returns the progress of the copies. Drops queued copies if there is no space left for them.
     pub fn poll_copies(&mut self) -> Copies {
         if self.moves.is_copying() && !self.has_room_to_move() {
             self.moves.queue.retain(|(_, frame)| !frame.header.copied);
@@ -145,7 +144,7 @@ impl Store {
         self.moves.is_rewriting(number)
     }
 
-    /// Notes since when compacted partitions have records that were never compacted.
+    /// Records when each compacted partition first had uncompacted records.
     pub fn note_dirty(&mut self) {
         let clock = self.clock.date_ms();
         for partition in self.partitions.values_mut() {
@@ -156,7 +155,8 @@ impl Store {
         }
     }
 
-    /// A partition is compacted up to `end`; what came since `began` is not.
+    /// Records that a partition is compacted up to `end`. Data appended since `began` is still
+    /// dirty.
     pub fn note_compacted(&mut self, number: PartitionNumber, end: Offset, began: Began) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.cleaned = partition.cleaned.max(end);
@@ -166,9 +166,9 @@ impl Store {
         }
     }
 
-    /// Corrects the estimated sizes of the runs below `end`, whose batches compaction has counted.
-    /// Runs are divided by offsets, so one that begins with a long hole keeps far too many bytes,
-    /// and its slot would never seem worth cleaning.
+    /// Caps the estimated size of each run below `end` at the total that compaction counted. Split
+    /// runs are sized in proportion to their offsets, so one that starts with a long hole is far
+    /// too large, and its slot would never seem worth cleaning.
     pub fn correct_runs(&mut self, number: PartitionNumber, end: Offset, bytes_total: u64) {
         let Some(partition) = self.partitions.get_mut(&number) else { return };
         for index in partition.runs.below(partition.log_start)..partition.runs.below(end) {
@@ -186,7 +186,7 @@ impl Store {
         self.partitions.get_mut(&number)?.begin_measurement()
     }
 
-    /// Reports that the run being measured holds `bytes` from offset `from` on.
+    /// Records that the run being measured holds `bytes`, starting at offset `from`.
     pub fn finish_measurement(&mut self, number: PartitionNumber, from: Offset, bytes: u32) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.finish_measurement(from, bytes);
@@ -198,7 +198,7 @@ impl Store {
         self.space.free_early(slot);
     }
 
-    /// Whether there is room for the next waiting frame; if none waits, for a small one.
+    /// Whether there is space for the next queued frame, or for a small one if none is queued.
     pub fn has_room_to_move(&self) -> bool {
         match self.moves.queue.front() {
             Some((lane, frame)) => self.lane_for_move(*lane, frame.body.len()).is_some(),
@@ -206,13 +206,13 @@ impl Store {
         }
     }
 
-    /// The most that one commit relocates, in bytes, unless a single frame is larger or no slot is
+    /// The maximum bytes that one commit relocates, unless a single frame is larger or no slot is
     /// left.
     pub fn move_bytes_max(&self) -> usize {
         MOVE_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4)
     }
 
-    /// Whether frames that a commit took wait for the next one.
+    /// Whether relocated frames have entered a lane but were left for the next commit.
     pub(super) fn has_moves_pending(&self) -> bool {
         let pending = self.writer.lanes.iter().flat_map(|lane| &lane.pending);
         pending.into_iter().any(|frame| frame.header.kind == Kind::Replace)
@@ -224,13 +224,13 @@ impl Store {
 
     /// Adds relocated frames to the commit that is being closed.
     pub(super) fn take_moves(&mut self, now: Time) {
-        // Not while frames of an earlier commit wait in a lane that is written later: the newer
-        // copy has to come behind.
+        // Wait while relocated frames of an earlier commit are pending: their lane may be written
+        // later, and the newer copy must come last.
         if !self.moves.is_waiting() || self.has_moves_pending() {
             return;
         }
-        // A start needs a slot without live records. If none is left, one is emptied in a single
-        // commit, so that a power cut does not find its records split between two.
+        // A restart needs a slot without live records. If none is left, empty one in a single
+        // commit, so that a power cut cannot leave its records split between two slots.
         let is_bounded = self.unpromised_slots(None) > 0 && !self.faults.has(Fault::UnboundedMoves);
         let (mut bytes, mut previous) = (0, None);
         while let Some(&(wanted, ref frame)) = self.moves.queue.front() {
@@ -248,8 +248,8 @@ impl Store {
         }
     }
 
-    /// A replace frame is durable: its records are current from now on, but for those from `until`
-    /// on, which were truncated meanwhile.
+    /// Updates the index for a replace frame that is now durable. Offsets from `until` onwards were
+    /// truncated in the meantime and are ignored.
     pub(super) fn moved(
         &mut self,
         place: SlotPosition,
@@ -277,7 +277,7 @@ impl Store {
                 partition.sizes = Sizes::default();
             }
             self.space.note_moved(&changes, group_seq);
-            // Of a run that begins below the log start, nothing but that may be left.
+            // The rest of a run may now lie entirely below the log start.
             for slot in partition.drop_dead_runs() {
                 self.space.note_moved(&[(slot, -1)], group_seq);
             }
@@ -290,7 +290,7 @@ impl Store {
         self.end_rewrite(number);
     }
 
-    /// Ends a rewrite of which nothing is left to be written.
+    /// Completes a rewrite if all of its frames are durable.
     fn end_rewrite(&mut self, number: PartitionNumber) {
         let Some(rewrite) = self.moves.rewrites.get(&number) else { return };
         if rewrite.left > 0 {
@@ -306,7 +306,7 @@ impl Store {
         rewrite.is_some_and(|rewrite| rewrite.reason == RewriteReason::Compaction)
     }
 
-    /// Frames of a partition that is rewritten were dropped: how many are left.
+    /// Recounts a rewrite's outstanding frames after some were dropped.
     pub(super) fn recount_rewrite(&mut self, number: PartitionNumber) {
         let queued = self.moves.queue.iter().map(|(_, frame)| frame);
         let pending = self.writer.lanes.iter().flat_map(|lane| &lane.pending);

@@ -24,7 +24,7 @@ use crate::log::store::layout::frame::FRAME_HEADER_BYTES;
 use crate::log::store::writer::lanes::{GROUP_BYTES_MAX, slots_for};
 use crate::types::Time;
 
-/// An open slot to which nothing is about to be written.
+/// An open slot with no pending frames.
 #[derive(Clone, Copy, Debug)]
 pub struct IdleSlot {
     pub lane: RetentionClass,
@@ -33,7 +33,7 @@ pub struct IdleSlot {
 }
 
 impl Store {
-    /// Whether there is room for a batch. A rejection is noted for upkeep.
+    /// Whether there is space for a batch. Records a rejection, so that maintenance reclaims space.
     pub(super) fn admit(&mut self, lane: RetentionClass, append: &Append) -> bool {
         let bytes = append.batch.len();
         if lane == RetentionClass::Meta {
@@ -69,8 +69,8 @@ impl Store {
     ) -> bool {
         let free = self.space.free();
         if self.writer.lanes[lane as usize].slots_wanted(&self.geometry, Some(bytes)) == 0 {
-            // A slot that cleaning opened from the reserve is not filled up: the next step would
-            // open another.
+            // Do not fill a slot that cleaning opened from the reserve, or its next step would open
+            // another.
             return match lane {
                 RetentionClass::Compacted => free >= reserve,
                 _ => free * 2 > reserve,
@@ -80,8 +80,8 @@ impl Store {
         free >= reserve + self.writer.slots_wanted(&self.geometry, Some((lane, bytes)))
     }
 
-    /// Whether upkeep is still trying to win back slots of the reserve. Internal topics wait for
-    /// that, or they would fill the open slot that it needs for its copies.
+    /// Whether maintenance is still trying to restore the reserve. Internal topics wait for that,
+    /// or they would fill the open slot that it needs for its copies.
     fn is_restoring_reserve(&self) -> bool {
         self.rejected.internal.is_some() && self.unpromised_slots(None) < self.space.meta_reserve()
     }
@@ -102,8 +102,8 @@ impl Store {
         if free >= reserve + promised + meta.slots_wanted(&self.geometry, Some(bytes)).max(1) {
             return true;
         }
-        // No slot may follow the open one. Its end is kept for checkpoints, and for compaction if
-        // that cannot open a slot either. Frames that wait for it come first.
+        // No further slot may be opened. The end of the open one is reserved for checkpoints, and
+        // for compaction if that cannot open a slot either. Queued relocations have priority.
         let kept = self.geometry.slot_bytes as usize / if free < reserve { 4 } else { 8 };
         let is_promised = free < reserve && self.moves.is_waiting();
         !is_promised && meta.spare_bytes(&self.geometry) >= FRAME_HEADER_BYTES + bytes + kept
@@ -151,12 +151,12 @@ impl Store {
         let fits =
             |lane: &RetentionClass| self.shared_bytes(*lane) >= FRAME_HEADER_BYTES + body_bytes;
         let shared = RetentionClass::ALL.into_iter().find(fits);
-        // The last slot but one goes to the meta lane, which would otherwise soon need the last.
+        // The second to last slot goes to the meta lane, which would otherwise soon need the last.
         let opened = if left(wanted) > 1 { wanted } else { RetentionClass::Meta };
         shared.or((left(opened) >= self.space.last_reserve()).then_some(opened))
     }
 
-    /// How many bytes of frames can be relocated; unlimited if a slot may be opened for them.
+    /// The bytes of frames that can be relocated; unlimited if a slot may be opened for them.
     pub fn move_room_bytes(&self) -> usize {
         let promised = self.writer.slots_wanted(&self.geometry, None);
         if self.space.free() > self.space.last_reserve() + promised {
@@ -182,8 +182,8 @@ impl Store {
         self.checkpointer.bytes() <= u64::from(self.geometry.slot_bytes) / 4
     }
 
-    /// Frees slots without live records. Requests a checkpoint if that would free more and slots
-    /// are short.
+    /// Frees slots without live records. Requests a checkpoint if that would free more and free
+    /// slots are low.
     pub(super) fn sweep(&mut self) {
         let sweep = Sweep {
             checkpointed: self.checkpointer.as_of(),
@@ -198,15 +198,15 @@ impl Store {
         let worth = frees >= 16 * self.checkpointer.bytes()
             || self.space.free() <= self.space.reserve() + RetentionClass::ALL.len() as u32;
         let is_needed = self.space.dead > 0 && self.space.free() <= self.space.tight();
-        // The end of a checkpoint that is under way causes another sweep.
+        // A checkpoint in progress triggers another sweep when it completes.
         if is_needed && worth && !self.checkpointer.is_busy() {
             self.checkpointer.wanted = !self.faults.has(Fault::NoCheckpointForSlots);
         }
     }
 
     /// Frees the slots that can be freed now, and requests a commit for everything that would free
-    /// more: a checkpoint, new log start offsets, relocated frames. Returns whether log start
-    /// offsets are on their way to flash.
+    /// more: a checkpoint, new log start offsets, relocated frames. Returns whether new log start
+    /// offsets are being written.
     pub fn reclaim(&mut self, now: Time) -> bool {
         if self.checkpointer.wanted {
             self.writer.wake(now);
@@ -253,7 +253,7 @@ impl Store {
     /// Seals an open slot before it is full, so that it can be cleaned or freed.
     pub fn seal(&mut self, now: Time, idle: IdleSlot) {
         self.seal_open(idle.lane);
-        // It is not full, so cleaning it gains room even if it holds nothing but copies.
+        // The slot is not full, so cleaning it gains space even if it holds only copies.
         self.space.slot_mut(idle.slot).copied = 0;
         // Internal topics cannot open the next slot themselves.
         self.checkpointer.wanted |= idle.lane == RetentionClass::Meta;

@@ -24,17 +24,17 @@ impl Store {
         }
     }
 
-    /// Goes on with the searches that waited for their turn.
+    /// Resumes queued searches, up to the concurrency limit.
     pub fn next_searches(&mut self) {
         while let Some(next) = self.questions.searches.next() {
             self.resume(next);
         }
     }
 
-    /// The batch that a search needs is decompressed, or cannot be.
+    /// Continues a search once its batch has been decompressed, or that has failed.
     pub(super) fn unpacked(&mut self, ticket: Ticket, result: &IoResult) {
         let Some(job) = self.questions.open.get_mut(&ticket) else { return };
-        // The partition was truncated meanwhile.
+        // The partition was truncated in the meantime.
         let Some(packed) = job.unpacking.take() else { return self.resume(ticket) };
         let mut question = job.question;
         let Question::Find { partition, timestamp, .. } = question else { return };

@@ -13,8 +13,8 @@ use crate::log::store::writer::pending::Pending;
 use crate::log::store::{Phase, Store};
 use crate::types::Time;
 
-/// If recovery visited more slots, a checkpoint is requested: four lanes, before and after a power
-/// cut.
+/// A checkpoint is requested if recovery visited more slots than this: one for each of four lanes,
+/// before and after a power cut.
 const VISITED_MAX: usize = 8;
 
 impl Store {
@@ -33,7 +33,7 @@ impl Store {
                     }
                 }
             }
-            // It was refused, and operations end that were requested before.
+            // Late completions of operations that were requested before recovery failed.
             ended => self.phase = ended,
         }
     }
@@ -48,7 +48,7 @@ impl Store {
         let since = recovery.verdict.accepted.iter().map(|group| &group.header);
         let since = since.filter(|group| group.group_seq > covered);
         let bytes: u64 = since.map(|group| group.padded_bytes() as u64).sum();
-        // Each slot in use costs the next recovery a visit, however little is in it.
+        // The next recovery must visit each of these slots, however little it holds.
         let slots = recovery.indexes.iter().filter(|(_, index)| index.last_seq > covered).count();
         let written = bytes.max(slots as u64 * u64::from(recovery.geometry.slot_bytes) / 2);
         let durable = recovery.checkpoint.take();
@@ -57,9 +57,9 @@ impl Store {
         self.stats.torn_groups_dropped = recovery.verdict.torn;
         self.stats.damaged_groups = recovery.verdict.missing;
         self.stats.quarantined_ranges = recovery.replay.known_ranges;
-        // Each interrupted restart leaves slots of its own, however little is in them. A checkpoint
-        // keeps the next recovery short, and frees slots. It is written first, so that a crash loop
-        // does not use up the slots.
+        // Each interrupted restart leaves more partly used slots. A checkpoint frees them and keeps
+        // the next recovery short. It is written first, so that a crash loop cannot exhaust the
+        // slots.
         let is_short = self.space.free() <= self.space.reserve()
             && !recovery.faults.has(Fault::NoFirstCheckpoint);
         self.checkpointer.wanted = is_short || recovery.visited.len() > VISITED_MAX;
@@ -89,8 +89,8 @@ impl Store {
         if self.checkpointer.wanted && !self.faults.has(Fault::NoFirstCheckpoint) {
             self.close_commit(now);
         }
-        // The meta lane opens a slot in any case, so its copies come first. Those of each other
-        // lane need a slot to spare.
+        // The meta lane opens a slot anyway, so its copies come first. Each other lane needs a
+        // spare slot for its copies.
         let spare = self.space.free().saturating_sub(self.space.pressure() + 1);
         let carried = core::mem::take(&mut recovery.carried);
         for (index, carry) in (0..).zip(carried.into_iter().rev()) {
@@ -112,8 +112,8 @@ impl Store {
             let part = self.index_of(slot).and_then(|index| index.parts.get(&number));
             let newest_until = part.and_then(|part| part.newest_until(base, at));
             let Some(partition) = self.partitions.get(&number) else { continue };
-            // A batch is live from its base offset, or from the log start, on. Of a truncated
-            // partition, only a later frame may be in a run of this slot.
+            // A batch is live from its base offset or the log start, whichever is later. After a
+            // truncation, this slot's run may refer to a later frame with the same offsets.
             let begin = base.max(partition.log_start_durable);
             let mut runs = partition.runs_in(slot);
             let counts = runs.find(|&(from, until)| from <= begin && begin < until.min(end));

@@ -10,8 +10,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 impl Store {
-    /// A partition whose transactions are not fully known, and the offsets that have to be read
-    /// next.
+    /// Finds a partition whose transaction state is being rebuilt, and the offsets to read next.
     pub fn unread_transactions(&mut self) -> Option<(PartitionNumber, Range<Offset>)> {
         if !self.transactions_unread {
             return None;
@@ -21,7 +20,7 @@ impl Store {
             let offsets = partition.producers.transactions().to_read()?;
             any = true;
             let from = offsets.start.max(partition.log_start);
-            // What is not on flash yet is read when it is.
+            // Records that are not durable yet are read once they are.
             (from < partition.durable_end || from >= offsets.end)
                 .then_some((number, from..offsets.end.max(from)))
         });
@@ -29,7 +28,7 @@ impl Store {
         unread
     }
 
-    /// Applies batches that were read for that; there is nothing more below `next`.
+    /// Feeds batches to the rebuild. All batches below `next` have now been read.
     pub fn learn_transactions(
         &mut self,
         number: PartitionNumber,
@@ -56,7 +55,7 @@ impl Store {
         }
     }
 
-    /// Compaction removes everything at these offsets.
+    /// Forgets aborted transactions whose markers lie in the holes among `frames`.
     pub(super) fn forget_markers(&mut self, number: PartitionNumber, frames: &[Pending]) {
         let Some(partition) = self.partitions.get_mut(&number) else { return };
         for frame in frames.iter().filter(|frame| frame.body.is_empty()) {

@@ -11,13 +11,13 @@ use crate::types::{Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How often arrival times are logged, if there is a commit anyway.
+/// The minimum interval between writes of arrival times. They never cause a commit.
 const ARRIVALS_EVERY_MS: i64 = 5 * 60_000;
 
-/// The size of a partition's newest mark in a frame, and of the head of a frame.
+/// An upper bound on the encoded size of one partition's newest mark, and of a frame's prefix.
 const NEWEST_BYTES_MAX: usize = 32;
 
-/// How long a new log start waits for a commit with other work, in milliseconds.
+/// The longest that a new log start offset waits to share a commit with other data.
 const UNLOGGED_MS_MAX: i64 = 3_600_000;
 
 impl Store {
@@ -30,17 +30,17 @@ impl Store {
         if log_start > partition.log_start_durable {
             let log_start = log_start.max(partition.log_start);
             partition.set_log_start(log_start);
-            // In the meta lane: after recovery the lanes of data have no open slot, and on a full
-            // disk one for each would be taken from the reserve. What lies below is durable
-            // already, so the order of lanes in a commit does not matter.
+            // Use the meta lane: after recovery the data lanes have no open slots, and on a full
+            // disk each would take one from the reserve. The trimmed records are already durable,
+            // so the order of lanes in a commit does not matter.
             let frame = Pending::mark(Kind::LogStart, number, log_start);
             self.writer.push(now, RetentionClass::Meta, frame);
         }
     }
 
-    /// Moves a log start offset because records have expired. The next commit logs it; a restart
-    /// before that expires them again. Only when slots are short a commit is made at once, as it
-    /// frees them.
+    /// Advances a log start offset past expired records. The next commit persists it; after an
+    /// earlier restart, the records simply expire again. A commit is requested only if free slots
+    /// are low, because it frees some.
     pub fn expire(&mut self, now: Time, number: PartitionNumber, log_start: Offset) {
         self.emit(Event::Trimmed { partition: number, log_start });
         let Some(partition) = self.partitions.get_mut(&number) else { return };
@@ -63,8 +63,9 @@ impl Store {
         }
     }
 
-    /// Called when a commit is closed: adds new log start offsets and arrival times to it; a log
-    /// start to the group of its partition's lane if there is one with room, else to the meta lane.
+    /// Adds new log start offsets and arrival times to the commit that is being closed. A log start
+    /// goes into its partition's lane if that has a group with space, and otherwise into the meta
+    /// lane.
     pub(super) fn log_expired(&mut self, now: Time) {
         for number in core::mem::take(&mut self.expired) {
             let Some(partition) = self.partitions.get(&number) else { continue };
@@ -78,7 +79,7 @@ impl Store {
         self.log_arrivals(now);
     }
 
-    /// Marks what has arrived by now.
+    /// Adds an arrival mark at the log end of each partition that has records.
     pub fn note_arrivals(&mut self, now: Time) {
         self.clock.advance(now);
         let open_ms = self.clock.open_ms;
@@ -89,8 +90,8 @@ impl Store {
         }
     }
 
-    /// Called when a commit is closed: adds the newest arrival times to one of its groups, if that
-    /// is due.
+    /// Adds the newest arrival times, if they are due, to a group of the commit that is being
+    /// closed.
     pub(super) fn log_arrivals(&mut self, now: Time) {
         self.clock.advance(now);
         let due = self.arrivals_logged_ms.saturating_add(ARRIVALS_EVERY_MS);
@@ -108,8 +109,8 @@ impl Store {
         }
     }
 
-    /// Frame bodies with arrival times: of `all` partitions for a checkpoint, else of those with
-    /// new records.
+    /// Encodes arrival times as frame bodies: all marks if `all` is set, for a checkpoint, and
+    /// otherwise the newest mark of each partition with new records.
     pub(super) fn arrivals_to_log(&mut self, all: bool) -> Vec<Bytes> {
         let clock = self.clock.stored();
         let mut frames = arrivals::Frames::new(&clock, self.geometry.slot_bytes as usize / 8);

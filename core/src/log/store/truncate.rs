@@ -103,10 +103,12 @@ impl Store {
         Some(from)
     }
 
-    /// The lane of the truncate frame: ahead of everything that is appended from now on, and behind
-    /// what is pending. A truncation is never rejected, and after each restart of a full log it
-    /// would open a slot for a few bytes, until none is left for the meta lane. So it goes to the
-    /// meta lane then, and the partition takes no appends until it is written.
+    /// Chooses the lane of a truncate frame, which must follow the partition's pending frames and
+    /// precede its later appends.
+    ///
+    /// A truncation is never rejected. In a full log it could open a slot for a few bytes after
+    /// each restart, until none is left for the meta lane. In that case it goes to the meta lane
+    /// instead, and the partition rejects appends until it is written.
     fn truncation_lane(&mut self, number: PartitionNumber) -> RetentionClass {
         let Some(partition) = self.partitions.get_mut(&number) else { return RetentionClass::Meta };
         partition.lane = self.writer.lane_of(number, partition);
@@ -125,9 +127,9 @@ impl Store {
         lane
     }
 
-    /// The truncate frame is written with that group. Open slots of other lanes hold older records
-    /// of the partition, and will hold newer ones: their indexes note the truncation between. A
-    /// slot whose footer has no room for that is sealed.
+    /// Records a truncation, written with group `seq`, in the indexes of other lanes' open slots.
+    /// Those may hold records of the partition from both before and after it. A slot whose footer
+    /// has no space for the entry is sealed.
     pub(super) fn note_truncation(&mut self, number: PartitionNumber, from: Offset, seq: u64) {
         for lane in RetentionClass::ALL {
             let open = self.writer.lanes[lane as usize].open.as_mut();
@@ -140,7 +142,7 @@ impl Store {
         }
     }
 
-    /// The truncate frame in that group is durable.
+    /// Releases the slots of a truncation whose frame is now durable.
     pub(super) fn truncated(&mut self, group_seq: u64, number: PartitionNumber) {
         let Some(waiting) = self.truncations.get_mut(&number) else { return };
         let slots = waiting.pop_front().unwrap_or_default();
@@ -150,8 +152,8 @@ impl Store {
         self.release(slots, group_seq);
     }
 
-    /// Each of these slots has one run less. The next checkpoint frees them, as the last one still
-    /// refers to them.
+    /// Removes one run from each of these slots. The last checkpoint still refers to them, so only
+    /// the next one can free them.
     pub(super) fn release(&mut self, slots: Vec<u32>, group_seq: u64) {
         for slot in slots {
             self.space.note_moved(&[(slot, -1)], group_seq);

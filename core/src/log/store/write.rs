@@ -29,14 +29,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Store {
-    /// When the next commit may be closed; `None` while one is in flight or there is nothing to
-    /// commit.
+    /// The time at which the next commit may close; `None` while one is in flight or there is
+    /// nothing to commit.
     pub fn closes_at(&self) -> Option<Time> {
         if self.commit.is_some() {
             return None;
         }
         let since = self.writer.wanted_at()?;
-        // There is no point in waiting for records that the commit could not take.
+        // Do not wait for records that would not fit in the commit.
         let full = self.commit_bytes_max().saturating_sub(GROUP_BYTES_MAX).max(GROUP_BYTES_MAX);
         let is_full = self.writer.lanes.iter().any(|lane| lane.pending_bytes > full);
         let records = if is_full { usize::MAX } else { self.writer.pending_records() };
@@ -47,12 +47,12 @@ impl Store {
         self.writer.commit_bytes_max.min(self.settings.tail_cache_bytes)
     }
 
-    /// Closes the open groups and asks for their writes and the flush.
+    /// Closes the pending groups, and submits their writes and the flush.
     pub fn close_commit(&mut self, now: Time) {
         self.log_expired(now);
         let since = self.writer.take_wanted().unwrap_or(now);
-        // A checkpoint includes the commit that it is taken with. Copies become current only when
-        // they are durable, so none are in that commit.
+        // A checkpoint includes the commit that it is taken with. Copies take effect only once they
+        // are durable, so that commit must not contain any.
         let slot_bytes = u64::from(self.geometry.slot_bytes);
         let open = self.writer.lanes.iter().filter(|lane| lane.open.is_some()).count() as u64;
         let sealed = (!self.writer.sealed.is_empty()).then_some(slot_bytes);
@@ -69,8 +69,8 @@ impl Store {
             lanes.rotate_right(1);
         }
         for lane in lanes {
-            // A checkpoint covers everything up to a group, so nothing may stay pending; nor may
-            // frames of the meta lane, if others depend on it.
+            // A checkpoint covers everything up to a group, so no frame may stay pending. Nor may
+            // frames of the meta lane, if other lanes depend on them.
             let is_whole = barrier || meta_first && lane == RetentionClass::Meta;
             let deferrable = self.writer.lanes[lane as usize].take_deferrable();
             while !self.writer.lanes[lane as usize].pending.is_empty() {
@@ -100,9 +100,11 @@ impl Store {
         }
     }
 
-    /// Whether a commit has room for another group of user data. It stays within the tail cache,
-    /// from which followers and consumers read it. Cleaning keeps its small steps, and so does a
-    /// log that is short of slots: it expires one slot a commit at most, which has to keep up.
+    /// Whether a commit may take another group of user data.
+    ///
+    /// The commit must fit in the tail cache, from which followers and consumers read it. Commits
+    /// that relocate frames stay small. So do those of a log that is low on slots, which expires at
+    /// most one slot per commit and must keep up.
     fn takes_another_group(&self, lane: RetentionClass, commit: &Commit) -> bool {
         let next = self.writer.lanes[lane as usize].pending_bytes.min(GROUP_BYTES_MAX);
         next > 0
@@ -129,7 +131,7 @@ impl Store {
         }
     }
 
-    /// Writes one group of a lane that has frames; false when there is no slot for it.
+    /// Writes one group of a lane's pending frames. Returns false if no slot is available.
     fn write_group(&mut self, lane: RetentionClass, commit: &mut Commit) -> bool {
         let Some(count) = self.make_room(lane) else { return false };
         let lane_writer = &mut self.writer.lanes[lane as usize];
@@ -191,20 +193,20 @@ impl Store {
         true
     }
 
-    /// How the next group of a commit is assembled.
+    /// Decides which batches of a commit's next group are written without being copied.
     fn sharing(&self, commit: &Commit) -> Sharing {
         if commit.bytes() >= self.settings.tail_cache_bytes {
             // A commit with a checkpoint takes the whole backlog, which a copy would double.
             Sharing::ForMemory
         } else if self.tail.has_readers() {
-            // The tail cache needs each group in one piece. A first reader is served from the disk.
+            // The tail cache needs contiguous groups. The first reader is served from the disk.
             Sharing::Off
         } else {
             Sharing::ForSpeed
         }
     }
 
-    /// Adds frames to the slot's next group and enters them in the indexes.
+    /// Adds frames to the slot's next group and to the indexes.
     fn put_frames(&mut self, open: &mut Open, frames: &[Pending], buffer: &mut GroupBuffer) {
         let mut at = open.at + GROUP_HEADER_BYTES as u32;
         let seed = frame_seed(&self.geometry.store, open.index.seg_seq);
@@ -252,14 +254,14 @@ impl Store {
         }
     }
 
-    /// How many pending frames go into the lane's next group; opens another slot if this one is
-    /// full.
+    /// Returns the number of pending frames that fit in the lane's next group. Opens another slot
+    /// if the current one is full.
     fn make_room(&mut self, lane: RetentionClass) -> Option<usize> {
         loop {
             let writer = &self.writer.lanes[lane as usize];
             if let Some(open) = &writer.open {
                 let count = fitting(writer, open, &self.geometry);
-                // The little that is left of a slot is not worth a separate group.
+                // A small remainder of a slot is not worth a separate group.
                 let rest = open.left(&self.geometry, 0) * 16 < self.geometry.slot_bytes as usize;
                 let fresh = open.header.is_some();
                 if count > 0 && (fresh || count == writer.pending.len() || !rest) {
@@ -300,9 +302,9 @@ impl Store {
         }
     }
 
-    /// Zeroes the slot up to `end` before its first write there, and a little more. On zeroed
-    /// blocks, a flush does not write the file system's journal, which is most of the cost of a
-    /// small group. Large groups are written without: zeroing would double their bytes.
+    /// Zeroes a slot up to a little beyond `end` before the first write there. A flush of
+    /// previously written blocks does not touch the file system's journal, which is most of the
+    /// cost of a small group. Large groups skip this, because it would double the bytes written.
     fn zero_for(&mut self, slot: u32, end: u32, group_bytes: u32) {
         let (zeroed, mut until) = (self.space.slot(slot).zeroed, end);
         if zeroed >= end {
@@ -315,8 +317,9 @@ impl Store {
         self.space.slot_mut(slot).zeroed = until;
     }
 
-    /// Zeroes another piece of the slot that is opened next: at least as much as was just written,
-    /// so that it is ready in time and no commit waits long. Not under a load of large groups.
+    /// Zeroes another chunk of the slot that will be opened next. The chunk is at least as large as
+    /// the last commit, so the slot is ready in time without delaying any commit for long. Skipped
+    /// while commits are large.
     pub(super) fn zero_ahead(&mut self, written: u32) {
         let Some(slot) = self.space.next_free().filter(|_| written < ZERO_BYTES) else { return };
         let zeroed = self.space.slot(slot).zeroed;
@@ -327,7 +330,8 @@ impl Store {
         }
     }
 
-    /// Takes a checkpoint of what is in memory: nothing is pending, the last group is closed.
+    /// Takes a checkpoint of the in-memory state. The last group must be closed, with nothing
+    /// pending.
     fn take_checkpoint(&mut self, now: Time) {
         let as_of = self.writer.next_group_seq - 1;
         let mut image = Image {
@@ -345,8 +349,8 @@ impl Store {
             *newest = run.max_timestamp.max(*newest);
         }
         for (number, slot) in self.space.iter().filter(|(_, slot)| slot.state != SlotState::Free) {
-            // A footer that is still to be written shares its commit with the checkpoint, so a
-            // power cut may leave the checkpoint alone. Recovery then has to write the footer.
+            // An unwritten footer shares its commit with the checkpoint, so after a power cut the
+            // checkpoint may exist without it. Recovery must then write the footer.
             let lacks_footer = self.writer.sealed.iter().any(|(slot, _)| *slot == number);
             let entry = SlotImage {
                 lane: slot.lane,
@@ -366,7 +370,7 @@ impl Store {
             image::put_partition(&newest, number, partition, &mut stream);
         }
         let bytes_max = PART_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4);
-        // Written before the root, so that they are there when recovery finds the checkpoint.
+        // Written before the root, so that they exist whenever recovery finds the checkpoint.
         let arrivals = self.arrivals_to_log(true).into_iter().map(Pending::arrivals);
         let mut push = |frame| self.writer.push(now, RetentionClass::Meta, frame);
         arrivals.for_each(&mut push);

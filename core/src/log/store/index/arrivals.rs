@@ -20,14 +20,14 @@ use crate::log::store::layout::arrivals::Mark;
 use crate::types::Offset;
 use alloc::vec::Vec;
 
-/// Marks of a partition at most, of 16 bytes each.
+/// The maximum number of marks per partition, 16 bytes each.
 const MARKS_MAX: usize = 12;
 
-/// Of one partition, both times and offsets ascending.
+/// One partition's marks, ascending in both time and offset.
 #[derive(Clone, Debug, Default)]
 pub struct Arrivals {
     pub marks: Vec<Mark>,
-    /// The end of the newest mark that is on flash.
+    /// The offset of the newest mark that has been written.
     pub logged: Offset,
 }
 
@@ -45,14 +45,15 @@ impl Arrivals {
     }
 
     /// Adds the marks of a frame that was written at `open_ms`. An interrupted checkpoint repeats
-    /// old marks, which must not be taken for a clock that has restarted.
+    /// old marks, which must not be mistaken for a reset of the clock.
     pub fn replay(&mut self, marks: &[Mark], open_ms: i64) {
         self.not_after(open_ms);
         let known = self.marks.last().map(|last| last.end);
         marks.iter().filter(|mark| Some(mark.end) > known).for_each(|mark| self.note(*mark));
     }
 
-    /// Marks cannot lie in the future: the clock restarts when damage destroyed its state.
+    /// Moves marks that lie in the future back to `open_ms`. The clock is reset if damage destroys
+    /// its state.
     pub fn not_after(&mut self, open_ms: i64) {
         let later = self.marks.iter_mut().rev().take_while(|mark| mark.open_ms > open_ms);
         later.for_each(|mark| mark.open_ms = open_ms);
@@ -65,13 +66,14 @@ impl Arrivals {
         closest.map(|index| self.marks.remove(index));
     }
 
-    /// Everything below this offset had arrived by then.
+    /// The offset below which all records had arrived by `open_ms`.
     pub fn before(&self, open_ms: i64) -> Offset {
         let before = self.marks.partition_point(|mark| mark.open_ms <= open_ms);
         before.checked_sub(1).map_or(Offset::ZERO, |last| self.marks[last].end)
     }
 
-    /// By when everything below an offset had arrived; `None` if some of it came after all marks.
+    /// The time by which all records below `end` had arrived; `None` if some arrived after the last
+    /// mark.
     pub fn by(&self, end: Offset) -> Option<i64> {
         let first = self.marks.partition_point(|mark| mark.end < end);
         self.marks.get(first).map(|mark| mark.open_ms)

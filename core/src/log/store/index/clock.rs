@@ -14,27 +14,26 @@
 use crate::log::store::layout::arrivals::StoredClock;
 use crate::types::{Time, WallTime};
 
-/// What the wall clock may be away from where it should be before it is called a jump, in
-/// milliseconds.
+/// A wall clock that deviates by more than this from the expected time has jumped.
 const JUMP_MS: i64 = 10 * 60 * 1000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionClock {
-    /// How long the log has been open, in milliseconds.
+    /// The total time for which the log has been open, in milliseconds.
     pub open_ms: i64,
-    /// What the wall clock showed when that was 0, by what it showed when it was first seen.
+    /// The wall-clock time at which `open_ms` was 0, extrapolated from the first reading.
     pub began: Option<WallTime>,
-    /// What the wall clock showed last.
+    /// The latest reading of the wall clock.
     pub wall: Option<WallTime>,
-    /// When that was; `None`: before this restart.
+    /// The time of that reading; `None` if it predates this restart.
     wall_at: Option<Time>,
-    /// When `open_ms` was brought up to date.
+    /// The time at which `open_ms` was last updated.
     at: Time,
 }
 
 impl RetentionClock {
-    /// The log is open: the time that goes by counts from now on. Of a log that has no clock yet,
-    /// the newest record says what the wall clock showed last.
+    /// Resumes the clock when the log opens. If no wall-clock reading was stored, the newest record
+    /// timestamp serves as the latest one.
     pub fn start(stored: StoredClock, now: Time, newest: i64) -> RetentionClock {
         let StoredClock { open_ms, began, wall } = stored;
         let wall = wall.or(Some(WallTime(newest)).filter(|newest| newest.0 > 0));
@@ -51,8 +50,8 @@ impl RetentionClock {
         self.at = self.at.plus_ms(elapsed_ms);
     }
 
-    /// The same as a date: what the wall clock would show if it had been right at first and the
-    /// gateway never off. `None` until the wall clock was seen once.
+    /// The clock as a date: the time that the wall clock would show if its first reading had been
+    /// right and the gateway had never been off. `None` until the wall clock has been read once.
     pub fn date_ms(&self) -> Option<i64> {
         self.began.map(|WallTime(began)| began.saturating_add(self.open_ms))
     }

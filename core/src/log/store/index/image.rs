@@ -69,14 +69,14 @@ pub struct PartPlace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotImage {
     pub lane: u8,
-    /// It takes no more groups and has its footer, so recovery does not visit it.
+    /// Whether the slot is closed and has its footer, so that recovery need not visit it.
     pub sealed: bool,
     pub seg_seq: u64,
     pub first_seq: u64,
     pub last_seq: u64,
     pub filled: u32,
     pub framed: u32,
-    /// The largest timestamp of its runs, from which theirs differ little.
+    /// The largest timestamp of the slot's runs, against which theirs are delta-encoded.
     pub max_timestamp: i64,
 }
 
@@ -97,7 +97,7 @@ pub struct Image {
     pub partitions: BTreeMap<PartitionNumber, Partition>,
 }
 
-/// The begin of a stream; [`put_partition`] follows for each partition.
+/// Encodes the start of the stream. Call [`put_partition`] for each partition afterwards.
 pub fn put_head(image: &Image, partitions: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&image.boot_epoch.to_be_bytes());
     out.extend_from_slice(&image.next_seg_seq.to_be_bytes());
@@ -122,7 +122,7 @@ pub fn put_head(image: &Image, partitions: usize, out: &mut Vec<u8>) {
     put_uvarint(out, partitions as u32);
 }
 
-/// `newest` holds the largest timestamp of each slot, by number.
+/// Encodes one partition. `newest` holds the largest timestamp of each slot, indexed by slot.
 pub fn put_partition(
     newest: &[i64],
     number: PartitionNumber,
@@ -254,7 +254,7 @@ fn parse_partition(input: &mut Reader, slots: &BTreeMap<u32, SlotImage>) -> Resu
     partition.cleaned = Offset(input.varlong()?);
     let dirty = input.varlong()?;
     partition.dirty_since = (dirty >= 0).then_some(dirty);
-    // Older releases do not say which runs of a compacted partition are estimated.
+    // Older releases do not record which runs of a compacted partition are estimated.
     let is_compacted = dirty >= 0 || partition.cleaned > log_start;
     let estimated_end = if is_compacted { partition.log_end } else { Offset(-1 - dirty) };
     partition.sizes.mark_estimated(estimated_end);

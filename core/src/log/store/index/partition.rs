@@ -21,22 +21,22 @@ use core::ops::Range;
 
 #[derive(Clone, Debug)]
 pub struct Partition {
-    /// Where its frames go. Follows the policy's lane: see `Writer::lane_of`.
+    /// The lane that new frames go to. It follows the policy's lane; see `Writer::lane_of`.
     pub lane: RetentionClass,
     pub policy: Policy,
     pub holds: Vec<Hold>,
     pub log_start: Offset,
-    /// The log start that is on flash: what lies below may be freed.
+    /// The durable log start offset. Records below it may be freed.
     pub log_start_durable: Offset,
     pub log_end: Offset,
-    /// Where its runs end: below `log_end` while batches wait for their commit.
+    /// The end of the last run. It is below `log_end` while batches are pending.
     pub written_end: Offset,
     pub durable_end: Offset,
-    /// Records at or above may be truncated.
+    /// Records at or above this offset may be truncated.
     pub high_watermark: Offset,
-    /// Everything below is compacted.
+    /// All records below this offset have been compacted.
     pub cleaned: Offset,
-    /// Since when there is something beyond, in milliseconds since 1970.
+    /// The time since which there have been uncompacted records, in milliseconds since 1970.
     pub dirty_since: Option<i64>,
     /// Bytes that were appended since the last compaction began; `u64::MAX` if it ran before the
     /// last restart.
@@ -48,9 +48,9 @@ pub struct Partition {
     pub producers: Producers,
     pub arrivals: Arrivals,
     pub runs: Runs,
-    /// Offsets that are lost to damage, in order: `from` up to and without `until`.
+    /// Offsets lost to damage, as sorted half-open ranges.
     pub damaged: Vec<(Offset, Offset)>,
-    /// Where a read failed outside of these ranges: a scrub may find it intact.
+    /// The offset of a failed read outside those ranges. A scrub may still find it intact.
     pub suspect: Option<Offset>,
 }
 
@@ -85,19 +85,19 @@ impl Partition {
         self.damaged_ranges() > 0
     }
 
-    /// Known ranges, and one where a read failed.
+    /// The number of damaged ranges, counting a failed read as one.
     pub fn damaged_ranges(&self) -> u32 {
         let suspect = self.suspect.is_some_and(|at| at >= self.log_start);
         self.damaged.len() as u32 + u32::from(suspect)
     }
 
-    /// Records below are never truncated.
+    /// The offset below which records are never truncated.
     pub fn final_end(&self) -> Offset {
         self.durable_end.min(self.high_watermark)
     }
 
-    /// Records below are never truncated and belong to no open transaction, so compaction and
-    /// retention may delete them.
+    /// The offset below which records are never truncated and belong to no open transaction, so
+    /// that compaction and retention may delete them.
     pub(crate) fn stable_end(&self) -> Offset {
         let end = self.final_end();
         self.producers.transactions().last_stable_offset(end)
@@ -123,8 +123,8 @@ impl Partition {
         self.damaged.push((from, until));
     }
 
-    /// Corrects a log end that a damaged header or a newer log start had moved too far: a batch was
-    /// found below it.
+    /// Moves the log end back to a batch that was found below it. A damaged header or a newer log
+    /// start had advanced it too far.
     pub fn correct_log_end(&mut self, base: Offset, end: Offset) {
         let lost = self.damaged.last().filter(|&&(_, until)| until == self.log_end);
         let last = self.runs.len().checked_sub(1);
@@ -156,9 +156,9 @@ impl Partition {
         true
     }
 
-    /// These offsets are in `slot` now, and no longer where they were. Returns by how many runs
-    /// each slot changes. A batch that was only `moved` keeps its size; for the rest of its run see
-    /// `sizes`.
+    /// Remaps the entry's offsets to `slot`. Returns the change in the number of runs for each
+    /// affected slot. A batch that was only `moved` keeps its size; see `sizes` for the rest of its
+    /// run.
     pub fn replace_runs(&mut self, slot: u32, entry: &FrameEntry, moved: bool) -> Vec<(u32, i32)> {
         let mut changes = Vec::new();
         let (base, end) = (entry.base_offset, entry.end_offset.min(self.log_end));
@@ -168,7 +168,7 @@ impl Partition {
         self.written_end = self.written_end.max(end);
         let first = self.runs.below(base);
         let last = self.runs.below(end);
-        // The run before may extend into the range, and the last affected run beyond it.
+        // The preceding run may extend into the range, and the last affected run beyond it.
         let there = |index: usize| (self.runs.at(index), self.run_data_end(index));
         let before = first.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > base);
         let rest = last.checked_sub(1).map(there).filter(|&(_, old_end)| old_end > end);
@@ -217,8 +217,8 @@ impl Partition {
             let missing = u64::from(entry.batch_bytes).saturating_sub(bytes - left.sum::<u64>());
             self.deduct_bytes(from.slot, first, missing);
         }
-        // Compaction goes on to divide the rest. Joined with a long hole, it would seem to have
-        // almost no bytes per offset, and the records that are removed would still count as live.
+        // Compaction will split the rest further. Joined with a long hole, it would seem to have
+        // almost no bytes per offset, and removed records would still count as live.
         if moved || rest.is_none() {
             changes.extend(self.join_runs(first + 1));
         }
@@ -226,8 +226,8 @@ impl Partition {
         changes
     }
 
-    /// A moved batch is larger than the estimate for its run: deducts the difference from earlier
-    /// runs of that slot.
+    /// Deducts bytes from earlier runs in a slot, when a moved batch is larger than the estimate
+    /// for its run.
     fn deduct_bytes(&mut self, slot: u32, moved: usize, mut more: u64) {
         for index in (0..moved).rev() {
             if more == 0 {
@@ -284,7 +284,7 @@ impl Partition {
     pub fn finish_measurement(&mut self, from: Offset, bytes: u32) {
         let Some((offsets, estimate)) = self.sizes.finish_measurement() else { return };
         let index = self.runs.below(offsets.start);
-        // The run may have expired meanwhile.
+        // The run may have expired in the meantime.
         let run = self.runs.get(index).filter(|run| run.base_offset == offsets.start);
         let Some(run) = run else { return };
         let bytes = bytes.saturating_add(run.bytes.saturating_sub(estimate));
@@ -316,13 +316,13 @@ impl Partition {
         self.damaged.iter().any(|&(from, until)| from < end && base < until)
     }
 
-    /// Clears damage: these offsets were restored.
+    /// Removes restored offsets from the damaged ranges.
     fn clear_damage(&mut self, base: Offset, end: Offset) {
         self.suspect = self.suspect.filter(|at| *at < base || *at >= end);
         self.damaged = without(&self.damaged, (base, end));
     }
 
-    /// Where the data of that run ends: before a damaged range.
+    /// The end offset of a run's data, excluding a trailing damaged range.
     pub fn run_data_end(&self, index: usize) -> Offset {
         let (base, end) = (self.runs.at(index).base_offset, self.run_end(index));
         let lost = self.damaged.iter().find(|&&(from, until)| from >= base && until == end);
@@ -337,7 +337,8 @@ impl Partition {
         self.runs.iter().enumerate().filter(move |(_, run)| run.slot == slot).map(bounds)
     }
 
-    /// Which run holds `offset`: the last one that begins at or below it, or the first of all.
+    /// The index of the run that holds `offset`: the last one that starts at or below it, or else
+    /// the first.
     pub fn run_at(&self, offset: Offset) -> Option<usize> {
         if self.runs.is_empty() {
             return None;
@@ -349,7 +350,7 @@ impl Partition {
         self.runs.get(index + 1).map_or(self.written_end, |next| next.base_offset)
     }
 
-    /// Drops the runs below the durable log start and gives the slots they were in.
+    /// Drops the runs below the durable log start and returns their slots.
     pub fn drop_dead_runs(&mut self) -> Vec<u32> {
         let mut slots = Vec::new();
         while let Some(run) = self.runs.first()
@@ -362,7 +363,7 @@ impl Partition {
         slots
     }
 
-    /// Moves the log start; epochs that lie below keep only their last one.
+    /// Advances the log start. Of the leader epochs that started below it, only the last is kept.
     pub fn set_log_start(&mut self, log_start: Offset) {
         self.log_start = log_start;
         let below = self.epochs.partition_point(|&(_, start)| start <= log_start);
@@ -404,7 +405,7 @@ impl Partition {
         self.epochs.get(next.checked_sub(1)?).map(|&(epoch, _)| epoch)
     }
 
-    /// Where the first leader epoch begins that is higher than this one.
+    /// The start offset of the first leader epoch above `epoch`.
     pub fn newer_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let next = self.epochs.partition_point(|&(known, _)| known <= epoch);
         self.epochs.get(next).map(|&(_, start)| start)
@@ -416,14 +417,14 @@ impl Partition {
         Some((found, self.epochs.get(next).map_or(self.log_end, |&(_, start)| start)))
     }
 
-    /// The slot of the last run that begins below an offset.
+    /// The slot of the last run that starts below `from`.
     pub fn last_slot_below(&self, from: Offset) -> Option<u32> {
         let last = self.runs.below(from).checked_sub(1)?;
         self.runs.get(last).map(|run| run.slot)
     }
 
-    /// Removes everything from the truncation on; returns the slots of the removed runs. `gone`, if
-    /// known, is the most that is removed from the last remaining run, in bytes.
+    /// Applies a truncation and returns the slots of the removed runs. `gone`, if known, is an
+    /// upper bound on the bytes removed from the last remaining run.
     pub fn truncate(&mut self, truncation: &Truncation, gone: Option<u32>) -> Vec<u32> {
         let from = truncation.from();
         let slots = self.truncate_runs(from, gone);
@@ -468,7 +469,7 @@ impl Partition {
     }
 }
 
-/// Ranges without what lies in another one.
+/// Subtracts one half-open range from a list of ranges.
 pub fn without<T: Copy + Ord>(ranges: &[(T, T)], (from, until): (T, T)) -> Vec<(T, T)> {
     let parts = |&(begin, end): &(T, T)| [(begin, end.min(from)), (begin.max(until), end)];
     ranges.iter().flat_map(parts).filter(|(begin, end)| begin < end).collect()

@@ -22,7 +22,7 @@ use crate::types::Offset;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub slot: u32,
-    /// Bytes of the record batches; an estimate where a run was divided.
+    /// Bytes of the record batches. An estimate if the run was split.
     pub bytes: u32,
     pub base_offset: Offset,
     pub max_timestamp: i64,
@@ -31,7 +31,7 @@ pub struct Run {
 pub type Runs = List<Run>;
 
 impl List<Run> {
-    /// How many of them begin below an offset.
+    /// The number of runs that start below `offset`.
     pub fn below(&self, offset: Offset) -> usize {
         self.partition_point(|run| run.base_offset < offset)
     }
@@ -40,15 +40,15 @@ impl List<Run> {
 impl Run {
     pub const NONE: Run = Run { slot: 0, bytes: 0, base_offset: Offset(0), max_timestamp: 0 };
 
-    /// Of the bytes of a run that ends at `end`, those from `from` to `until`, about.
+    /// Estimates the bytes at offsets `from..until` of a run that ends at `end`.
     pub fn share(&self, from: Offset, until: Offset, end: Offset) -> u32 {
         let all = (end.0 - self.base_offset.0).max(1) as u128;
         let part = (until.0 - from.0).max(0) as u128;
-        // The cleaner asks this of every run, and most are whole. The division is slow.
+        // The cleaner calls this for every run, and most are complete. Avoid the slow division.
         if part >= all { self.bytes } else { (u128::from(self.bytes) * part / all) as u32 }
     }
 
-    /// The bytes that lie at or above the log start, about.
+    /// Estimates the bytes at or above the log start.
     pub fn live_bytes(&self, end: Offset, log_start: Offset) -> u32 {
         self.share(log_start.max(self.base_offset), end, end)
     }

@@ -70,7 +70,7 @@ impl Sizes {
     }
 
     /// Makes the measured run reliable, unless the measurement was cancelled. Returns its offsets
-    /// and the estimate that the caller has to replace.
+    /// and the estimate that the caller must replace.
     pub fn finish_measurement(&mut self) -> Option<(Range<Offset>, u32)> {
         let Measurement { offsets, estimate } = self.measurement.take()?;
         self.estimated_end = offsets.start;

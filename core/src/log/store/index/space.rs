@@ -11,8 +11,7 @@ pub enum SlotState {
     Free,
     Open,
     Sealed,
-    /// A write to it failed. What is in it is still read; it is not written again until the next
-    /// restart.
+    /// A write to the slot failed. It is still read, but not written again until the next restart.
     Abandoned,
 }
 
@@ -23,17 +22,18 @@ pub struct Slot {
     pub seg_seq: u64,
     pub first_seq: u64,
     pub last_seq: u64,
-    /// Bytes of record batches that were written to it, and of their frames.
+    /// Bytes of record batches written to the slot, without and with their frame headers.
     pub filled: u32,
     pub framed: u32,
-    /// Of those, what the cleaner copied since startup; nothing once some of it has died.
+    /// The part of `framed` that the cleaner has copied here since startup. Reset to 0 once any
+    /// record in the slot dies.
     pub copied: u32,
-    /// Runs of partitions that are in it.
+    /// The number of runs in the slot.
     pub runs: u32,
-    /// The newest group that moved records out of it.
+    /// The newest group that moved records out of the slot.
     pub moved_seq: u64,
-    /// The slot was written up to here before, so writes below do not cost the file system's
-    /// journal.
+    /// The slot has been written up to this position, so writes below it do not touch the file
+    /// system's journal.
     pub zeroed: u32,
 }
 
@@ -48,7 +48,7 @@ impl Slot {
 pub struct Sweep {
     /// The last group that the newest durable checkpoint covers.
     pub checkpointed: u64,
-    /// Whether new checkpoints would release the slots of the present ones without taking as many.
+    /// Whether new checkpoints would release more pinned slots than they occupy.
     pub unpins: bool,
     /// Slots whose footer is not durable yet.
     pub without_footer: Vec<u32>,
@@ -71,24 +71,24 @@ impl Rejected {
 #[derive(Debug, Default)]
 pub struct Space {
     slots: Vec<Slot>,
-    /// Where the search for a free slot continues: slots are used in turn, so that wear is even.
+    /// The start of the next search for a free slot. Slots are used in rotation to even out wear.
     cursor: u32,
     free: u32,
-    /// The disk is full of other files: slots that were never written may have no room.
+    /// Other files have filled the disk, so writes to slots that were never written may fail.
     pub disk_full: bool,
     /// Slots that hold the last two durable checkpoints.
     pub pinned: Vec<u32>,
     pub next_seg_seq: u64,
     /// Slots without live records that the next one or two checkpoints free.
     pub dead: u32,
-    /// Runs in all slots.
+    /// The number of runs in all slots.
     pub runs: u64,
     /// Counts the runs that appends have added, and those that a full index has denied them.
     runs_wanted: u64,
 }
 
 impl Space {
-    /// A medium of which the first `present` slots exist already.
+    /// Creates an empty space map for a device whose first `present` slots already exist.
     pub fn new(slots: u32, present: u32, slot_bytes: u32) -> Space {
         let mut space = Space {
             slots: vec![Slot::default(); slots as usize],
@@ -127,8 +127,9 @@ impl Space {
         self.free + self.dead
     }
 
-    /// Slots that appends of user data must leave: [`Space::meta_reserve`], and for cleaning the
-    /// larger of 4 slots and 2 % (an eighth on media of less than 32 slots); at least 4 % in all.
+    /// Slots that appends of user data must leave free: [`Space::meta_reserve`], plus the larger of
+    /// 4 slots and 2 % for cleaning (an eighth on devices with fewer than 32 slots). At least 4 %
+    /// in total.
     pub fn reserve(&self) -> u32 {
         let cleaning = (self.count() / 8).clamp(1, 4).max(self.count() / 50);
         (cleaning + self.meta_reserve()).max(self.count() / 25)
@@ -145,30 +146,31 @@ impl Space {
         self.meta_reserve() / 2
     }
 
-    /// When no more than this is free, data is expired before its time: 8 %, and above the reserve.
+    /// The number of free slots at which records start to expire early: 8 %, and always more than
+    /// the reserve.
     pub fn pressure(&self) -> u32 {
         (self.count() * 2 / 25).max(self.reserve() + (self.count() / 16).clamp(1, 4))
     }
 
-    /// A warning is logged when no more than this is free: half as much again as
-    /// [`Space::pressure`], but at most a sixteenth of the slots more.
+    /// The number of free slots at which a warning is logged: 1.5 times [`Space::pressure`], but at
+    /// most a sixteenth of all slots above it.
     pub fn low(&self) -> u32 {
         self.pressure() + self.pressure().div_ceil(2).min((self.count() / 16).max(1))
     }
 
-    /// Hysteresis of these limits. It is no larger than the distance between them, or a log that
-    /// wraps would be reported as rejecting produce forever.
+    /// The hysteresis of these thresholds. It must not exceed the distance between them, or a log
+    /// that wraps around would be reported as rejecting produce requests forever.
     pub fn slack(&self) -> u32 {
         (self.count() / 100).max(2).min(self.pressure() - self.reserve())
     }
 
-    /// When no more than this is free, space that costs little to reclaim is reclaimed, so that
-    /// only live records cause a warning.
+    /// The number of free slots at which cheap reclamation starts, so that only live records can
+    /// cause a warning.
     pub fn tight(&self) -> u32 {
         self.low() + self.slack()
     }
 
-    /// The slot that [`Space::take`] gives next.
+    /// The slot that [`Space::take`] returns next.
     pub fn next_free(&self) -> Option<u32> {
         let count = self.count();
         let around = (0..count).map(|step| (self.cursor + step) % count);
@@ -192,9 +194,9 @@ impl Space {
         Some(slot)
     }
 
-    /// For recovery by footers alone, which does not know the free slots: frees slots without live
-    /// records. In the meta lane these may hold deletions that no checkpoint has, so they are freed
-    /// only if there is no room for a checkpoint otherwise, oldest first.
+    /// Frees slots without live records after recovery from footers, which does not know the free
+    /// slots. Slots of the meta lane may hold deletions that no checkpoint has, so they are freed,
+    /// oldest first, only if a checkpoint would otherwise have no space.
     pub fn free_dead(&mut self) {
         let dead = self.iter().filter(|(_, slot)| slot.is_dead());
         let mut dead: Vec<(bool, u64, u32)> = dead
@@ -211,7 +213,7 @@ impl Space {
         }
     }
 
-    /// After recovery has set the slots: continues behind this slot.
+    /// Finishes recovery: counts the free slots, and continues the rotation after slot `last`.
     pub fn resume(&mut self, last: Option<u32>) {
         self.cursor = last.map_or(0, |slot| (slot + 1) % self.count());
         self.free = self.slots.iter().filter(|slot| slot.state == SlotState::Free).count() as u32;
@@ -220,8 +222,8 @@ impl Space {
     /// Frees slots without live records that the last checkpoint does not need, and counts those
     /// that further checkpoints would free.
     ///
-    /// Slots with groups after the checkpoint are kept, as recovery has to read them. So are slots
-    /// whose records were moved after it: the checkpoint still refers to them.
+    /// Slots with groups after the checkpoint are kept, because recovery must read them. So are
+    /// slots whose records were moved after it, because the checkpoint still refers to them.
     pub fn sweep(&mut self, sweep: &Sweep, mut freed: impl FnMut(u32)) {
         self.dead = 0;
         for (number, slot) in (0u32..).zip(self.slots.iter_mut()) {
@@ -241,9 +243,9 @@ impl Space {
         }
     }
 
-    /// Frees a slot without live records although no checkpoint covers that yet; `kept` are not
-    /// considered. It prefers a slot that recovery does not have to read, and then one with user
-    /// data, because the meta lane holds deletions.
+    /// Frees a slot without live records, other than those in `kept`, although no checkpoint covers
+    /// that yet. Prefers a slot that recovery need not read, and then one with user data, because
+    /// the meta lane holds deletions.
     pub fn free_uncovered(&mut self, checkpointed: u64, kept: &[u32]) -> Option<u32> {
         let dead = self.iter().filter(|(number, slot)| slot.is_dead() && !kept.contains(number));
         let (number, _) = dead.min_by_key(|(_, slot)| {
@@ -256,7 +258,7 @@ impl Space {
         Some(number)
     }
 
-    /// The size of record batches in a slot with their frame headers.
+    /// Estimates the size of record batches in a slot including their frame headers.
     pub fn framed(&self, slot: u32, batch_bytes: u64) -> u64 {
         let slot = self.slot(slot);
         batch_bytes * u64::from(slot.framed.max(1)) / u64::from(slot.filled.max(1))
@@ -269,7 +271,7 @@ impl Space {
         self.cursor = slot;
     }
 
-    /// Runs moved by a group: how many more or less each slot has.
+    /// Applies the changes in each slot's run count that group `group_seq` caused.
     pub fn note_moved(&mut self, changes: &[(u32, i32)], group_seq: u64) {
         for &(number, more) in changes {
             self.runs = self.runs.saturating_add_signed(more.into());
@@ -310,6 +312,6 @@ impl Space {
     }
 }
 
-/// Slots are zeroed in pieces of about this many bytes, so that no commit waits long. Groups of
-/// this size and more are written without zeros first.
+/// Slots are zeroed in chunks of about this size, so that no commit waits long. Groups of at least
+/// this size are written without zeroing first.
 pub const ZERO_BYTES: u32 = 16 * BLOCK;

@@ -15,25 +15,25 @@ use crate::types::{Offset, PartitionNumber, WallTime};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Everything below the offset had arrived when the log had been open for so long.
+/// States that all records below `end` had arrived when the retention clock showed `open_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     pub open_ms: i64,
     pub end: Offset,
 }
 
-/// The retention clock on flash.
+/// The persistent state of the retention clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredClock {
-    /// How long the log has been open, in milliseconds.
+    /// The total time for which the log has been open, in milliseconds.
     pub open_ms: i64,
-    /// What the wall clock showed when that was 0, by what it showed when it was first seen.
+    /// The wall-clock time at which `open_ms` was 0, extrapolated from the first reading.
     pub began: Option<WallTime>,
-    /// What it showed last.
+    /// The latest reading of the wall clock.
     pub wall: Option<WallTime>,
 }
 
-/// The bodies of as many frames as it takes.
+/// Encodes arrival marks into as many frame bodies as they need.
 #[derive(Debug)]
 pub struct Frames {
     open_ms: i64,
@@ -54,7 +54,7 @@ impl Frames {
         Frames { open_ms: clock.open_ms, head, bytes_max, body, full: Vec::new() }
     }
 
-    /// The marks of a partition, of which there is one at least, in order.
+    /// Adds a partition's marks, which must be ascending and not empty.
     pub fn put(
         &mut self,
         number: PartitionNumber,

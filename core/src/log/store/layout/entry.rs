@@ -15,7 +15,7 @@ pub struct FrameEntry {
 }
 
 impl FrameEntry {
-    /// For a frame that begins `at` a position in its slot.
+    /// Creates the entry of a frame at position `at` in its slot.
     pub fn new(at: u32, header: &FrameHeader, max_timestamp: i64) -> FrameEntry {
         FrameEntry {
             at,
@@ -28,12 +28,12 @@ impl FrameEntry {
         }
     }
 
-    /// Whether the frame only says that these offsets have no records any more.
+    /// Whether the frame is a hole: it marks its offsets as having no records.
     pub fn is_hole(&self) -> bool {
         self.batch_bytes == 0
     }
 
-    /// The leader epoch of what is at its offsets; of a hole it may not be known.
+    /// The leader epoch of the frame's offsets. It may be unknown for a hole.
     pub fn epoch(&self) -> Option<LeaderEpoch> {
         let known = !self.is_hole() || self.leader_epoch >= LeaderEpoch(0);
         known.then_some(self.leader_epoch)

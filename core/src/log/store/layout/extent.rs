@@ -9,32 +9,33 @@ use crate::bytes::{Malformed, Reader, Result, put_uvarint, put_varlong, uvarint_
 use crate::types::Offset;
 use alloc::vec::Vec;
 
-/// Frames of one partition that follow each other on flash.
+/// A sequence of one partition's frames that are adjacent on flash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     pub base_offset: Offset,
     pub end_offset: Offset,
-    /// Where in the slot the first frame begins.
+    /// The position of the first frame in the slot.
     pub at: u32,
     pub bytes: u32,
     pub max_timestamp: i64,
 }
 
-/// The reference of an extent: the previous one in its group, of any partition.
+/// The previous extent in a group, of any partition, against which an extent is delta-encoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// Where that ends; where frames begin if there is none.
+    /// The end position of that extent, or the position of the group's first frame if there is
+    /// none.
     pub end: u32,
-    /// Its largest timestamp, if there is one.
+    /// The largest timestamp of that extent, if there is one.
     pub max_timestamp: Option<i64>,
 }
 
-/// How an extent differs from others.
+/// The delta encoding of an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Groups since that of the extent before in the partition.
+    /// The number of groups since the partition's previous extent.
     pub groups: u32,
-    /// Where it begins, base offset, offsets, bytes, largest timestamp.
+    /// Deltas of position, base offset, offset count, size and largest timestamp.
     fields: [i64; 5],
 }
 
@@ -56,7 +57,7 @@ impl Extent {
 }
 
 impl Origin {
-    /// Moves on to an extent. A truncation may come before its group.
+    /// Advances past an extent. Truncations are skipped, because they may precede their group.
     pub fn pass(&mut self, extent: &Extent) {
         if !extent.is_truncation() {
             *self = Origin { end: extent.end(), max_timestamp: Some(extent.max_timestamp) };
@@ -65,7 +66,8 @@ impl Origin {
 }
 
 impl Step {
-    /// The difference to the previous extent of the partition, `groups` groups before.
+    /// Encodes `extent` against `prev`, the partition's previous extent, which is `groups` groups
+    /// earlier.
     pub fn new(groups: u32, prev: &Extent, origin: &Origin, extent: &Extent) -> Step {
         let newest = origin.max_timestamp.unwrap_or(prev.max_timestamp);
         let fields = [
@@ -78,7 +80,7 @@ impl Step {
         Step { groups, fields }
     }
 
-    /// The extent that it leads to.
+    /// Decodes the extent.
     pub fn extent(&self, prev: &Extent, origin: &Origin) -> Result<Extent> {
         let [place, base, offsets, more, newer] = self.fields;
         let sum = |from: u32, more: i64| u32::try_from(i64::from(from).saturating_add(more));

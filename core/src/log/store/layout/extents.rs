@@ -19,7 +19,7 @@ use crate::types::Offset;
 pub type Extents = List<Extent>;
 
 impl List<Extent> {
-    /// How many of them begin at or below an offset, if they are in order.
+    /// The number of extents that start at or below `offset`. They must be in offset order.
     pub fn begun(&self, offset: Offset) -> usize {
         self.partition_point(|extent| extent.base_offset <= offset)
     }

@@ -59,10 +59,10 @@ use alloc::vec::Vec;
 const MAGIC: [u8; 4] = *b"WFTR";
 pub const TRAILER_BYTES: usize = 52;
 const EXTENT_BYTES: u32 = 64 << 10;
-/// The most that a truncation takes.
+/// The maximum encoded size of a truncation.
 const TRUNCATION_BYTES_MAX: usize = 48;
-/// The most that one more frame of a new partition adds to the payload: five fields of ten bytes at
-/// most, an epoch, an extent, and counts that grow.
+/// The maximum growth of the payload from one frame, which is for a new partition: five fields of
+/// up to ten bytes, an epoch, an extent, and longer counts.
 pub const FRAME_FOOTER_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,12 +73,13 @@ pub struct Part {
     pub max_timestamp: i64,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     pub extents: Extents,
-    /// Whether extents are not in the order of offsets, or some are written over.
+    /// Whether extents are out of offset order, or some are superseded.
     shuffled: bool,
 }
 
 impl Part {
-    /// Remembers the first offset of an epoch here; whether the epoch is new here.
+    /// Records the first offset of an epoch in this slot. Returns whether the epoch is new to the
+    /// slot.
     fn note_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
         match self.epochs.binary_search_by_key(&epoch, |&(known, _)| known) {
             Ok(found) => {
@@ -92,8 +93,8 @@ impl Part {
         }
     }
 
-    /// The extent with the current record at an offset, and up to where it is current. Ignores
-    /// everything at or behind `flushed_end` in the slot.
+    /// Finds the extent with the current record at `offset`. Returns its index and the offset up to
+    /// which it is current. Ignores everything at or after position `flushed_end`.
     pub fn extent_at(&self, offset: Offset, flushed_end: u32) -> Option<(usize, Offset)> {
         let holds = |extent: &Extent| {
             extent.base_offset <= offset
@@ -118,15 +119,15 @@ impl Part {
         Some((found, until))
     }
 
-    /// Up to which offset the frame at that position of the slot is current, if it is at its base
-    /// offset.
+    /// The offset up to which the frame at position `at` is current; `None` if it is superseded at
+    /// its base offset.
     pub fn newest_until(&self, base: Offset, at: u32) -> Option<Offset> {
         let (index, until) = self.extent_at(base, u32::MAX)?;
         let extent = self.extents.at(index);
         (extent.at <= at && at < extent.end()).then_some(until)
     }
 
-    /// The bytes at most of what reaches beyond an offset: of extents, which are cut at 64 KiB.
+    /// An upper bound on the bytes after `offset`. It counts entire extents, which end at 64 KiB.
     pub fn bytes_beyond(&self, offset: Offset) -> u32 {
         let beyond = self.extents.iter().filter(|extent| extent.end_offset > offset);
         beyond.map(|extent| extent.bytes).fold(0, u32::saturating_add)
@@ -137,13 +138,13 @@ impl Part {
         begun.map(|&(epoch, _)| epoch)
     }
 
-    /// Where the first extent beyond an offset begins.
+    /// The base offset of the first extent that starts after `offset`.
     pub fn next_base(&self, offset: Offset) -> Option<Offset> {
         let held = self.extents.iter().filter(|extent| !extent.is_truncation());
         held.map(|extent| extent.base_offset).filter(|&base| base > offset).min()
     }
 
-    /// The offsets at which the extent with that index is current.
+    /// The offset ranges for which the given extent is current.
     pub fn counts_at(&self, index: usize) -> Vec<(Offset, Offset)> {
         let extent = self.extents.at(index);
         let (mut ranges, mut from) = (Vec::new(), extent.base_offset);
@@ -158,7 +159,8 @@ impl Part {
     }
 }
 
-/// What a slot holds, in memory while it is open or cached, as footer when it is sealed.
+/// The index of a slot. It is in memory while the slot is open or cached, and is written as the
+/// footer when the slot is sealed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotIndex {
     pub lane: u8,
@@ -166,14 +168,14 @@ pub struct SlotIndex {
     pub first_seq: u64,
     pub last_seq: u64,
     pub last_crc: u32,
-    /// Where the groups end.
+    /// The end position of the last group.
     pub data_end: u32,
-    /// Everything at or behind this position of the slot may not be on flash yet.
+    /// Data at or after this position may not be durable yet.
     pub flushed_end: u32,
     pub parts: BTreeMap<PartitionNumber, Part>,
     pub groups: Groups,
     encoded_bytes: usize,
-    /// Of the group that is being written: what the last extent is counted from, and the next.
+    /// The origins of the last and the next extent in the group that is being written.
     origins: [Origin; 2],
 }
 
@@ -183,12 +185,12 @@ impl SlotIndex {
         SlotIndex { data_end: BLOCK, origins: [first_frame(BLOCK); 2], ..index }
     }
 
-    /// Sets up to where the slot is flushed.
+    /// Sets the position up to which the slot is durable.
     pub fn flushed_to(self, flushed_end: u32) -> SlotIndex {
         SlotIndex { flushed_end, ..self }
     }
 
-    /// A group was written up to `end`.
+    /// Adds a group that ends at position `end`.
     pub fn add_group(&mut self, group: &GroupHeader, end: u32) {
         if self.first_seq == 0 {
             self.first_seq = group.group_seq;
@@ -200,7 +202,8 @@ impl SlotIndex {
         self.origins = [first_frame(end); 2];
     }
 
-    /// The group at a position, counted from 1; a group that is being written is the next one.
+    /// The number of the group at a position, counted from 1. A group that is being written follows
+    /// the last listed one.
     fn group_at(&self, at: u32) -> u32 {
         let listed = self.groups.begun(at);
         listed as u32 + u32::from(at >= self.data_end)
@@ -268,8 +271,8 @@ impl SlotIndex {
         self.encoded_bytes = self.encoded_bytes + grown - shrunk;
     }
 
-    /// Notes a truncation: what was written before `at` in this slot is invalid from offset `from`
-    /// on.
+    /// Records a truncation, which invalidates offsets from `from` onwards in everything before
+    /// position `at`.
     pub fn truncate(&mut self, partition: PartitionNumber, from: Offset, at: u32, group_seq: u64) {
         let part = self.part(partition);
         part.epochs.retain(|&(_, start)| start < from);
@@ -286,14 +289,14 @@ impl SlotIndex {
         self.encoded_bytes += TRUNCATION_BYTES_MAX;
     }
 
-    /// Takes back what a failed write added to a partition from `at` on.
+    /// Removes the extents that a failed write added to a partition from position `at` onwards.
     pub fn undo_from(&mut self, partition: PartitionNumber, at: u32) {
         let Some(part) = self.parts.get_mut(&partition) else { return };
         part.extents.retain(|extent| extent.at < at);
         part.end = part.extents.iter().map(|e| e.end_offset).max().unwrap_or(part.log_start);
     }
 
-    /// Bytes of the footer at most, once `frames` more are in the slot.
+    /// An upper bound on the footer's size after `frames` more frames.
     pub fn footer_bytes(&self, frames: usize) -> usize {
         let groups = self.groups.encoded_bytes();
         let frames = frames * FRAME_FOOTER_BYTES_MAX;
@@ -306,7 +309,7 @@ impl SlotIndex {
         last.map(|extent| extent.end()).fold(self.data_end, u32::max)
     }
 
-    /// Bytes of the record batches in the slot, and of their frames.
+    /// Bytes of the record batches in the slot, without and with their frame headers.
     pub fn batch_and_frame_bytes(&self) -> (u32, u32) {
         let extents = self.parts.values().flat_map(|part| part.extents.iter());
         let batches = self.parts.values().map(|part| part.batch_bytes);
@@ -318,7 +321,7 @@ impl SlotIndex {
         self.parts.values().map(|part| part.extents.len()).sum()
     }
 
-    /// Bytes of memory, about: nodes of a map are filled to two thirds.
+    /// Estimates the memory usage, assuming that map nodes are two thirds full.
     pub fn memory_bytes(&self) -> usize {
         let part = size_of::<(PartitionNumber, Part)>() * 3 / 2;
         let bytes = |one: &Part| {
@@ -328,7 +331,7 @@ impl SlotIndex {
         self.parts.values().map(bytes).sum::<usize>() + self.groups.memory_bytes()
     }
 
-    /// Gives back memory that was taken for more, and for what only a footer needs.
+    /// Frees spare capacity, and the group list, which is only needed to write a footer.
     pub fn shrink(&mut self) {
         self.groups = Groups::default();
         for part in self.parts.values_mut() {
@@ -337,7 +340,7 @@ impl SlotIndex {
         }
     }
 
-    /// The footer, whose last byte is the last of the slot.
+    /// Encodes the footer, to be written so that it ends where the slot ends.
     pub fn encode(&self, store: &[u8; 16], slot: u32) -> Bytes {
         let mut out = Vec::with_capacity(self.footer_bytes(0));
         self.groups.put(&mut out);
@@ -387,13 +390,13 @@ impl SlotIndex {
 #[derive(Debug)]
 pub enum Tail {
     Footer(SlotIndex),
-    /// The footer has this many bytes: read them from the end of the slot.
+    /// The footer has this size, which is more than was read. Read again from the end of the slot.
     Longer(u32),
     /// No footer of this segment.
     Nothing,
 }
 
-/// Reads the footer of use `seg_seq` of a slot from the slot's last bytes; of any use if `None`.
+/// Parses the footer of segment `seg_seq`, or of any segment if `None`, from a slot's last bytes.
 pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> Tail {
     let Some(trailer) = end.last_chunk::<TRAILER_BYTES>() else { return Tail::Nothing };
     let fields = Fields(trailer);
@@ -425,12 +428,12 @@ pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> 
     }
 }
 
-/// The position of the first frame in a group that begins there.
+/// The origin of the first extent in a group that starts at position `at`.
 fn first_frame(at: u32) -> Origin {
     Origin { end: at.saturating_add(GROUP_HEADER_BYTES as u32), max_timestamp: None }
 }
 
-/// What the first extent of each group is counted from; before them, of what is in none.
+/// The origin of each group's first extent, preceded by that of group 0.
 fn origins(groups: &Groups) -> Vec<Origin> {
     let firsts = groups.begins().map(first_frame);
     core::iter::once(Origin::default()).chain(firsts).collect()

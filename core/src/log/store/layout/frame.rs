@@ -90,14 +90,14 @@ impl Kind {
     }
 }
 
-/// What the last offset delta of a truncate frame says of a partition that was deleted. Releases
-/// that do not know it read that nothing is left of the partition.
+/// The last offset delta of a truncate frame that deletes its partition. Older releases read it as
+/// a truncation that leaves the partition empty.
 pub const DELETED: i32 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     pub kind: Kind,
-    /// Of a replace frame: a copy of the records that were there.
+    /// Whether this is a replace frame with an unchanged copy of the records at its offsets.
     pub copied: bool,
     pub partition: PartitionNumber,
     pub base_offset: Offset,
@@ -107,12 +107,13 @@ pub struct FrameHeader {
     pub epoch_age: EpochAge,
 }
 
-/// How many offsets before a batch its leader epoch began, and 1; 0 if that is not known.
+/// The number of offsets from the start of a batch's leader epoch to the batch, plus 1; 0 if
+/// unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EpochAge(u16);
 
 impl EpochAge {
-    /// Of a batch at `base`, when the epoch began at `start`.
+    /// The age of a batch at `base` whose epoch started at `start`.
     pub fn of(start: Offset, base: Offset) -> EpochAge {
         let age = base.0.saturating_sub(start.0).saturating_add(1);
         EpochAge(age.clamp(0, u16::MAX.into()) as u16)
@@ -132,14 +133,14 @@ impl FrameHeader {
         self.kind.is_batch() && (self.body_bytes > 0 || self.leader_epoch >= LeaderEpoch(0))
     }
 
-    /// Where at the latest the leader epoch of a batch began.
+    /// An upper bound on the start offset of the batch's leader epoch.
     pub fn epoch_start(&self) -> Offset {
         let age = i64::from(self.epoch_age.0.saturating_sub(1));
         Offset(self.base_offset.0.saturating_sub(age))
     }
 
-    /// Appends header and body. A batch gets base offset and leader epoch stamped into this copy.
-    /// Returns the checksum of the body, which the group can reuse.
+    /// Appends the header and body to `out`, stamping base offset and leader epoch into the copy of
+    /// a batch. Returns the checksum of the body, which the group can reuse.
     pub fn put(&self, seed: u32, body: &[u8], out: &mut Vec<u8>) -> Summed {
         self.put_with(seed, [body], Summed::new, out)
     }
@@ -184,7 +185,7 @@ impl FrameHeader {
         summed
     }
 
-    /// Reads the fields without a look at the checksum.
+    /// Parses a header without verifying the checksum.
     pub fn peek(bytes: &[u8]) -> Option<FrameHeader> {
         let fields = Fields(head::<FRAME_HEADER_BYTES>(bytes)?);
         let kind = Kind::of(fields.u8(0))?;
@@ -206,7 +207,7 @@ impl FrameHeader {
         })
     }
 
-    /// The frame at the begin of `bytes`, if it is complete and its checksum is right.
+    /// Parses the frame at the start of `bytes`, if it is complete and its checksum is correct.
     pub fn verify(bytes: &[u8], seed: u32) -> Option<FrameHeader> {
         let header = FrameHeader::peek(bytes)?;
         let frame = bytes.get(..header.frame_bytes())?;
@@ -227,7 +228,7 @@ impl FrameHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truncation {
     pub end: Offset,
-    /// Nothing of it is left: it begins there, too.
+    /// Whether all records are removed, so that the partition also starts at `end`.
     pub restart: bool,
 }
 
@@ -241,7 +242,7 @@ impl Truncation {
         if self.restart { Offset(i64::MIN) } else { self.end }
     }
 
-    /// Removes from ranges of offsets what was truncated.
+    /// Removes the truncated offsets from a list of ranges.
     pub fn clip(&self, ranges: &mut Vec<(Offset, Offset)>) {
         ranges.retain(|&(from, _)| from < self.from());
         ranges.iter_mut().for_each(|(_, until)| *until = self.from().min(*until));

@@ -61,7 +61,7 @@ pub struct GroupHeader {
 }
 
 impl GroupHeader {
-    /// Reads the fields of something that looks like a group.
+    /// Parses something that looks like a group header, without verifying the checksum.
     pub fn peek(bytes: &[u8]) -> Option<GroupHeader> {
         let bytes: &[u8; GROUP_HEADER_BYTES] = head(bytes)?;
         let fields = Fields(bytes);
@@ -86,8 +86,8 @@ impl GroupHeader {
         (shaped && header.lane < 4).then_some(header)
     }
 
-    /// Whether the group at the begin of `bytes`, from which `self` was peeked, is complete and its
-    /// checksum is right.
+    /// Whether the group at the start of `bytes`, from which `self` was peeked, is complete and its
+    /// checksum is correct.
     pub fn holds(&self, bytes: &[u8], seed: u32) -> bool {
         let Some(group) = bytes.get(..self.bytes as usize) else { return false };
         checksum(group, 0, seed, &[]) == self.crc
@@ -98,9 +98,10 @@ impl GroupHeader {
         self.bytes.checked_next_multiple_of(BLOCK).unwrap_or(u32::MAX) as usize
     }
 
-    /// Writes the header over the first bytes of `group`, whose frames are there, and pads it.
-    /// Sets `bytes` and `crc`. `summed` lists the parts of `group` that need not be read again, in
-    /// order. A range that is shorter than its part lacks blocks that the caller writes separately.
+    /// Writes the header into the space reserved at `start`, in front of the frames, and pads the
+    /// group. Sets `bytes` and `crc`.\n`summed` lists, in order, the ranges of `group` whose
+    /// checksums are already known. A range that is shorter than its checksummed part omits blocks
+    /// that the caller writes separately.
     pub fn finish(
         &mut self,
         group: &mut Vec<u8>,
@@ -144,19 +145,19 @@ fn checksum(bytes: &[u8], start: usize, seed: u32, summed: &[(Range<usize>, Summ
     crc32c_append(crc, &bytes[done..])
 }
 
-/// The contents of a slot at a block.
+/// The result of looking for a group at a block.
 #[derive(Debug)]
 pub enum Found {
     /// An intact group of this segment.
     Group(GroupHeader, Bytes),
-    /// The group is longer than the bytes that were read: read this many from its begin.
+    /// The group is longer than the bytes that were read. Read this many from its start.
     Longer(usize),
     /// No group of this segment, or a damaged one.
     Nothing,
 }
 
-/// Looks for a group of slot `slot` at the begin of `bytes`, in segment `seg_seq` or, if `None`, in
-/// any; `room` bytes of the slot are left from there on.
+/// Looks for a group of `slot` at the start of `bytes`, in segment `seg_seq` or, if that is `None`,
+/// in any segment. `room` is the distance to the end of the slot.
 pub fn find(bytes: &Bytes, room: usize, slot: u32, seg_seq: Option<u64>, seed: u32) -> Found {
     let Some(header) = GroupHeader::peek(bytes) else { return Found::Nothing };
     let ours = header.slot == slot && seg_seq.is_none_or(|seg_seq| seg_seq == header.seg_seq);

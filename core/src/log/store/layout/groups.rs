@@ -18,7 +18,7 @@ pub struct Groups {
     encoded_bytes: usize,
 }
 
-/// What a footer says of a group, by the one before.
+/// Delta-encodes a group against the previous one.
 fn step(before: (u32, u64), group: (u32, u64)) -> (u32, i64) {
     (group.0.saturating_sub(before.0) / BLOCK, group.1.wrapping_sub(before.1) as i64)
 }
@@ -31,13 +31,13 @@ impl Groups {
         self.all.push((at, group_seq));
     }
 
-    /// The `group_seq` of the group with that index, and where the next one begins.
+    /// The `group_seq` of the group with this index, and the position of the next group.
     pub fn get(&self, index: usize) -> Option<(u64, u32)> {
         let end = self.all.get(index + 1).map_or(u32::MAX, |&(at, _)| at);
         self.all.get(index).map(|&(_, group_seq)| (group_seq, end))
     }
 
-    /// How many of them begin at or before a place.
+    /// The number of groups that start at or before position `at`.
     pub fn begun(&self, at: u32) -> usize {
         self.all.partition_point(|&(begin, _)| begin <= at)
     }
@@ -46,7 +46,7 @@ impl Groups {
         self.all.iter().map(|&(at, _)| at)
     }
 
-    /// But for their count.
+    /// The encoded size, excluding the count.
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_bytes
     }

@@ -27,12 +27,12 @@ mod tests;
 use crate::checksum;
 use crc::{CRC_32_ISCSI, Crc};
 
-/// Groups, headers and footers begin at multiples of this, so that no block that holds acknowledged
-/// bytes is ever written again: it is the sector size of most media and the page size of the rest.
+/// The alignment of groups, headers and footers, so that a block with acknowledged data is never
+/// rewritten. It is the sector size of most devices and the page size of the rest.
 pub const BLOCK: u32 = 4096;
 
-/// The smallest and largest slot. Below, header and footer are most of it; above, one slot is too
-/// large a share of a card, and reading one takes too long.
+/// The range of slot sizes. A smaller slot would be mostly header and footer. A larger one would be
+/// too large a share of a card, and too slow to read.
 pub const SLOT_BYTES_MIN: u32 = 32 << 10;
 pub const SLOT_BYTES_MAX: u32 = 64 << 20;
 
@@ -48,7 +48,7 @@ pub fn checksum(store: &[u8; 16], parts: &[&[u8]]) -> u32 {
     digest.finalize()
 }
 
-/// What the checksum of a group begins with.
+/// The initial value of a group's checksum.
 pub fn group_seed(store: &[u8; 16]) -> u32 {
     checksum::crc32c(store)
 }
@@ -63,7 +63,7 @@ pub fn pad(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK as usize)
 }
 
-/// The figures of a medium, from its superblock.
+/// The identity and dimensions of a device, from its superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
     pub store: [u8; 16],
@@ -73,23 +73,23 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// The position of a byte of a slot on the medium.
+    /// Converts a position in a slot to a position on the device.
     pub fn place(&self, slot: u32, at: u32) -> u64 {
         (u64::from(slot) + 2) * u64::from(self.slot_bytes) + u64::from(at)
     }
 
-    /// Bytes of the medium when all slots have been used.
+    /// The size of the device once all slots have been used.
     pub fn bytes(&self) -> u64 {
         self.place(self.slots, 0)
     }
 
-    /// The largest record batch that an empty slot holds, beside its header and its footer.
+    /// The largest record batch that fits in an empty slot, between its header and its footer.
     pub fn batch_bytes_max(&self) -> usize {
         let group = self.slot_bytes as usize - 2 * BLOCK as usize;
         group - group::GROUP_HEADER_BYTES - frame::FRAME_HEADER_BYTES
     }
 
-    /// How many slots lie wholly or in part on a medium of that length.
+    /// The number of slots that lie at least partly on a device of this size.
     pub fn slots_on(&self, medium_bytes: u64) -> u32 {
         let units = medium_bytes.div_ceil(u64::from(self.slot_bytes));
         u32::try_from(units.saturating_sub(2)).unwrap_or(u32::MAX).min(self.slots)

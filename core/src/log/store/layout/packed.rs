@@ -4,9 +4,9 @@
 use alloc::collections::VecDeque;
 use core::ops::Range;
 
-/// What may be packed.
+/// A list entry that can usually be packed into 16 bytes.
 pub trait Pack: Copy {
-    /// What the entries of a list are counted from: taken from the first one.
+    /// The base that entries are stored relative to. It is taken from the first entry.
     type Origin: Copy + Default;
 
     fn origin(&self) -> Self::Origin;
@@ -46,7 +46,7 @@ impl<T: Pack> List<T> {
         self.len() == 0
     }
 
-    /// The entry with that index, which exists.
+    /// Returns an entry. Panics if the index is out of range.
     pub fn at(&self, index: usize) -> T {
         match self {
             List::Packed { origin, all } => T::unpack(all[index], *origin),
@@ -105,7 +105,7 @@ impl<T: Pack> List<T> {
         }
     }
 
-    /// Puts another in the place of the entry with that index, which exists.
+    /// Replaces an entry. Panics if the index is out of range.
     pub fn set(&mut self, index: usize, entry: T) {
         match self {
             List::Wide(all) => all[index] = entry,
@@ -120,7 +120,7 @@ impl<T: Pack> List<T> {
         }
     }
 
-    /// The entries as they are, with room for more.
+    /// Unpacks all entries, leaving spare capacity.
     fn wide(&self) -> VecDeque<T> {
         let mut all = VecDeque::with_capacity(self.len() + self.len() / 8 + 4);
         all.extend(self.iter());
@@ -150,7 +150,7 @@ impl<T: Pack> List<T> {
         self.give_back(self.len() / 2 + 16);
     }
 
-    /// Room for one more: an eighth at a time, where a queue by itself would double.
+    /// Makes space for one more entry. Grows by an eighth, whereas `VecDeque` would double.
     fn reserve_one(&mut self) {
         let more = self.len() / 8 + 4;
         match self {
@@ -160,7 +160,7 @@ impl<T: Pack> List<T> {
         }
     }
 
-    /// Gives back memory where there is room for more entries than `spare`.
+    /// Shrinks the allocation if it has space for more than `spare` further entries.
     fn give_back(&mut self, spare: usize) {
         let (len, enough) = (self.len(), self.len() + spare.min(self.len() / 8 + 4));
         match self {

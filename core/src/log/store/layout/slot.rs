@@ -45,12 +45,12 @@ impl SlotHeader {
         block
     }
 
-    /// The header of `slot`, if it is whole, of this store and of this slot.
+    /// Parses a header, if it is intact and belongs to this store and slot.
     pub fn parse(block: &[u8], store: &[u8; 16], slot: u32) -> Option<SlotHeader> {
         SlotHeader::parse_any(block, store).filter(|header| header.slot == slot)
     }
 
-    /// The header of any slot, if it is intact and of this store.
+    /// Parses the header of any slot, if it is intact and belongs to this store.
     pub fn parse_any(block: &[u8], store: &[u8; 16]) -> Option<SlotHeader> {
         let bytes: &[u8; BYTES] = head(block)?;
         let fields = Fields(bytes);

@@ -27,7 +27,7 @@ const BYTES: usize = 44;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bad {
-    /// Only zeros: never written, or a format was cut short.
+    /// Only zeros: the device was never written, or formatting was interrupted.
     Blank,
     Invalid,
     Newer(u16),
@@ -55,8 +55,8 @@ pub fn parse(block: &[u8]) -> Result<Geometry, Bad> {
     if bytes[..8] != MAGIC {
         return Err(Bad::Invalid);
     }
-    // The version comes before the checksum: a newer format may compute it otherwise. But where the
-    // checksum holds with this version, only the version is damaged.
+    // Check the version first, because a newer format may compute the checksum differently. But if
+    // the checksum matches with our version substituted, only the version field is damaged.
     if fields.u16(8) > VERSION {
         let parts = [&bytes[..8], &VERSION.to_be_bytes(), &bytes[10..40]];
         let ours = fields.u32(40) == checksum(&fields.array(24), &parts);
@@ -76,8 +76,7 @@ pub fn parse(block: &[u8]) -> Result<Geometry, Bad> {
     }
 }
 
-/// Whether a log can have this geometry: in each lane one slot is open, and there is one to move on
-/// to.
+/// Whether a log can have this geometry. Each lane needs an open slot and one to continue in.
 pub fn is_usable(slot_bytes: u32, slots: u32) -> bool {
     slot_bytes.is_power_of_two()
         && (SLOT_BYTES_MIN..=SLOT_BYTES_MAX).contains(&slot_bytes)

@@ -21,7 +21,7 @@ use bytes::Bytes;
 const STORE: [u8; 16] = *b"a store's number";
 const SEG_SEQ: u64 = 77;
 
-/// Calls with each of `bytes` changed in each bit.
+/// Calls `check` with every single-bit corruption of `bytes`.
 fn flips(bytes: &[u8], mut check: impl FnMut(usize, Bytes)) {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.to_vec();
@@ -200,13 +200,13 @@ fn a_group_is_whole_and_of_its_slot_or_nothing() {
         assert_eq!(find(&bytes.slice(..cut), 4096, 9, None), expected, "{cut} bytes");
     }
     flips(&bytes[..len], |at, bytes| {
-        // A length that is too great asks for more.
+        // A corrupted length that is too large results in `Found::Longer`.
         let found = find_any(&bytes, seed);
         assert!(!found || (8..12).contains(&at), "byte {at}");
     });
 }
 
-/// Whether there is something of a group.
+/// Whether `bytes` starts with a group, complete or not.
 fn find_any(bytes: &Bytes, seed: u32) -> bool {
     !matches!(group::find(bytes, 1 << 20, 9, Some(SEG_SEQ), seed), Found::Nothing)
 }
@@ -223,7 +223,7 @@ fn entry(at: u32, base_offset: i64, records: i64) -> FrameEntry {
     }
 }
 
-/// Two partitions, one of them with an older extent that a later one is written over.
+/// An index of two partitions, in one of which a later extent supersedes an earlier one.
 fn index() -> SlotIndex {
     let mut index = SlotIndex::new(2, SEG_SEQ);
     index.add(PartitionNumber(5), entry(4096, 10, 5));
@@ -262,13 +262,14 @@ fn a_footer_is_whole_and_of_its_slot_or_nothing() {
     let trailer = bytes.len() - TRAILER_BYTES;
     flips(&bytes, |at, flipped| match parse(&flipped, 9, Some(SEG_SEQ)) {
         Tail::Footer(found) => {
-            // The padding between payload and trailer is no part of it.
+            // The checksum does not cover the padding between payload and trailer.
             assert!(
                 (payload_bytes(&bytes)..trailer).contains(&at) && found.parts == index.parts,
                 "byte {at}"
             );
         }
-        // The version, and a byte that is always zero, are under the checksum; the length is not.
+        // The version and the zero byte fail the checksum; the length is used before it is
+        // verified.
         Tail::Longer(_) => assert!((trailer + 12..trailer + 16).contains(&at), "byte {at}"),
         Tail::Nothing => {}
     });
@@ -279,7 +280,7 @@ fn payload_bytes(footer: &[u8]) -> usize {
     u32::from_be_bytes(footer[at..at + 4].try_into().unwrap()) as usize
 }
 
-/// The footer with another payload and a right checksum.
+/// Replaces a footer's payload and recomputes its checksum.
 fn resealed(bytes: &[u8], payload: &[u8]) -> Bytes {
     let mut trailer = bytes[bytes.len() - TRAILER_BYTES..].to_vec();
     trailer[12..16].copy_from_slice(&(payload.len() as u32).to_be_bytes());
@@ -303,7 +304,7 @@ fn a_random_footer_with_a_right_checksum_causes_no_panic() {
     for len in 0..payload.len() {
         assert!(is_nothing(&payload[..len]), "{len} bytes of payload");
     }
-    // No groups, one partition, all fields zero, one extent that lies beyond what a slot can be.
+    // No groups, one partition with all fields zero, and one extent beyond any possible slot.
     let extent = |head: u8, fields: &[u8]| [&[0, 1, 5, 0, 0, 0, 0, 0, 1, head], fields].concat();
     assert!(!is_nothing(&extent(9, &[18, 18])));
     assert!(is_nothing(&extent(9, &[0xfe, 0xff, 0xff, 0xff, 0x1f, 18])));
@@ -328,7 +329,7 @@ fn a_random_footer_with_a_right_checksum_causes_no_panic() {
     }
 }
 
-/// A slot as it is written: group by group, the frames of each by partition.
+/// A random slot index, built as the writer does: group by group, each sorted by partition.
 fn written(rng: &mut Rng) -> SlotIndex {
     let mut index = SlotIndex::new(1, SEG_SEQ);
     let (mut ends, mut at) = ([0i64; 9], 4096);

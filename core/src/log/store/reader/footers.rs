@@ -18,7 +18,7 @@ struct Kept {
 pub struct Load {
     pub seg_seq: u64,
     pub reader: SlotReader,
-    /// Built from the groups, if the footer is bad.
+    /// The index rebuilt from the groups, if the footer is invalid.
     pub found: SlotIndex,
     pub waiting: Vec<Ticket>,
     /// Some of the groups could not be read. A card may succeed later, so the index is not cached.
@@ -31,7 +31,7 @@ pub struct Footers {
     pub bytes: usize,
     clock: Cell<u64>,
     kept: BTreeMap<u32, Kept>,
-    /// Slots without a footer on flash: an index here is never dropped for room.
+    /// Slots without a footer on flash. Their indexes are never evicted.
     only_here: Vec<u32>,
     pub loads: BTreeMap<u32, Load>,
 }
@@ -65,7 +65,7 @@ impl Footers {
         if let Some(old) = self.kept.insert(slot, Kept { index, bytes, used }) {
             self.bytes -= old.bytes;
         }
-        // The newest always stays, or a large footer would never be of use.
+        // Never evict the new entry, or a footer larger than the cache could not be used.
         while self.bytes > self.bytes_max {
             let idlest = self
                 .kept
@@ -78,13 +78,13 @@ impl Footers {
         }
     }
 
-    /// Keeps the index of a slot that will never have a footer.
+    /// Pins the index of a slot that will never have a footer.
     pub fn keep(&mut self, slot: u32, index: SlotIndex) {
         self.only_here.push(slot);
         self.insert(slot, index);
     }
 
-    /// The slot is free, or reused.
+    /// Drops the index of a slot that was freed or reused.
     pub fn forget(&mut self, slot: u32) {
         self.only_here.retain(|&kept| kept != slot);
         if let Some(kept) = self.kept.remove(&slot) {

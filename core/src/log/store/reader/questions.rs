@@ -10,17 +10,16 @@ use crate::types::{Offset, PartitionNumber};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// The most that one read gets, but for a single larger batch.
+/// The maximum size of one read, unless a single batch is larger.
 pub const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// The ticket of [`Store::load_index`](crate::log::store::Store::load_index), in place of a
-/// question's.
+/// The reserved id that [`Store::load_index`](crate::log::store::Store::load_index) waits under.
 pub const INDEX: Ticket = Ticket(0);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Question {
     Fetch(FetchSpec),
-    /// `from` moves on when an extent turns out not to have it.
+    /// A timestamp search. `from` advances past extents that turn out to have no match.
     Find {
         partition: PartitionNumber,
         timestamp: i64,
@@ -50,7 +49,8 @@ impl Question {
         }
     }
 
-    /// The extents to read from `from` on, and up to where they count; else where to go on.
+    /// Chooses the extents to read, starting at `from`, and returns them with the offset up to
+    /// which they are current. If there are none, `Err` holds the offset to continue at.
     pub fn choose(
         &self,
         part: &Part,
@@ -88,7 +88,7 @@ impl Question {
                     let until = found.map_or_else(|| behind(at), |(_, until)| until);
                     let extent = found.map(|(found, _)| part.extents.at(found));
                     if let Some(extent) = extent.filter(|e| e.max_timestamp >= *timestamp) {
-                        // The extent may have what does not count before there.
+                        // The extent may hold superseded records below `at`, so restart from there.
                         let chosen = (alloc::vec![extent], until);
                         return if at > from { Err(at) } else { Ok(chosen) };
                     }
@@ -116,7 +116,7 @@ impl Waiting {
 #[derive(Debug, Default)]
 pub struct Questions {
     last: u64,
-    /// Fetches and searches that wait for something.
+    /// Fetches and searches that are waiting.
     pub open: BTreeMap<Ticket, Waiting>,
     pub searches: Searches,
 }
@@ -127,12 +127,11 @@ impl Questions {
         Ticket(self.last)
     }
 
-    /// What is being read of a partition at `from` or behind does not count any more: its questions
-    /// are looked at again.
+    /// Invalidates the reads in flight for a truncated partition, so that they are re-evaluated.
     pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
         for job in self.open.values_mut().filter(|job| job.question.partition() == number) {
             if let Some(span) = &mut job.span {
-                // As if the slot were in another use by now.
+                // Pretend that the slot has been reused.
                 span.seg_seq = u64::MAX;
             }
             job.unpacking = None;
@@ -165,7 +164,7 @@ impl Found {
     }
 }
 
-/// Whose turn it is to hold what was read.
+/// Limits the number of searches that hold a read buffer at the same time.
 #[derive(Debug, Default)]
 pub struct Searches {
     reading: BTreeSet<Ticket>,
@@ -173,7 +172,7 @@ pub struct Searches {
 }
 
 impl Searches {
-    /// Whether the search may begin; otherwise [`Searches::end`] lets it.
+    /// Returns whether the search may start. If not, it is queued for [`Searches::next`].
     pub fn begin(&mut self, ticket: Ticket) -> bool {
         let begins = self.reading.len() < SEARCHES_READING_MAX;
         match begins {

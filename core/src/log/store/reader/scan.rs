@@ -12,33 +12,33 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
-/// One read of a scan; a larger group is read by itself.
+/// The size of one read. A larger group is read on its own.
 const SCAN_BYTES: u32 = 1 << 20;
 
-/// A scan of one segment. Memory: one read.
+/// A scan of one segment. It holds one read in memory at a time.
 #[derive(Debug)]
 pub struct Scan {
     slot: u32,
-    /// `None`: the slot's header is lost, so groups of every use are handed out.
+    /// `None` if the slot's header is lost. Groups of every segment are then reported.
     seg_seq: Option<u64>,
-    /// Where the groups end at most.
+    /// The position at which the scan stops.
     end: u32,
     store: [u8; 16],
-    /// Where the next read begins, and its length.
+    /// The position and length of the next read.
     at: u32,
     len: u32,
 }
 
 #[derive(Debug)]
 pub enum Seen {
-    /// A whole group, and where it begins.
+    /// An intact group and its position.
     Group(GroupHeader, u32, Bytes),
-    /// A block in which no whole group begins.
+    /// A block at which no intact group starts, and its position.
     Gap(u32, Bytes),
 }
 
 impl Scan {
-    /// Scans up to `end` as the footer states it, or the whole slot.
+    /// Scans up to `end`, as recorded in the footer, or else the entire slot.
     pub fn new(geometry: &Geometry, slot: u32, seg_seq: Option<u64>, end: Option<u32>) -> Scan {
         let end = end.unwrap_or(u32::MAX).clamp(2 * BLOCK, geometry.slot_bytes);
         let len = SCAN_BYTES.min(end - BLOCK);
@@ -49,9 +49,9 @@ impl Scan {
         (self.at, self.len)
     }
 
-    /// Takes the bytes that were read and passes on the intact groups in them. Where no group
-    /// begins, it continues with the next block: there may be others behind a damaged group.
-    /// Unreadable bytes are skipped in the same way. Returns whether there is more to read.
+    /// Processes the bytes of one read and passes the intact groups to `visit`. Blocks that are
+    /// damaged or unreadable are skipped one by one, because intact groups may follow. Returns
+    /// whether there is more to read.
     pub fn feed(&mut self, bytes: &Bytes, mut visit: impl FnMut(Seen)) -> bool {
         let seed = group_seed(&self.store);
         let end = self.at + self.len;
@@ -81,7 +81,7 @@ impl Scan {
     }
 }
 
-/// A frame in a group, and where in the group it begins.
+/// Iterates over the frames of a group, with their positions in the group.
 pub fn frames(group: &Bytes, seed: u32) -> impl Iterator<Item = (FrameHeader, u32, Bytes)> {
     let mut at = GROUP_HEADER_BYTES;
     core::iter::from_fn(move || {
@@ -92,8 +92,9 @@ pub fn frames(group: &Bytes, seed: u32) -> impl Iterator<Item = (FrameHeader, u3
     })
 }
 
-/// Looks for whole frames in damaged bytes, at every place: what is damaged may be a length. Gives
-/// where each begins; without its body what only looks like a frame's header.
+/// Searches damaged bytes for intact frames, and yields them with their positions. It tries every
+/// byte position, because a length field may be damaged. A plausible header that fails its checksum
+/// is yielded without a body.
 pub fn search_frames(
     bytes: &Bytes,
     from: usize,
@@ -117,26 +118,26 @@ pub fn search_frames(
     })
 }
 
-/// What a frame says of its partition, without the records.
+/// A summary of a frame: everything that recovery needs, without the records.
 #[derive(Clone, Debug)]
 pub struct Outline {
     pub header: FrameHeader,
-    /// Where in its group it begins.
+    /// The frame's position in its group.
     pub begin: u32,
     max_timestamp: i64,
     more: Option<Box<More>>,
 }
 
-/// Contents that only few frames have.
+/// Data that only a few frames have.
 #[derive(Clone, Debug)]
 enum More {
-    /// Of a batch that came from an idempotent producer.
+    /// The header of a batch from an idempotent producer.
     Sequenced(BatchHeader),
     Arrivals(Bytes),
 }
 
 impl Outline {
-    /// `None` if the frame says nothing about a partition, or its batch is none.
+    /// Returns `None` for kinds that replay ignores, and for a malformed batch.
     pub fn new(header: FrameHeader, begin: u32, body: &[u8]) -> Option<Outline> {
         let batch = match header.kind {
             Kind::Replace if body.is_empty() => None,
@@ -146,7 +147,7 @@ impl Outline {
         };
         let max_timestamp = batch.as_ref().map_or(-1, |batch| batch.max_timestamp);
         let more = match batch {
-            // A copy, so that the whole read does not stay in memory for it.
+            // Copy the body, so that it does not keep the entire read buffer alive.
             _ if header.kind == Kind::Arrivals => {
                 Some(More::Arrivals(Bytes::copy_from_slice(body)))
             }
@@ -155,7 +156,7 @@ impl Outline {
         Some(Outline { header, begin, max_timestamp, more: more.map(Box::new) })
     }
 
-    /// Bytes of memory, about.
+    /// Estimates the memory usage.
     pub fn memory_bytes(&self) -> usize {
         let more = match self.more.as_deref() {
             None => 0,
@@ -191,8 +192,9 @@ pub fn root(group: &Bytes, seed: u32) -> Option<Bytes> {
 }
 
 impl SlotIndex {
-    /// Adds a frame of a slot whose groups may be damaged, and with them what truncated it: where
-    /// the partition has a higher leader epoch, it does not count. Gives up to where it does.
+    /// Adds a frame from a slot in which a truncate frame may have been lost to damage. Offsets at
+    /// which the partition has a higher leader epoch are treated as truncated. Returns the offset
+    /// up to which the frame is valid.
     pub fn add_below_newer(
         &mut self,
         outline: &Outline,

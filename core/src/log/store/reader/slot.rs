@@ -5,12 +5,12 @@ use crate::log::store::layout::{Geometry, footer};
 use crate::log::store::reader::scan::{Scan, Seen};
 use bytes::Bytes;
 
-/// The first read of a footer: most are smaller.
+/// The size of the first read of a footer. Most footers are smaller.
 const FOOTER_BYTES: u32 = 64 << 10;
 
 #[derive(Debug)]
 enum Stage {
-    /// This many bytes at the end of the slot.
+    /// Reading this many bytes at the end of the slot.
     Footer(u32),
     Groups(Scan),
 }
@@ -27,20 +27,19 @@ pub struct SlotReader {
 #[derive(Debug)]
 pub enum SlotRead {
     More,
-    /// The footer, if there is one of this use. Now [`SlotReader::walk`] reads the groups, if they
-    /// are wanted.
+    /// The segment's footer, if it has one. Call [`SlotReader::walk`] to read the groups as well.
     Footer(Option<SlotIndex>),
     End,
 }
 
 impl SlotReader {
-    /// `seg_seq` is the segment; `None`: any, as the header is lost.
+    /// Reads segment `seg_seq`, or any segment if it is `None` because the header is lost.
     pub fn new(geometry: &Geometry, slot: u32, seg_seq: Option<u64>) -> SlotReader {
         let stage = Stage::Footer(FOOTER_BYTES.min(geometry.slot_bytes));
         SlotReader { geometry: *geometry, slot, seg_seq, stage }
     }
 
-    /// Reads the groups from now on, which end there at most, as the footer states.
+    /// Switches to reading groups, up to `end` if the footer records one.
     pub fn walk(&mut self, end: Option<u32>) {
         self.stage = Stage::Groups(Scan::new(&self.geometry, self.slot, self.seg_seq, end));
     }
@@ -50,7 +49,7 @@ impl SlotReader {
         self.seg_seq = None;
     }
 
-    /// The next read: where in the slot, and its length.
+    /// The position in the slot and the length of the next read.
     pub fn wants(&self) -> (u32, u32) {
         match &self.stage {
             Stage::Footer(len) => (self.geometry.slot_bytes - len, *len),
@@ -58,11 +57,11 @@ impl SlotReader {
         }
     }
 
-    /// Takes what was read, and hands out the groups in it.
+    /// Processes the bytes of one read and passes the groups in them to `visit`.
     pub fn feed(&mut self, bytes: &Bytes, visit: impl FnMut(Seen)) -> SlotRead {
         match &mut self.stage {
             Stage::Footer(asked) => {
-                // Less than was asked for does not end where the slot ends.
+                // A short read does not include the end of the slot.
                 let whole = bytes.len() == *asked as usize;
                 let end = if whole { bytes.clone() } else { Bytes::new() };
                 match footer::parse(&end, &self.geometry.store, self.slot, self.seg_seq) {

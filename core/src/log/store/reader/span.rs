@@ -10,7 +10,8 @@ use crate::types::Offset;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// So much between two extents is read with them: a card takes as long to find another place.
+/// Gaps of up to this size are read along with the extents, because a separate read takes a card
+/// just as long.
 const GAP_BYTES: u32 = 16 << 10;
 
 /// The extents of one read, in their order in the slot.
@@ -19,19 +20,19 @@ pub struct Span {
     pub slot: u32,
     pub seg_seq: u64,
     pub extents: Vec<Extent>,
-    /// Where the partition's data goes on after the last extent.
+    /// The offset up to which these extents are current.
     pub end: Offset,
 }
 
 impl Span {
-    /// Where the read begins in the slot, and its length.
+    /// The position in the slot and the length of the read.
     pub fn bounds(&self) -> (u32, u32) {
         let start = self.extents.first().map_or(0, |extent| extent.at);
         let end = self.extents.last().map_or(0, Extent::end);
         (start, end - start)
     }
 
-    /// The ranges of the read that matter; empty: all of it.
+    /// The ranges of the read that are needed. Empty means all of it.
     pub fn parts(&self) -> Vec<Range<u32>> {
         let (start, _) = self.bounds();
         let mut parts: Vec<Range<u32>> = Vec::new();

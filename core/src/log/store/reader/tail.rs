@@ -7,7 +7,7 @@ use crate::log::store::layout::group::SlotPosition;
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-/// What is kept however old it is, and without readers: 64 commits of a few readings.
+/// Bytes that stay cached regardless of age or readers: 64 commits of a few readings each.
 const OLD_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -16,9 +16,9 @@ pub struct Tail {
     bytes: usize,
     groups: BTreeMap<SlotPosition, Bytes>,
     order: VecDeque<SlotPosition>,
-    /// So many of the first were there at the last [`Tail::forget_old`].
+    /// The number of groups at the front of `order` that predate the last [`Tail::forget_old`].
     old: usize,
-    /// Whether it was asked for something since then, and in the period before.
+    /// Whether the cache has been read since that call, and in the period before it.
     is_read: bool,
     was_read: bool,
 }
@@ -32,11 +32,11 @@ impl Tail {
         self.is_read || self.was_read
     }
 
-    /// Keeps a group that is durable; forgets the oldest ones for it.
+    /// Caches a durable group, evicting the oldest ones as needed.
     pub fn push(&mut self, place: SlotPosition, group: Bytes) {
         let bytes_max = match self.has_readers() {
             true => self.bytes_max,
-            // A consumer may have waited long for this group.
+            // Always keep this group: a consumer may be in a long poll for it.
             false => self.bytes_max.min(OLD_BYTES_MAX.max(group.len())),
         };
         self.bytes += group.len();
@@ -57,15 +57,15 @@ impl Tail {
         true
     }
 
-    /// Gives back what a load has left: who reads the newest records has read it long ago. To be
-    /// called from time to time; what came since the last call stays.
+    /// Frees groups left over from a burst, which tailing consumers have long since read. Call it
+    /// periodically; groups added since the previous call are kept.
     pub fn forget_old(&mut self) {
         while self.bytes > OLD_BYTES_MAX && self.old > 0 && self.forget_oldest() {}
         self.old = self.order.len();
         self.was_read = core::mem::take(&mut self.is_read);
     }
 
-    /// `len` bytes of a slot, if they lie in a group that is kept.
+    /// Returns `len` bytes of a slot, if they lie in a cached group.
     pub fn get(&mut self, place: SlotPosition, len: u32) -> Option<Bytes> {
         self.is_read = true;
         let first = SlotPosition { slot: place.slot, at: 0 };

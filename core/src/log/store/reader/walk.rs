@@ -9,11 +9,11 @@ use crate::log::store::reader::span::Span;
 use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use bytes::Bytes;
 
-/// What a batch says of a timestamp.
+/// The result of searching extents for a timestamp.
 pub enum Hit {
     Nothing,
     Record(TimestampHit),
-    /// The records have to be looked at, and they are compressed.
+    /// This batch may have a match, but must be decompressed first.
     Packed(Bytes),
 }
 
@@ -21,7 +21,7 @@ pub struct Walk {
     pub partition: PartitionNumber,
     pub from: Offset,
     pub end: Offset,
-    /// `None`: from memory, not verified.
+    /// The checksum seed. `None` for data from the tail cache, which is not verified.
     pub seed: Option<u32>,
 }
 
@@ -36,8 +36,9 @@ impl Walk {
         (batch && header.partition == self.partition).then_some(header)
     }
 
-    /// The batches that fit, and where what was looked at ends: beyond `from` also when there were
-    /// only holes. Else up to where the bytes are damaged.
+    /// Returns the batches that fit and the offset that the scan reached, which is beyond `from`
+    /// even if it found only holes. If the data at `from` is damaged, `Err` holds the end of the
+    /// damage.
     pub fn batches(
         &self,
         spec: &FetchSpec,
@@ -46,7 +47,7 @@ impl Walk {
     ) -> Result<(Batches, Offset), Offset> {
         let mut batches = Batches::new();
         let mut total = 0;
-        // An answer never spans lost offsets, so that the reader gets an error for them.
+        // A result never spans lost offsets, so that the reader gets an error for them.
         let mut expected = self.from;
         let lost = |batches: Batches, until: Offset| match batches.is_empty() {
             true => Err(until.min(self.end).max(self.from.plus(1))),
@@ -59,7 +60,7 @@ impl Walk {
             let mut at = 0;
             while at < chunk.len().max(1) {
                 let Some(header) = self.frame(&chunk, at) else {
-                    // Behind a damaged frame, others may be whole.
+                    // Intact frames may follow a damaged one.
                     match self.behind(&chunk, at) {
                         Some(behind) => at = behind,
                         None => break,
@@ -74,8 +75,8 @@ impl Walk {
                 if header.base_offset > expected {
                     return lost(batches, header.base_offset);
                 }
-                // Offsets beyond are in the next extent, too, which is newer; or they were
-                // truncated, and the rest of the batch is a hole.
+                // Later offsets are either superseded by the next extent, or truncated. In the
+                // second case, the rest of the batch is a hole.
                 let counts_until = next.min(self.end);
                 if header.end_offset() > counts_until {
                     if body.is_empty() || header.end_offset() > next {
@@ -100,8 +101,7 @@ impl Walk {
         if expected == self.from { lost(batches, next) } else { Ok((batches, expected)) }
     }
 
-    /// Where the next whole frame behind a damaged one begins. What comes from memory is never
-    /// damaged.
+    /// Finds the next intact frame after a damaged one. Cached data is never damaged.
     fn behind(&self, chunk: &Bytes, at: usize) -> Option<usize> {
         let mut frames = search_frames(chunk, at + 1, self.seed?);
         frames.find(|(_, _, body)| body.is_some()).map(|(at, ..)| at as usize)
@@ -119,7 +119,7 @@ impl Walk {
                 if header.end_offset() > self.end {
                     return Hit::Nothing;
                 }
-                // A hole has none.
+                // A hole has no batch header.
                 let Ok(batch) = BatchHeader::parse(&body) else { continue };
                 if batch.max_timestamp < timestamp {
                     continue;
@@ -135,7 +135,7 @@ impl Walk {
         Hit::Nothing
     }
 
-    /// The first record of an uncompressed batch that is as new as that.
+    /// Finds the first record of an uncompressed batch whose timestamp is at least `timestamp`.
     pub fn in_batch(&self, batch: &[u8], timestamp: i64) -> Option<TimestampHit> {
         let header = BatchHeader::parse(batch).ok()?;
         let section = batch.get(batch::HEADER_BYTES..)?;
