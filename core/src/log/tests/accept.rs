@@ -8,7 +8,7 @@ use crate::log::store::recovery::accept::{Candidate, Verdict, in_place, judge};
 use crate::log::store::recovery::{salvage, visit::Visited};
 use alloc::vec::Vec;
 
-/// A group of the first epoch; each names the one before and knows that it is flushed.
+/// A group of the first epoch. Each points to its predecessor and reports it as durable.
 fn group(group_seq: u64) -> Candidate {
     let header = GroupHeader {
         lane: 0,
@@ -35,7 +35,7 @@ fn with(group_seq: u64, change: impl Fn(&mut GroupHeader)) -> Candidate {
     group
 }
 
-/// A group of the second epoch, which begins at 10 and gave up what is above 5.
+/// A group of the second epoch, which starts at 10 and invalidates earlier groups above 5.
 fn later(group_seq: u64) -> Candidate {
     with(group_seq, |header| {
         (header.boot_epoch, header.epoch_base, header.epoch_first) = (2, 5, 10);
@@ -45,14 +45,14 @@ fn later(group_seq: u64) -> Candidate {
     })
 }
 
-/// What counts of these, and the rest of the verdict.
+/// Returns the sequence numbers of the accepted groups, and the full result.
 fn judged(groups: &[Candidate], covered: u64) -> (Vec<u64>, Verdict) {
     let verdict = judge(groups.to_vec(), covered, 0, Faults::default());
     let accepted = verdict.accepted.iter().map(|group| group.header.group_seq);
     (accepted.collect(), verdict)
 }
 
-/// What counts, and how many are torn, stale and missing.
+/// Checks the accepted groups, and the numbers of torn, stale and missing ones.
 fn check(groups: &[Candidate], covered: u64, expected: &[u64], counts: (u64, u64, u64)) {
     let (accepted, verdict) = judged(groups, covered);
     assert_eq!(accepted, expected);
@@ -84,7 +84,7 @@ fn groups_behind_a_gap_in_the_last_commit_are_torn() {
     check(&free(&groups[1..]), 1, &[2, 3], (2, 0, 0));
 }
 
-/// The group, in a lane of its own whose group before is `prev`.
+/// Moves the group to a separate lane, in which its predecessor is `prev`.
 fn with_prev(mut group: Candidate, prev: u64) -> Candidate {
     group.header.lane = 2;
     (group.header.prev_group_seq, group.header.prev_group_crc) = (prev, 0);
@@ -100,14 +100,14 @@ fn a_gap_in_flushed_groups_is_damage_and_later_groups_are_valid() {
 
 #[test]
 fn a_partly_flushed_gap_is_damage_and_then_a_torn_tail() {
-    // 3 and 4 are gone; 3 was flushed, 4 not, and 5 was in a commit with 4.
+    // 3 and 4 are missing. 3 was flushed but 4 was not, and 5 shared a commit with 4.
     let last = with_prev(with(5, |header| header.durable_seq = 3), 0);
     check(&[group(1), group(2), last], 0, &[1, 2], (1, 0, 1));
 }
 
 #[test]
 fn flushed_groups_behind_the_last_one_are_missing() {
-    // A group of another lane, of the same commit as 6, knew that 5 was flushed, and is torn away.
+    // The only remaining evidence that 5 was flushed is another group's `durable_seq`.
     let knows = with(2, |header| header.durable_seq = 5);
     check(&[group(1), knows], 0, &[1, 2], (0, 0, 3));
     check(&[], 5, &[], (0, 0, 0));
@@ -138,7 +138,7 @@ fn a_gap_between_epochs_is_no_damage_and_one_within_is() {
     let whole = [group(1), group(2), group(3), group(4), group(5), later(10), flushed(later(11))];
     check(&whole, 0, &[1, 2, 3, 4, 5, 10, 11], (0, 0, 0));
     let gap = [group(1), group(2), group(3), later(10), flushed(later(11))];
-    // From here it cannot be told how many of 4 to 9 there were.
+    // Recovery cannot tell how many of groups 4 to 9 existed.
     check(&gap, 0, &[1, 2, 3, 10, 11], (0, 0, 6));
 }
 
@@ -168,7 +168,7 @@ fn a_misdirected_group_is_dropped() {
     for (found, expected) in [
         (&[1, 2, 4, 5, 3][..], &[1, 2, 4, 5][..]),
         (&[3, 4, 1, 5], &[3, 4, 5]),
-        // It was put before its place.
+        // Group 9 was written too early in the slot.
         (&[1, 9, 4, 5, 6], &[1, 4, 5, 6]),
         (&[9, 1, 2], &[1, 2]),
         (&[1, 2, 3], &[1, 2, 3]),

@@ -41,7 +41,8 @@ impl Arriving {
         self.world.run();
     }
 
-    /// What is gone had its time; what is there is overdue by a quarter at most, if that matters.
+    /// Checks that no record expired early and, if `on_time` is set, that none is overdue by more
+    /// than a quarter.
     fn check(&self, on_time: bool, what: &str) {
         let log_start = self.world.log.partition(self.number).unwrap().log_start.0 as usize;
         for (offset, arrived) in self.arrived.iter().enumerate() {
@@ -53,7 +54,7 @@ impl Arriving {
     }
 }
 
-/// What clocks show: the right time, nothing, 1970, a year ahead, a month behind.
+/// Wall-clock readings: correct, unavailable, 1970, a year ahead, a month behind.
 const WALLS: [Option<i64>; 5] =
     [Some(1_800_000_000_000), None, Some(0), Some(1_831_536_000_000), Some(1_797_408_000_000)];
 
@@ -71,7 +72,8 @@ fn each_record_stays_for_its_retention_from_its_arrival_on() {
                     run.world.restart();
                     run.set_policy();
                 }
-                // What a power cut takes of the clock is time that does not count.
+                // A power cut loses some time from the retention clock, so records may be kept
+                // longer.
                 2 if seed % 2 == 0 => {
                     run.world.cut(&mut rng);
                     run.set_policy();

@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 
 const KEYS: u64 = 40;
 
-/// A compacted partition; with `codec`, what is rewritten is packed so.
+/// The policy of a compacted partition. Rewritten batches use `codec`, if given.
 fn compacted(codec: Option<Codec>) -> Policy {
     let compaction = Compaction {
         dirty_ratio_per_mille: 300,
@@ -18,7 +18,7 @@ fn compacted(codec: Option<Codec>) -> Policy {
     Policy::new(Retention::FOR_EVER, Cleanup { delete: false, compact: Some(compaction) })
 }
 
-/// What a reader of the whole partition knows at the end, and how many records it read.
+/// Reads the entire partition. Returns the newest value of each key, and the number of records.
 fn newest(world: &mut World, partition: PartitionNumber) -> (BTreeMap<u64, u64>, usize) {
     let (mut newest, mut read) = (BTreeMap::new(), 0);
     let view = world.log.partition(partition).unwrap();
@@ -52,7 +52,7 @@ fn newest(world: &mut World, partition: PartitionNumber) -> (BTreeMap<u64, u64>,
     (newest, read)
 }
 
-/// Appends a batch and says what it makes of the model.
+/// Appends a batch and updates the model.
 fn append(
     world: &mut World,
     rng: &mut Rng,

@@ -21,13 +21,13 @@ fn value(number: usize) -> alloc::string::String {
     alloc::format!("{number:03}{}", "d".repeat(700))
 }
 
-/// Where the value stands on flash.
+/// The position of a value on flash.
 pub fn find(world: &World, number: usize) -> usize {
     let needle = value(number);
     world.flash.windows(needle.len()).position(|w| w == needle.as_bytes()).unwrap()
 }
 
-/// Reads everything, and gives the numbers that are there and the ranges that are not.
+/// Reads the entire partition. Returns the numbers of the values found, and the lost ranges.
 pub fn read_all(world: &mut World, a: PartitionNumber) -> (Vec<usize>, Vec<(i64, i64)>) {
     let (mut there, mut damaged) = (Vec::new(), Vec::new());
     let mut from = world.log.partition(a).unwrap().log_start;
@@ -113,8 +113,8 @@ fn truncated_records_stay_away_when_newer_groups_share_their_slot() {
     for value in ["x", "y"] {
         world.write(b, &[value]);
     }
-    // All that stands there of the partition and behind it, up to what came after the checkpoint:
-    // by its place alone, nobody could tell when that was written.
+    // Damage all of the partition's groups and those after them, up to the first group after the
+    // checkpoint. Their position alone does not tell when they were written.
     let groups = world.groups();
     let of_b = |group: &Candidate| world.frames(group).iter().any(|(f, _)| f.partition == b);
     let short: Vec<Candidate> = groups
@@ -130,7 +130,7 @@ fn truncated_records_stay_away_when_newer_groups_share_their_slot() {
     assert_eq!(world.values(b, 0), ["x", "y"]);
 }
 
-/// The length that a damaged header states is not believed.
+/// The length in a damaged header is not trusted.
 #[test]
 fn a_damaged_group_that_claims_to_exceed_its_slot_is_salvaged() {
     let mut world = World::with(u64::MAX, 0);
@@ -145,18 +145,19 @@ fn a_damaged_group_that_claims_to_exceed_its_slot_is_salvaged() {
     }
     let at = world.place(group.header.slot, group.at);
     world.flash[at + 8] ^= 0x80;
-    // The groups of another lane say that those were flushed.
+    // Another lane's groups prove that the damaged ones were flushed.
     let b = world.add(2, RetentionClass::Long);
     world.write(b, &["x"]);
     world.restart();
     assert_eq!(world.log.stats().damaged_groups, 2);
     assert_eq!(world.values(a, 0), ["a", "b", "c"]);
-    // The footer that recovery has made does not end before what was behind the last whole group.
+    // The footer written by recovery must cover the frames after the last intact group.
     world.restart();
     assert_eq!(world.values(a, 0), ["a", "b", "c"]);
 }
 
-/// Two partitions in one group, the only one of its slot, and one that says that it was flushed.
+/// Two partitions in one group, which is alone in its slot, and a later group that proves it was
+/// flushed.
 fn one_group() -> (World, PartitionNumber, PartitionNumber) {
     let mut world = World::with(u64::MAX, 0);
     let (a, b) = (world.add(1, RetentionClass::Short), world.add(2, RetentionClass::Short));
@@ -191,7 +192,7 @@ fn a_group_that_fails_its_second_read_costs_only_the_damaged_batch() {
     let (flash, place) = (world.flash.clone(), find(&world, 2) + 300);
     let (mut reads, covers) =
         (0, move |at: u64, len: u32| (at as usize..at as usize + len as usize).contains(&place));
-    // The footer's place and the walk are whole; what is applied is not.
+    // The reads of the footer and of the scan are intact; the read for applying is corrupted.
     world.meddle = Box::new(move |io| match io {
         Io::Read { at, len, .. } if covers(*at, *len) => {
             reads += 1;
@@ -208,14 +209,14 @@ fn a_group_that_fails_its_second_read_costs_only_the_damaged_batch() {
     assert_eq!(world.log.stats().damaged_groups, 1);
     assert_eq!(world.values(a, 0), [value(1)]);
     assert_eq!(read_all(&mut world, b), (vec![1], vec![(0, 1)]));
-    // The footer that was made knows the group, which is whole again.
+    // The rebuilt footer lists the group, which now reads correctly again.
     world.restart();
     assert_eq!(world.log.stats().damaged_groups, 0);
     assert_eq!(world.values(a, 0), [value(1)]);
     assert_eq!(world.values(b, 0), [value(2), value(3)]);
 }
 
-/// The cleaner needs to know what is in a slot, and does not ask again and again.
+/// The cleaner needs the slot's index, and must not retry loading it forever.
 #[test]
 fn an_unreadable_slot_without_a_footer_is_not_cleaned() {
     let (mut world, _) = filled(u64::MAX);
@@ -348,7 +349,7 @@ fn a_hole_stays_though_the_batches_around_it_are_damaged() {
     let hole = Replacement::Hole(Offset(1)..Offset(2));
     world.replace(a, vec![hole]);
     for group in &world.groups_with(Kind::Batch)[1..] {
-        // Nothing of it can be believed, its offsets neither.
+        // Corrupt the frame's offset too, so that nothing in it can be trusted.
         let frame = world.first_frame(group);
         world.flash[frame + 8] ^= 1;
     }

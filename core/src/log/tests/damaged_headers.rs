@@ -65,7 +65,7 @@ fn a_footer_takes_precedence_over_a_damaged_group_header() {
     let last = *groups.iter().rfind(|group| group.header.slot == slot).unwrap();
     assert!(last.header.group_seq < groups.last().unwrap().header.group_seq);
     let at = world.place(slot, last.at);
-    // Its boot epoch is 0 now, the one before the first.
+    // This changes its boot epoch to 0, which precedes the first.
     world.flash[at + 23] ^= 1;
     world.restart();
     let (there, damaged) = read_all(&mut world, a);
@@ -80,7 +80,7 @@ fn the_sequence_of_a_lost_acknowledged_group_is_not_reused() {
         world.write(a, &[value]);
     }
     let last = world.groups_with(Kind::Batch).pop().unwrap();
-    // The footer that this restart makes says that both were flushed; what it writes then is cut.
+    // This restart writes a footer that proves both were flushed. Its later writes are lost.
     world.restart();
     for group in world.groups().iter().filter(|group| group.header.slot != last.header.slot) {
         let at = world.place(group.header.slot, 0);
@@ -106,7 +106,7 @@ fn a_hole_may_extend_beyond_the_batches_that_are_left() {
     world.write(a, &["x"]);
     world.replace(a, vec![hole]);
     for group in &world.groups_with(Kind::Batch)[1..] {
-        // Nothing of them can be believed, their offsets neither.
+        // Corrupt the frame's offset too, so that nothing in it can be trusted.
         let frame = world.first_frame(group);
         world.flash[frame + 8] ^= 1;
     }

@@ -11,7 +11,7 @@ use crate::log::store::layout::frame::{EpochAge, FrameHeader, Kind};
 use crate::log::store::recovery::accept::Candidate;
 use alloc::format;
 
-/// Makes every root what `change` makes of its body.
+/// Replaces the body of every checkpoint root with the result of `change`.
 fn change_roots(world: &mut World, change: impl Fn(&Bytes) -> Bytes) {
     for group in roots(world) {
         let mut frames = world.frames(&group);
@@ -22,7 +22,7 @@ fn change_roots(world: &mut World, change: impl Fn(&Bytes) -> Bytes) {
     }
 }
 
-/// Starts again without a checkpoint.
+/// Restarts without a usable checkpoint.
 pub(super) fn by_footers(world: &mut World) {
     for root in roots(world) {
         world.harm(&root);
@@ -30,7 +30,7 @@ pub(super) fn by_footers(world: &mut World) {
     world.restart();
 }
 
-/// Starts again, and does nothing more than that.
+/// Runs recovery and nothing more.
 fn start(world: &mut World) {
     world.cache.clear();
     let medium_bytes = world.flash.len() as u64;
@@ -38,7 +38,7 @@ fn start(world: &mut World) {
     until(world, |event| matches!(event, Event::Ready));
 }
 
-/// Lets the log work until it says something.
+/// Runs the log until it emits a matching event.
 fn until(world: &mut World, what: impl Fn(&Event) -> bool) {
     world.events.clear();
     while !world.events.iter().any(&what) {
@@ -49,8 +49,8 @@ fn until(world: &mut World, what: impl Fn(&Event) -> bool) {
     }
 }
 
-/// A partition that keeps all, one whose records were trimmed until every slot had been used
-/// several times, and one of the node's own. Gives where the second begins.
+/// A log with three partitions: one that keeps everything, one that was trimmed until every slot
+/// had been reused several times, and an internal one. Also returns the second one's log start.
 fn used() -> (World, i64) {
     let mut world = World::shaped(64 << 10, 40, u64::MAX, 0);
     let (kept, trimmed) = (world.add(1, RetentionClass::Long), world.add(2, RetentionClass::Short));
@@ -73,7 +73,7 @@ fn used() -> (World, i64) {
 
 #[test]
 fn a_checkpoint_of_another_release_is_ignored_without_loss() {
-    // What a build wrote before there were versions, and what later ones may write.
+    // A root from before the version field existed, and roots that later releases might write.
     let bodies: [fn(&Bytes) -> Bytes; 3] = [
         |body| body.slice(1..),
         |body| [&[3], &body[1..]].concat().into(),
@@ -93,7 +93,7 @@ fn a_checkpoint_of_another_release_is_ignored_without_loss() {
             }
             let stats = world.log.stats();
             assert_eq!((stats.damaged_groups, stats.damaged_ranges), (0, 0), "{what}");
-            // All lanes go on; a checkpoint that is written meanwhile is of no use either.
+            // All lanes keep working, even though any new checkpoint is unusable too.
             for partition in [kept, own] {
                 world.append(partition, &["goes on"]).unwrap();
             }
@@ -120,7 +120,7 @@ fn a_hole_supersedes_the_middle_of_a_run_in_another_slot() {
     }
     let bytes = world.log.partition(a).unwrap().bytes;
     let hole = |base: i64, count: i64| Replacement::Hole(Offset(base)..Offset(base + count));
-    // One in the middle, one at a begin, and one that lies over the end of the second.
+    // Holes in the middle, at the start, and overlapping the ends of earlier holes.
     for (base, count) in [(10, 5), (0, 2), (1, 4), (13, 10)] {
         world.replace(a, vec![hole(base, count)]);
     }
@@ -129,7 +129,7 @@ fn a_hole_supersedes_the_middle_of_a_run_in_another_slot() {
         let (there, damaged) = read_all(&mut world, a);
         assert!(there.iter().map(|&base| base as i64).eq(expected.iter().copied()), "{there:?}");
         assert_eq!(damaged, []);
-        // About what is left: a run's bytes are divided by its offsets.
+        // The size is approximate, because a run's bytes are split in proportion to its offsets.
         let share = world.log.partition(a).unwrap().bytes * 40 / bytes;
         assert!((20..=24).contains(&share), "{share} of 40");
         by_footers(&mut world);
@@ -143,7 +143,7 @@ fn the_offsets_of_a_lost_last_batch_are_not_assigned_again() {
     for number in 0..30 {
         world.write(a, &[&format!("{number:03}{}", "l".repeat(600))]);
     }
-    // A group of several partitions whose body rots; a later one names it.
+    // A group whose body is corrupted, and a later group that points to it.
     world.write_next(RetentionClass::Short, &[batch_frame(a, 30, "lost")]);
     let last = *world.groups().last().unwrap();
     world.write_next(RetentionClass::Short, &[batch_frame(PartitionNumber(2), 0, "another")]);
@@ -158,13 +158,13 @@ fn the_offsets_of_a_lost_last_batch_are_not_assigned_again() {
     assert_eq!(world.values(a, 31), ["goes on"]);
 }
 
-/// Takes a slot for something else, of which nothing is left either.
+/// Erases a slot, as if it had been reused and freed again.
 fn wipe(world: &mut World, slot: u32) {
     let (at, end) = (world.place(slot, 0), world.place(slot + 1, 0).min(world.flash.len()));
     world.flash[at..end].fill(0);
 }
 
-/// The slot in which that value of a record stands first.
+/// The first slot that contains a record with this value.
 fn slot_of(world: &World, value: &str) -> u32 {
     let holds = |group: &&Candidate| {
         world.group_bytes(group).windows(value.len()).any(|window| window == value.as_bytes())
@@ -200,7 +200,7 @@ fn a_torn_truncation_removes_nothing() {
         epoch_age: EpochAge::default(),
     };
     world.write_next(RetentionClass::Short, &[(truncation, Bytes::new())]);
-    // What came before it in its commit is not there.
+    // Make an earlier group of the same commit appear to be missing.
     let group = *world.groups().last().unwrap();
     world.reseal(&group, |header| {
         header.durable_seq -= 1;
@@ -225,7 +225,7 @@ fn truncated_records_are_recognised_by_their_epoch_when_the_truncate_frame_is_go
     };
     world.log.append(world.now, append).unwrap();
     world.run();
-    // Each restart writes the few bytes of the newest slot once more.
+    // Each restart copies the few bytes of the newest slot again.
     world.restart();
     world.restart();
     let [truncation] = world.groups_with(Kind::Truncate)[..] else { panic!("there is one") };
@@ -280,7 +280,8 @@ fn records_lost_before_the_first_one_are_not_taken_for_trimmed() {
     assert_eq!(read_all(&mut world, a), (vec![10], vec![(0, 10)]));
 }
 
-/// The slot that said so is free by now, and recovery has made the footers of the others.
+/// The slot with the log start frame has been freed, and recovery has rebuilt the other slots'
+/// footers.
 #[test]
 fn a_rebuilt_footer_has_the_log_start_of_its_partitions() {
     let (mut world, a) = ten();

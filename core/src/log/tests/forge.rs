@@ -11,12 +11,12 @@ use crate::log::store::reader::scan;
 use crate::log::store::recovery::accept::Candidate;
 
 impl World {
-    /// Where a place in a slot is on the medium.
+    /// Converts a position in a slot to a position on the device.
     pub fn place(&self, slot: u32, at: u32) -> usize {
         self.log.store.geometry().place(slot, at) as usize
     }
 
-    /// Where the header of a group's first frame stands.
+    /// The position of a group's first frame header.
     pub fn first_frame(&self, group: &Candidate) -> usize {
         self.place(group.header.slot, group.at) + GROUP_HEADER_BYTES
     }
@@ -28,7 +28,7 @@ impl World {
         (0..slots).filter_map(header).collect()
     }
 
-    /// The groups that stand in the slots' present uses, as they were written.
+    /// The groups of each slot's current segment, in write order.
     pub fn groups(&self) -> Vec<Candidate> {
         let mut groups = Vec::new();
         for slot in self.slot_headers() {
@@ -61,13 +61,13 @@ impl World {
         self.groups().into_iter().filter(has).collect()
     }
 
-    /// Flips a bit of the group's header that nothing but its checksum knows.
+    /// Flips an unused bit of the group's header, which only its checksum detects.
     pub fn harm(&mut self, group: &Candidate) {
         let at = self.place(group.header.slot, group.at);
         self.flash[at + 68] ^= 1;
     }
 
-    /// Writes a group with a right checksum.
+    /// Writes a group with a correct checksum.
     pub fn write_group(&mut self, mut group: Candidate, frames: &[(FrameHeader, Bytes)]) {
         let mut bytes = vec![0; GROUP_HEADER_BYTES];
         for (header, body) in frames {
@@ -80,7 +80,7 @@ impl World {
         self.keep(at as u64, &bytes);
     }
 
-    /// Seals a group again with another header.
+    /// Changes a group's header and recomputes its checksum.
     pub fn reseal(&mut self, group: &Candidate, change: impl FnOnce(&mut GroupHeader)) {
         let frames = self.frames(group);
         let mut changed = *group;
@@ -88,8 +88,8 @@ impl World {
         self.write_group(changed, &frames);
     }
 
-    /// Writes a group behind the last of its lane's newest slot, as the next commit would, and lets
-    /// it be known as flushed.
+    /// Writes a group after the last one in its lane, as the next commit would, and reports earlier
+    /// groups as durable.
     pub fn write_next(&mut self, lane: RetentionClass, frames: &[(FrameHeader, Bytes)]) {
         let groups = self.groups();
         let last = groups.last().unwrap().header.group_seq;

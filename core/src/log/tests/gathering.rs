@@ -5,7 +5,7 @@ use super::*;
 
 const PARTITIONS: u32 = 40;
 
-/// Partitions that all write into every slot, and an index of so many runs.
+/// Creates partitions that will all write to every slot, and an index with the given limit.
 fn scattered(index_runs_max: u32) -> (World, Vec<PartitionNumber>) {
     let mut world = World::with(256 << 10, 0);
     world.index_runs_max = index_runs_max;
@@ -14,7 +14,7 @@ fn scattered(index_runs_max: u32) -> (World, Vec<PartitionNumber>) {
     (world, numbers)
 }
 
-/// A batch for each partition, until the log has taken so many rounds or refuses one.
+/// Appends one batch per partition in each round, until an append is rejected.
 fn write(world: &mut World, numbers: &[PartitionNumber], rounds: usize) -> Result<(), AppendError> {
     for _ in 0..rounds {
         for &number in numbers {
@@ -26,7 +26,7 @@ fn write(world: &mut World, numbers: &[PartitionNumber], rounds: usize) -> Resul
     Ok(())
 }
 
-/// Every record is where it was written.
+/// Checks that every record is at the offset where it was written.
 fn check(world: &mut World, numbers: &[PartitionNumber]) {
     for &number in numbers {
         let end = world.end(number);
@@ -40,7 +40,7 @@ fn check(world: &mut World, numbers: &[PartitionNumber]) {
 
 #[test]
 fn produce_is_rejected_while_the_index_is_full() {
-    // One run for each partition fit, and no more: there is nothing to gather.
+    // Only one run per partition fits, so there is nothing to merge.
     let (mut world, numbers) = scattered(PARTITIONS + 10);
     assert_eq!(write(&mut world, &numbers, 80), Err(AppendError::Full));
     world.run();

@@ -4,7 +4,7 @@
 use super::*;
 use alloc::string::String;
 
-/// A log whose last commit, of one group, took that long; four more groups are pending.
+/// A log whose last commit had one group and took `commit_ms`. Four more groups are pending.
 fn with_backlog(commit_ms: u64, tail_bytes: usize) -> (World, PartitionNumber, Vec<String>) {
     let mut world = World::shaped(2 << 20, 32, 64 << 20, tail_bytes);
     let partition = world.add(1, RetentionClass::Short);
@@ -40,7 +40,7 @@ fn a_commit_takes_what_the_disk_writes_in_50_ms_and_the_tail_cache_holds() {
 
 #[test]
 fn a_power_cut_leaves_the_groups_of_a_commit_before_the_first_missing_one() {
-    // Each group is written in three pieces. Any one or two of them are missing, or none.
+    // Each group is written in three chunks, of which up to two are lost.
     for (first, second) in (0..=12).flat_map(|first| (first..=12).map(move |it| (first, it))) {
         let (mut world, partition, values) = with_backlog(1, 4 << 20);
         let writes = next_commit(&mut world).into_iter().filter_map(|io| match io {
@@ -105,7 +105,7 @@ fn a_checkpoint_copies_little_more_of_the_backlog_than_the_tail_cache_holds() {
         values.extend(backlog);
         world.log.checkpoint(world.now);
         let operations = next_commit(&mut world);
-        // A piece that was not copied lies within one value.
+        // A chunk that was not copied lies within one value.
         let shared = operations.iter().map(|io| match io {
             Io::Write { bytes, .. } if bytes.iter().all(|byte| *byte == b'x') => bytes.len(),
             _ => 0,

@@ -51,7 +51,7 @@ fn a_medium_of_another_node_a_newer_copy_and_a_copy_in_the_wrong_place_are_refus
     let newer = OpenError::NewerFormat { found: 7, known: 1 };
     let change = |flash: &mut Vec<u8>| (flash[unit + 9], flash[unit + 43]) = (7, !flash[unit + 43]);
     assert_eq!(refused(&change), newer);
-    // A copy that says that it stands elsewhere is none.
+    // A copy whose slot size does not match its position is ignored.
     let error = refused(&|flash| {
         flash.copy_within(unit..unit + 44, unit / 2);
         flash[..100].fill(0xee);
@@ -106,14 +106,14 @@ fn intact_frames_of_all_kinds_are_salvaged() {
 
 #[test]
 fn damaged_groups_of_another_slot_or_epoch_are_not_salvaged() {
-    // In a group's header: a byte that says nothing, its slot, its boot epoch.
+    // Bytes of the group header: an unused one, the slot, and the boot epoch.
     for (harmed, is_looked_into) in [(68, true), (19, false), (23, false)] {
         let mut world = short();
         let meta = world.add(2, RetentionClass::Meta);
         world.write(meta, &["before"]);
         world.write_next(RetentionClass::Short, &[batch_frame(A, 3, "3")]);
         let last = *world.groups().last().unwrap();
-        // That it was flushed is known from the group of another lane.
+        // Another lane's group proves that it was flushed.
         world.write_next(RetentionClass::Meta, &[batch_frame(meta, 1, "behind")]);
         let at = world.place(last.header.slot, last.at);
         world.flash[at + harmed] ^= 1;

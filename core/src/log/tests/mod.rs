@@ -45,16 +45,16 @@ struct World {
     now: Time,
     flash: Vec<u8>,
     cache: Vec<(u64, Bytes)>,
-    /// Writes and flushes that fail from now on.
+    /// The number of upcoming writes and flushes that fail.
     failing: u32,
-    /// What the disk answers in place of performing an operation.
+    /// A hook that can return a result instead of performing an operation.
     meddle: Meddle,
     events: Vec<Event>,
     flushes: u32,
     reads: u32,
     checkpoint_bytes: u64,
     tail_cache_bytes: usize,
-    /// From the next restart on.
+    /// Applies from the next restart.
     index_runs_max: u32,
     footer_cache_bytes: usize,
 }
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// Performs everything until the log waits for nothing.
+    /// Performs operations until the log is idle.
     fn run(&mut self) {
         loop {
             while let Some(io) = self.log.poll_io(self.now) {
@@ -226,7 +226,7 @@ impl World {
         self.log.append(self.now, append)
     }
 
-    /// Cuts the power: of what is not flushed, a random part is kept, in sectors. Starts again.
+    /// Simulates a power cut, in which a random subset of unflushed sectors survives, and restarts.
     fn cut(&mut self, rng: &mut Rng) {
         let percent = rng.below(101);
         for (at, bytes) in core::mem::take(&mut self.cache) {
@@ -246,7 +246,7 @@ impl World {
         assert!(matches!(events[..], [Event::Ready]), "{events:?}");
     }
 
-    /// Starts again, whatever comes of it.
+    /// Restarts without requiring recovery to succeed.
     fn reopen(&mut self) {
         self.cache.clear();
         self.failing = 0;
@@ -289,7 +289,7 @@ impl World {
         found.expect("a search is answered").unwrap()
     }
 
-    /// Every record's value from `from` on, and the offset behind the last.
+    /// Reads the value of every record from offset `from` onwards.
     fn values(&mut self, partition: PartitionNumber, from: i64) -> Vec<alloc::string::String> {
         let mut values = Vec::new();
         let mut from = Offset(from);

@@ -6,12 +6,12 @@ use super::damage::{filled, find, read_all};
 use super::*;
 use crate::types::Nanos;
 
-/// What stands at an offset.
+/// Reads the batch at an offset.
 fn batch_at(world: &mut World, a: PartitionNumber, offset: i64) -> Bytes {
     world.ask(spec(a, Offset(offset))).unwrap().remove(0)
 }
 
-/// Flips a bit of the value with that number, and has somebody meet it.
+/// Flips a bit of the value with this number, and fetches it so that the log notices.
 fn harm(world: &mut World, a: PartitionNumber, number: usize) {
     let at = find(world, number);
     world.flash[at + 300] ^= 4;
@@ -40,7 +40,7 @@ fn a_probe_finds_exactly_the_lost_batches() {
     harm(&mut world, a, 5);
     probe(&mut world, a);
     assert_eq!(damaged(&world, a), [(5, 6)]);
-    // What lies behind is found with it.
+    // The probe also finds the damage that follows.
     harm(&mut world, a, 61);
     harm(&mut world, a, 60);
     probe(&mut world, a);
@@ -53,7 +53,7 @@ fn an_unreadable_block_costs_only_its_batch() {
     world.restart();
     let bad = find(&world, 30) as u64;
     world.meddle = Box::new(move |io| match io {
-        // Not the footer, which is read with all that is before it in so small a slot.
+        // Spare the footer's read, which covers all of such a small slot.
         Io::Read { at, len, .. }
             if *len < SLOT_BYTES && *at <= bad && bad < at + u64::from(*len) =>
         {
@@ -133,7 +133,7 @@ fn a_power_cut_before_a_restored_batch_is_durable_leaves_it_lost() {
     world.restart();
     harm(&mut world, a, 5);
     probe(&mut world, a);
-    // Known from a checkpoint on.
+    // A checkpoint persists the quarantine.
     world.checkpoint();
     world.log.replace(world.now, a, Vec::from([Replacement::Batch(whole)])).unwrap();
     world.now = world.now + Nanos::from_ms(10);

@@ -8,8 +8,8 @@ use super::*;
 use crate::log::store::layout::frame::Kind;
 use crate::log::store::layout::group::GROUP_HEADER_BYTES;
 
-/// A partition whose offsets 2 and 3 were truncated and appended again by one group, and others of
-/// so many batches of 20 KB behind it; a checkpoint knows all that.
+/// A partition whose offsets 2 and 3 were truncated and appended again in one group, followed by
+/// `others` batches of 20 KB in another partition, and a checkpoint.
 fn truncated(others: usize) -> (World, PartitionNumber) {
     let mut world = World::with(u64::MAX, 0);
     let (a, b) = (world.add(1, RetentionClass::Short), world.add(2, RetentionClass::Short));

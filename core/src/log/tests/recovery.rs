@@ -17,8 +17,8 @@ use alloc::format;
 
 const WIDE: u32 = 2000;
 
-/// So many partitions with a record each that their checkpoint takes several parts; two of them,
-/// and a record behind.
+/// A log with enough single-record partitions that a checkpoint needs several parts. It has two
+/// checkpoints and one later record.
 fn wide() -> World {
     let mut world = World::with(u64::MAX, 0);
     for number in 1..=WIDE {
@@ -37,8 +37,8 @@ fn wide() -> World {
     world
 }
 
-/// Starts again, and checks that everything of [`wide`] is there. Gives the group that the
-/// checkpoint it began with stands for.
+/// Restarts and checks that all data of [`wide`] exists. Returns the last group covered by the
+/// checkpoint that recovery used.
 fn start_wide(world: &mut World, what: &str) -> u64 {
     world.restart();
     for number in 2..WIDE {
@@ -51,7 +51,7 @@ fn start_wide(world: &mut World, what: &str) -> u64 {
     world.log.store.checkpointed()
 }
 
-/// The root's groups of checkpoints, the newest last.
+/// The groups that hold checkpoint roots, oldest first.
 pub fn roots(world: &World) -> Vec<Candidate> {
     let is_root =
         |frame: &FrameHeader| frame.kind == Kind::Checkpoint && frame.partition == format::ROOT;
@@ -59,7 +59,7 @@ pub fn roots(world: &World) -> Vec<Candidate> {
     world.groups_with(Kind::Checkpoint).into_iter().filter(is_root).collect()
 }
 
-/// Writes the newest root again, with other parts, or another end of the stream.
+/// Rewrites the newest root with a different list of parts or a different end of the stream.
 fn forge(world: &mut World, change: impl FnOnce(&mut Vec<PartPlace>, &mut Vec<u8>)) {
     let group = roots(world).pop().unwrap();
     let mut frames = world.frames(&group);
@@ -138,7 +138,7 @@ fn the_checkpoint_before_the_newest_keeps_its_slot() {
     world.run();
     world.checkpoint();
     let before = roots(&world).pop().unwrap();
-    // What fills the slot of the checkpoint, and some more, is trimmed.
+    // Fill the checkpoint's slot and a little more, and then trim all of it.
     for _ in 0..12 {
         world.write(own, &[&"t".repeat(12_000)]);
     }
@@ -158,7 +158,8 @@ fn the_checkpoint_before_the_newest_keeps_its_slot() {
     assert_eq!(world.values(kept, 0), ["first"]);
 }
 
-/// Else what recovery leaves is never free where each is cut when it has written a checkpoint.
+/// Otherwise a crash loop that is cut after each checkpoint would never free the slots that
+/// recovery leaves.
 #[test]
 fn recovery_begins_with_the_newest_checkpoint_in_any_slot() {
     let mut world = World::new();
@@ -207,7 +208,7 @@ fn the_records_of_a_lost_slot_are_reported_without_a_checkpoint() {
 fn footers_and_groups_may_be_longer_than_one_read() {
     let mut world = World::shaped(4 << 20, 12, u64::MAX, 0);
     let big = world.add(0, RetentionClass::Long);
-    // The second group begins in the first read and ends behind it.
+    // The second group starts in the first read and ends after it.
     let values = [1_000, 1_500_000, 1_500_000].map(|len| "v".repeat(len));
     for value in &values {
         world.write(big, &[value]);
@@ -238,7 +239,7 @@ fn a_damaged_slot_without_room_for_a_footer_is_scanned_again() {
             world.run();
         }
     }
-    // What was one extent is one for every other batch.
+    // The damage splits one extent into one for every other batch.
     let first = world.groups()[0].header.slot;
     let groups = world.groups().into_iter().filter(|group| group.header.slot == first);
     let groups: Vec<_> = groups.collect();
@@ -262,7 +263,7 @@ fn a_damaged_slot_without_room_for_a_footer_is_scanned_again() {
         assert_eq!(world.flash[end - 100..end], bad, "no footer is written");
         let (there, damaged) = read_all(&mut world, a);
         let lost: i64 = damaged.iter().map(|(from, until)| until - from).sum();
-        // Who reads without a footer finds the groups that are whole.
+        // Without a footer, readers still find the intact groups.
         assert_eq!(there.len() as i64 + lost, 12_000, "start {start}");
         assert!((12_000 - 3 * hit..=12_000 - hit).contains(&there.len()), "start {start}");
     }
@@ -273,8 +274,8 @@ fn the_sequence_in_the_footer_of_a_torn_slot_is_not_reused() {
     let mut world = World::with(u64::MAX, 0);
     let a = world.add(1, RetentionClass::Short);
     world.write(a, &["a"]);
-    // A power cut tore the second slot; the start after it said so; the next use of it is torn as
-    // well.
+    // A power cut tore the second slot, recovery gave it an empty footer, and its next segment is
+    // torn too.
     let (begin, end) = (world.place(1, 0), world.place(2, 0));
     world.flash.resize(world.flash.len().max(end), 0);
     let footer = SlotIndex::new(RetentionClass::Short as u8, 2).encode(&STORE, 1);
@@ -297,7 +298,7 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
     let stale = SlotHeader { lane: 0, slot: 1, boot_epoch: 1, seg_seq: 0, prev_seg_seq: 0 };
     world.keep(world.place(1, 0) as u64, &stale.encode(&STORE));
     let b = PartitionNumber(2);
-    // Of the first write to it only half of the group is kept, and of the second only the rest.
+    // Half of the group survives from the first write, and only the rest from the second.
     let (value, mut segments) = ("v".repeat(BLOCK as usize), Vec::new());
     for kept in [&[1][..], &[0, 2]] {
         world.add(b.0, RetentionClass::Long);
@@ -322,7 +323,7 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
     assert!(segments[0] < segments[1], "{segments:?}");
 }
 
-/// Reads of recovery that end in something else.
+/// Records the reads that recovery issues.
 fn reads_of_a_start(world: &mut World) -> Vec<(u64, u32)> {
     let seen = alloc::rc::Rc::new(core::cell::RefCell::new(Vec::new()));
     let note = seen.clone();
@@ -337,14 +338,14 @@ fn reads_of_a_start(world: &mut World) -> Vec<(u64, u32)> {
     seen.take()
 }
 
-/// What becomes of a read.
+/// The fault injected into a read.
 #[derive(Clone, Copy, Debug)]
 enum Ends {
-    /// It fails, but each block of it can be read.
+    /// The read fails, but each of its blocks can be read separately.
     Fails,
     /// Its first block cannot be read.
     Unreadable,
-    /// After so many bytes.
+    /// The read returns only this many bytes.
     Early(usize),
 }
 

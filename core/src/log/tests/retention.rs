@@ -55,7 +55,7 @@ fn expiry_causes_no_commit_and_is_logged_with_the_next() {
     let (a, other) = (PartitionNumber(1), world.add(2, RetentionClass::Long));
     let retention = Retention { ms: 50_000, bytes: -1, yields_to_pressure: false };
     let policy = Policy::new(retention, Cleanup::DELETE);
-    // Half of what is there then has expired.
+    // Expires half of the partition's records.
     let expire = |world: &mut World| {
         world.log.set_partition(a, policy);
         world.log.expire(world.now, None);
@@ -74,7 +74,8 @@ fn expiry_causes_no_commit_and_is_logged_with_the_next() {
     assert_eq!(world.ask(spec(a, Offset(kept - 1))), Err(FetchError::OutOfRange));
     world.restart();
     assert_eq!(start(&world, a), 0, "nothing on flash says so yet");
-    // Behind other records, in a slot of its own; beside its own records, among them.
+    // The log start joins another partition's commit in the meta lane, or its own partition's
+    // group.
     for (number, lane) in [(other, RetentionClass::Meta), (a, policy.lane)] {
         world.add(other.0, RetentionClass::Long);
         let kept = expire(&mut world);
@@ -86,7 +87,7 @@ fn expiry_causes_no_commit_and_is_logged_with_the_next() {
         assert_eq!(start(&world, a), kept, "{lane:?}");
         assert_eq!(world.values(a, kept).len() as i64, world.end(a).0 - kept);
     }
-    // Nobody writes anything: after an hour it is said all the same, once.
+    // Without other writes, the log start is written once, after an hour.
     expire(&mut world);
     let flushes = world.flushes;
     for _ in 0..3 {
@@ -135,7 +136,7 @@ fn a_full_log_makes_room_without_new_writes() {
     let a = PartitionNumber(1);
     let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
     world.log.set_partition(a, Policy::new(yields, Cleanup::DELETE));
-    // All of it in flight at once, as on a follower: pressure has no say meanwhile.
+    // Everything is in flight together, as on a follower, so early expiry cannot intervene.
     let value = "f".repeat(3000);
     while world.append(a, &[&value]).is_ok() {}
     world.run();
@@ -178,7 +179,8 @@ fn a_full_log_keeps_the_tail_of_a_partition_and_nothing_more() {
     }
 }
 
-/// Of 14 slots each is taken up by something that stays, and cleaning has but one to copy that to.
+/// Each of the 14 slots holds records that never expire, and cleaning has only one slot to copy
+/// them to.
 #[test]
 fn a_small_log_keeps_working_beside_records_that_never_expire() {
     for every in [2, 5, 10, 50] {
@@ -251,7 +253,7 @@ fn many_searches_take_turns_and_all_are_answered() {
 
 #[test]
 fn a_removed_batch_is_not_served_and_searches_skip_its_hole() {
-    // The hole stands in the same slot as what it takes the place of.
+    // The hole is in the same slot as the batch that it replaces.
     let mut world = World::with(u64::MAX, 0);
     let a = world.add(1, RetentionClass::Compacted);
     for value in ["0", "1", "2", "3"] {
@@ -279,7 +281,7 @@ fn a_log_that_fills_quickly_keeps_retention_bytes() {
     for number in 0..4000 {
         assert_eq!(world.append(a, &[&value]), Ok(()), "{number}");
         world.run();
-        // Faster producers need room for what comes before the expired slots are free.
+        // Faster producers need space for the data that arrives before expired slots are freed.
         let stats = world.log.stats();
         assert!(stats.slots_free + 3 >= stats.slots / 2, "{number}: {}", stats.slots_free);
     }

@@ -10,12 +10,12 @@ use alloc::string::ToString;
 
 const SLOT: usize = SLOT_BYTES as usize;
 
-/// Where a slot begins on the medium.
+/// The position of a slot on the device.
 fn slot(number: usize) -> usize {
     (number + 2) * SLOT
 }
 
-/// Lets the scrub read everything once, and gives what it has found.
+/// Runs one full scrub pass and returns the damage found.
 pub fn scrub(world: &mut World) -> Vec<Damage> {
     world.events.clear();
     let passes = world.log.stats().scrub.passes;
@@ -36,7 +36,7 @@ pub fn scrub(world: &mut World) -> Vec<Damage> {
     world.events.iter().filter_map(damage).collect()
 }
 
-/// What a check of the medium as it stands finds.
+/// Runs an offline check of the device and returns the damage found.
 fn check(world: &World) -> Vec<Damage> {
     let mut found = Vec::new();
     let mut read = |at: u64, len: u32| Some(world.read(at, len));
@@ -49,7 +49,7 @@ fn check(world: &World) -> Vec<Damage> {
     found
 }
 
-/// The group in which a batch of partition 1 stands.
+/// The group that holds a batch of partition 1.
 fn group_of(world: &World, offset: i64) -> u64 {
     let (mut group, mut found) = (0, None);
     let mut read = |at: u64, len: u32| Some(world.read(at, len));
@@ -134,7 +134,7 @@ fn a_header_that_a_power_cut_tore_is_no_damage() {
     let mut world = World::with(u64::MAX, 0);
     let a = world.add(1, RetentionClass::Long);
     world.write(a, &["a"]);
-    // Nothing that came later says that the commit was acknowledged.
+    // No later group proves that the commit was acknowledged.
     world.flash[slot(0)..slot(0) + 512].fill(0);
     world.restart();
     assert_eq!(world.values(a, 0), ["a"]);

@@ -15,7 +15,7 @@ struct Model {
     partition: Partition,
     sizes: Vec<u32>,
     slots: Vec<u32>,
-    /// What the measurement in progress has read.
+    /// The result of the measurement in progress.
     measured: Option<(Offset, u32)>,
 }
 

@@ -62,7 +62,7 @@ fn transactions_are_known_after_each_recovery() {
             }
             world.restart();
             assert_eq!(known(&world, number), truth, "seed {seed} round {round}");
-            // Every checkpoint is lost: footers alone do not tell.
+            // With every checkpoint lost, footers alone cannot restore transaction state.
             for root in roots(&world) {
                 world.harm(&root);
             }

@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// What the partition holds now, and after recovery from what is on flash.
+    /// Checks the partition's values, both now and after a restart.
     fn holds(&mut self, number: PartitionNumber, values: &[&str]) {
         assert_eq!(self.values(number, 0), values);
         self.restart();
@@ -44,8 +44,7 @@ impl World {
         assert_eq!(self.log.stats().damaged_ranges, 0);
     }
 
-    /// Lets the log ask for everything of its next commit, and performs all but the last so many
-    /// operations, which are given back.
+    /// Starts the next commit and performs all but its last `left` operations, which it returns.
     fn begin_commit(&mut self, left: usize) -> Vec<Io> {
         self.now = self.now.max(self.log.deadline().unwrap_or(self.now));
         let mut asked: Vec<Io> = core::iter::from_fn(|| self.log.poll_io(self.now)).collect();
@@ -81,7 +80,7 @@ fn truncated_records_are_gone_and_stay_away() {
 }
 
 impl World {
-    /// Bytes of what is read.
+    /// The total size of the batches that a reader gets.
     fn stored(&mut self, number: PartitionNumber) -> u64 {
         let mut bytes = 0;
         let mut from = self.log.partition(number).unwrap().log_start;
@@ -177,7 +176,7 @@ fn the_first_of_two_truncations_alone_has_the_same_effect() {
         let other = world.add(2, RetentionClass::Short);
         world.append(a, &["d"]).unwrap();
         world.truncate(a, 3);
-        // More than a slot holds: the second one is in a later commit.
+        // Append more than a slot holds, so that the second truncation is in a later commit.
         for _ in 0..10 {
             world.append(other, &[&"x".repeat(9_000)]).unwrap();
         }
@@ -365,7 +364,7 @@ fn batches_copied_by_recovery_do_not_supersede_newer_ones() {
     world.truncate(a, 1);
     world.append_in(a, 4, &["x", "y", "z"]);
     world.run();
-    // In the slot of the first hole, and inside of it.
+    // This hole lies inside the first one, and in the same slot.
     world.replace(a, vec![hole(2, 3)]);
     world.holds(a, &["a", "x", "z"]);
     world.holds(a, &["a", "x", "z"]);

@@ -9,7 +9,7 @@
 //! - its partition's arrival marks, which are coarse but survive every move.
 //!
 //! The marks only rule out records that are clearly newer than a copy. Among the rest, the slots
-//! decide, so that a slot usually empties at once and nothing has to be copied out of it.
+//! decide, so that a slot usually empties in one step and nothing needs to be copied out of it.
 
 use crate::limits::kept_tail_bytes;
 use crate::log::policy::{Rank, RetentionClass};
@@ -27,14 +27,14 @@ pub(super) struct Candidate {
     pub rank: Rank,
     pub end: Offset,
     pub bytes: u32,
-    /// The last group in the sealed slot that they reach into.
+    /// The last group of the sealed slot in which these records end.
     last_seq: u64,
-    /// The least time since the newest of them arrived.
+    /// A lower bound on the age of the newest of these records.
     pub age_ms: i64,
     may_be_copied: bool,
 }
 
-/// The run of a partition whose slot has gone without a write for longest.
+/// The run of a partition whose slot was least recently written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct OldestRun {
     pub last_seq: u64,
@@ -42,7 +42,7 @@ pub(super) struct OldestRun {
 }
 
 impl OldestRun {
-    /// Searches the runs from an offset on.
+    /// Searches the runs from offset `from` onwards.
     pub fn find(store: &Store, partition: &Partition, from: Offset) -> Option<OldestRun> {
         let runs = partition.runs.iter().skip(partition.run_at(from)?);
         let dated = runs.map(|Run { slot, base_offset, .. }| OldestRun {
@@ -57,7 +57,7 @@ impl OldestRun {
 #[derive(Default)]
 pub(super) struct Ages(BTreeMap<PartitionNumber, Option<OldestRun>>);
 
-/// Sorts the oldest first. Moved records come before the slot that dates them.
+/// A sort key that puts the oldest first. Moved records sort before the slot that bounds their age.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     written_by: u64,
@@ -104,7 +104,7 @@ pub(super) fn candidates(store: &Store) -> Vec<Candidate> {
         if !partition.policy.retention.yields_to_pressure {
             return None;
         }
-        // Copies in a slot that is still open expire with the slot behind them.
+        // Copies in a slot that is still open expire together with the partition's next sealed run.
         let is_next = |&(index, run): &(usize, Run)| {
             store.space().slot(run.slot).state == SlotState::Sealed
                 && partition.run_end(index) > partition.log_start

@@ -49,11 +49,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The most that one read gets of a slot, but for a single larger extent. It stays in memory until
-/// its frames are durable.
+/// The maximum size of one read, unless a single extent is larger. The data stays in memory until
+/// its copies are durable.
 const READ_BYTES_MAX: u32 = 4 << 20;
 
-/// How much of a slot may be live, in sixteenths.
+/// Limits on the live fraction of a slot, in sixteenths.
 const SPARSE: u64 = 4;
 const SOFT: u64 = 8;
 pub const HARD: u64 = 12;
@@ -72,8 +72,7 @@ enum State {
     Copying(Segment),
 }
 
-/// A segment. It may end, and another begin in its slot, while it is cleaned: when its last records
-/// expire.
+/// The segment being cleaned. If its last records expire, its slot may be reused during cleaning.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     slot: u32,
@@ -93,13 +92,14 @@ struct Live {
 #[derive(Debug, Default)]
 pub struct Cleaner {
     state: State,
-    /// Segments that are skipped, because they cannot be read in whole.
+    /// Segments that are skipped because they cannot be read completely.
     excluded: BTreeMap<u32, u64>,
-    /// Bytes written and retention's clock when it was last looked at, and bytes a second.
+    /// The last sample of bytes written and the retention clock, and the write rate in bytes per
+    /// second.
     seen: Option<(u64, i64)>,
     rate: u64,
-    /// The last choice that found nothing: its `share_max`, the free slots, and the last slot that
-    /// was opened. It is not repeated before these change, or retention is applied.
+    /// The inputs of the last choice that found nothing: `share_max`, the free slots and the next
+    /// `seg_seq`. The choice is not repeated until they change or retention is applied.
     nothing: Option<(u64, u32, u64)>,
     wrapping: Option<Wrapping>,
     pub slots_cleaned: u64,
@@ -127,14 +127,14 @@ impl Wrapping {
     }
 }
 
-/// The contents of a slot, by the index in memory.
+/// The contents of a slot, according to the in-memory index.
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotContents {
     live: u64,
-    /// When the last of it expires, by retention's clock.
+    /// The time on the retention clock at which its last record expires.
     expires: i64,
     busy: bool,
-    /// Some of its records may not expire early.
+    /// Whether some of its records may not expire early.
     stays: bool,
 }
 
@@ -150,12 +150,12 @@ impl Cleaner {
         }
     }
 
-    /// Records may have expired since the last choice.
+    /// Allows another choice, because records may have expired since the last one.
     pub fn look_again(&mut self) {
         self.nothing = None;
     }
 
-    /// Records without a hold have expired early, at this age.
+    /// Records that data without a hold has expired early, at the given age.
     pub fn note_wrapping(&mut self, store: &Store, age_ms: i64) {
         let until_seg_seq = store.space().next_seg_seq + u64::from(store.space().count() / 4);
         self.wrapping = Some(Wrapping { until_seg_seq, wait_ms: age_ms / 16 });
@@ -165,13 +165,14 @@ impl Cleaner {
         self.state = State::Idle;
     }
 
-    /// There was no room for the copies: nothing is chosen until that may have changed.
+    /// Aborts because there is no space for the copies. No slot is chosen until that may have
+    /// changed.
     pub fn give_up(&mut self, store: &Store) {
         self.abort();
         self.nothing = Some((LAST, store.space().free(), store.space().next_seg_seq));
     }
 
-    /// The copies are durable: the slot goes on, or is done.
+    /// Continues with the slot, or finishes it, once the copies are durable.
     pub fn copied(&mut self, store: &Store) {
         let State::Copying(cleaned) = self.state else { return };
         self.state = match holds_records(store, cleaned) {
@@ -181,7 +182,7 @@ impl Cleaner {
         self.slots_cleaned += u64::from(self.is_idle());
     }
 
-    /// Learns how fast the log is written, from time to time.
+    /// Samples the log's write rate. Called periodically.
     pub fn observe(&mut self, written_bytes: u64, clock: i64) {
         if let Some((before, since)) = self.seen
             && clock > since
@@ -192,7 +193,7 @@ impl Cleaner {
         self.seen = Some((written_bytes, clock));
     }
 
-    /// Chooses a slot if slots are short; `share_max` is how much of it may be live, in
+    /// Chooses a slot to clean if free slots are low. `share_max` is its maximum live fraction, in
     /// sixteenths.
     pub fn choose(&mut self, store: &Store, share_max: Option<u64>) -> bool {
         let space = store.space();
@@ -344,8 +345,8 @@ pub fn worth_sealing(store: &Store, rejected: Rejected) -> Option<IdleSlot> {
     let is_worth = |idle: &IdleSlot| {
         let (live, stays) = (live(idle.slot), slots[idle.slot as usize].stays);
         let can_clean = live <= half && live < store.move_room_bytes() as u64;
-        // These two lanes need a new slot at once, so they gain only the dead bytes: at least a
-        // quarter of the slot, beyond the new one's header and first padding.
+        // These two lanes need a new slot immediately, so they gain only the dead bytes. Require a
+        // quarter of a slot, beyond the new slot's header and first padding.
         let has_dead = u64::from(idle.used_bytes) >= live + half / 2 + 2 * u64::from(BLOCK);
         match idle.lane {
             RetentionClass::Short | RetentionClass::Long => !stays || can_clean,
@@ -363,15 +364,16 @@ fn segment_in(store: &Store, slot: u32) -> Segment {
     Segment { slot, seg_seq: store.space().slot(slot).seg_seq }
 }
 
-/// Whether the slot is still in that use, and has current records.
+/// Whether the slot still holds this segment and has live records.
 fn holds_records(store: &Store, cleaned: Segment) -> bool {
     let slot = store.space().slot(cleaned.slot);
     slot.seg_seq == cleaned.seg_seq && slot.state == SlotState::Sealed && slot.runs > 0
 }
 
-/// Whether a copy of a slot would take about as much room: because cleaning filled it and nothing
-/// has expired since, or because it is full and nearly all of it is live. The first does not use
-/// the live bytes, which are an estimate: the batch at the log start is copied in whole.
+/// Whether a copy of a slot would need about as much space as the slot itself. That is so if
+/// cleaning filled it and nothing has expired since, or if it is full and nearly all live. The
+/// first test avoids the live bytes, which are an estimate: the batch at the log start is copied in
+/// full.
 fn is_close(store: &Store, number: u32, batch_bytes: u64) -> bool {
     let slot = store.space().slot(number);
     let slot_bytes = store.geometry().slot_bytes;
@@ -409,8 +411,8 @@ fn slot_contents(store: &Store) -> Vec<SlotContents> {
     slots
 }
 
-/// The live extents of a slot that fit one read, and where in the slot they are. `None` if there
-/// are none, or if the index misses some.
+/// Returns the live extents of a slot that fit in one read, with that read's start and end
+/// positions. Returns `None` if there are none, or if some are missing from the slot's index.
 fn next_live(store: &Store, slot: u32) -> Option<(u32, u32, Vec<Live>)> {
     let index = store.index_of(slot)?;
     let mut live = Vec::new();
@@ -460,7 +462,7 @@ fn copy_frames(
         let header = FrameHeader::verify(&extent[at..], seed)?;
         let body = extent.slice(at + FRAME_HEADER_BYTES..at + header.frame_bytes());
         at += header.frame_bytes();
-        // Its live offsets, and the run that they are in.
+        // The frame's live offsets, and the run that contains them.
         let base = live.from.max(header.base_offset);
         let end = live.until.min(header.end_offset());
         let overlaps = |&&(from, until): &&(Offset, Offset)| from < end && base < until;
@@ -470,7 +472,7 @@ fn copy_frames(
         let header = header.copy();
         let max_timestamp = BatchHeader::parse(&body).map_or(-1, |batch| batch.max_timestamp);
         let frame = Pending { header, max_timestamp, body };
-        // The rest of a batch that was divided by a truncation is a hole.
+        // The rest of a batch that a truncation has split is a hole.
         let whole = !frame.body.is_empty() && frame.end_offset() <= until.min(live.until);
         let epoch = frame.header.leader_epoch;
         let hole = || Pending::hole(live.partition, base.max(from), end.min(until), epoch);

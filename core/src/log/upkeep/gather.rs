@@ -1,48 +1,50 @@
-//! Gathering defragments partitions: records that are scattered over many slots are copied into a
-//! few, which merges their runs and keeps the in-memory index within its limit.
+//! Defragments partitions: copies records that are scattered over many slots into a few, which
+//! merges their runs and keeps the in-memory index within its limit.
 //!
 //! The index has a run for each slot that holds records of a partition, so it can grow to slots
 //! times partitions: 330 MB for 2,048 slots and the maximum of 10,000 partitions. `index_runs_max`
-//! is the limit. Gathering starts at three quarters of it. At the limit, user data is rejected with
-//! a retriable error, as on a full disk. Stored records remain readable throughout. Three things
-//! may exceed the limit: the meta lane, which is never rejected and has only a few partitions; runs
-//! split by one key compaction write; and one run for each slot that cleaning fills.
+//! is the limit, and defragmentation starts at three quarters of it. At the limit, user data is
+//! rejected with a retriable error, as on a full disk. Stored records remain readable throughout.
+//! Three things may exceed the limit: the meta lane, which is never rejected and has only a few
+//! partitions; runs split by one key compaction write; and one run for each slot that cleaning
+//! fills.
 //!
 //! | state | event | next state |
 //! |---|---|---|
-//! | Idle | the index is nearly full and some slots are worth gathering | Reading |
+//! | Idle | the index is nearly full and some slots are worth defragmenting | Reading |
 //! | Reading | one run of a partition has been read | Reading, the next run |
 //! | Reading | `MOVE_BYTES_MAX` of copies are queued | Copying |
 //! | Copying | all copies are durable | Reading, or Idle when the slots are done |
 //!
-//! The cleaner and gathering never copy at the same time, and the cleaner has priority when free
-//! slots are low.
+//! The cleaner and the defragmenter never copy at the same time, and the cleaner has priority when
+//! free slots are low.
 //!
-//! As with the cleaner, copies are replace frames in the survivor lane, and take effect once they
+//! As with the cleaner, copies are replace frames in the compacted lane, and take effect once they
 //! are durable. Truncated copies are dropped from the queue. Records that are being rewritten
 //! ([`Log::replace`]) are not copied, because the copy would supersede the rewrite.
 //!
 //! # Selecting runs
 //!
-//! Only runs smaller than eight times the average run of a full log with a full index are gathered,
+//! Only runs smaller than eight times the average run of a full log with a full index are merged,
 //! so a run that is large enough is never copied again. Once no two adjacent runs of a partition
 //! are that small, the index holds a quarter of the limit, plus one or two runs per partition and
 //! lane. Slots are processed in the order in which they were filled, 16 at a time and partition by
 //! partition, so the footers that are needed stay in the cache. If that finds little, the number of
 //! slots is quadrupled, up to all of them.
 //!
-//! # Coming to rest
+//! # Termination
 //!
-//! Gathering leaves dead records for the cleaner, and the cleaner splits runs where it fills a
-//! slot, so in a crowded log each could keep the other busy for ever. A round therefore begins only
-//! if the index is smaller than before the last one, or if an append has needed a run since then.
+//! Defragmentation leaves dead records for the cleaner, and the cleaner splits runs where it fills
+//! a slot, so in a crowded log each could keep the other busy forever. A round therefore starts
+//! only if the index is smaller than before the last one, or if an append has needed a run since
+//! then.
 //!
 //! # Why old runs are not paged out
 //!
 //! Footers record what a slot holds, not which of it is live, and checkpoints, recovery, the
 //! cleaner, retention and compaction all use every run. Memory and time would be bounded only if
 //! all of them supported paging, and a gateway with that many runs would read a footer of a
-//! thousand partitions to get a few kilobytes of one. Gathering writes the affected records a
+//! thousand partitions to get a few kilobytes of one. Defragmentation writes the affected records a
 //! second time, but it bounds all of these and makes reads of one partition sequential. Few logs
 //! reach the limit: it takes 500 partitions that all write to every slot of a full log.
 
@@ -57,10 +59,10 @@ use crate::types::{Offset, PartitionNumber};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// Slots that are gathered together, at first.
+/// The initial number of slots that are defragmented together.
 const SLOTS_AT_ONCE: usize = 16;
 
-/// Adjacent small runs of a partition, and how far they are copied.
+/// The offsets that remain to be copied from adjacent small runs of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stretch {
     number: PartitionNumber,
@@ -68,12 +70,12 @@ struct Stretch {
     end: Offset,
 }
 
-/// The slots that are gathered, and how far that is.
+/// The slots being defragmented, and the progress through them.
 #[derive(Debug)]
 struct Work {
     slots: Vec<bool>,
     stretch: Option<Stretch>,
-    /// Where the last stretch ended.
+    /// The end of the last stretch.
     done: (PartitionNumber, Offset),
     moved: bool,
 }
@@ -93,19 +95,19 @@ impl Round {
 
 #[derive(Debug, Default)]
 pub struct Gatherer {
-    /// Copies are on their way: it goes on when they are durable.
+    /// Whether copies are in flight. The job resumes once they are durable.
     pub is_copying: bool,
     work: Option<Work>,
-    /// The next `seg_seq` when there was nothing to gather.
+    /// The next `seg_seq` at the time of the last search that found nothing.
     fruitless_at: Option<u64>,
     last_round: Option<Round>,
-    /// The warning was logged.
+    /// Whether the warning about a full index has been logged.
     is_full: bool,
-    /// Runs that were gathered into fewer.
+    /// The number of runs that have been merged.
     pub gathered: u64,
 }
 
-/// What gathering a window of slots would do.
+/// The effect of defragmenting a window of slots.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gain {
     runs: u64,
@@ -114,8 +116,7 @@ struct Gain {
 }
 
 impl Gatherer {
-    /// The records of a partition are rewritten or truncated: what is being read of them is not
-    /// copied.
+    /// Discards the read in progress for a partition that is being rewritten or truncated.
     pub fn abort(&mut self, number: PartitionNumber) {
         if let Some(work) = &mut self.work {
             work.stretch.take_if(|stretch| stretch.number == number);
@@ -139,7 +140,7 @@ impl Gatherer {
         self.is_full = full;
     }
 
-    /// Chooses the slots of which most runs become fewer for the bytes.
+    /// Starts a round with the slots that save the most runs per byte copied.
     fn begin(&mut self, store: &Store) {
         let opened = store.space().next_seg_seq;
         let round = Round { runs: store.space().runs, runs_wanted: store.space().runs_wanted() };
@@ -172,7 +173,7 @@ impl Gatherer {
         }
     }
 
-    /// Queues batches of the stretch, and what is between them, which has no records.
+    /// Queues copies of the stretch's batches, and holes for the offsets between them.
     fn copy(&mut self, store: &Store, batches: Batches) -> Want {
         let Some(work) = &mut self.work else { return Want::Nothing };
         let Some(mut stretch) = work.stretch.take() else { return Want::Nothing };
@@ -188,7 +189,7 @@ impl Gatherer {
         for batch in batches {
             let frame = Pending::replacement(number, batch).copied();
             let base = frame.header.base_offset;
-            // The partition has changed since the request: nothing is copied.
+            // The partition has changed since the read was requested, so copy nothing.
             if base < stretch.from || frame.end_offset() > stretch.end {
                 return Want::Nothing;
             }
@@ -257,8 +258,8 @@ impl Task for Gatherer {
     }
 }
 
-/// Returns the window of `width` slots with the best ratio of saved runs to bytes. Unless it is the
-/// last width to try, half of its runs have to go.
+/// Returns the window of `width` slots with the best ratio of saved runs to bytes. Unless this is
+/// the last width to try, the window must save half of its runs.
 fn best_window(store: &Store, order: &[(u64, u32)], width: usize, last: bool) -> Option<usize> {
     let mut window_of = alloc::vec![usize::MAX; store.space().count() as usize];
     for (rank, &(_, slot)) in order.iter().enumerate() {
@@ -287,7 +288,8 @@ fn best_window(store: &Store, order: &[(u64, u32)], width: usize, last: bool) ->
     gain.max_by_key(|(_, gain)| key(gain)).map(|(window, _)| window)
 }
 
-/// Whether a run is to be gathered with its neighbours: it is whole, durable, and small.
+/// Whether a run should be merged with its neighbours: it is small, durable, and neither trimmed
+/// nor damaged.
 fn is_small(store: &Store, partition: &Partition, index: usize) -> bool {
     let slots_bytes = u64::from(store.geometry().slot_bytes) * u64::from(store.space().count());
     let large = 8 * slots_bytes / store.runs_max().max(1);
@@ -330,7 +332,7 @@ fn next_stretch(store: &Store, work: &Work) -> Option<Stretch> {
 mod tests {
     use super::Round;
 
-    /// The sizes are those of a crowded log that would never rest: seed 1579 of the campaign.
+    /// The sizes come from a crowded log that never became idle: seed 1579 of the simulation.
     #[test]
     fn rounds_without_appends_end_when_the_index_stops_shrinking() {
         let mut last = Round { runs: 41, runs_wanted: 7 };

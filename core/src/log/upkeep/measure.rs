@@ -11,7 +11,7 @@ use crate::log::upkeep::rewrite::{Got, Task, Want};
 use crate::types::{Offset, PartitionNumber};
 use core::ops::Range;
 
-/// How much is read before other work gets a turn.
+/// Bytes to read before yielding to other work.
 const TURN_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Task for Measurer {
                 next
             }
             Err(FetchError::Damaged { until }) => until,
-            // The log start has moved on, and the next read begins there.
+            // The log start has advanced, and the next read starts there.
             Err(FetchError::OutOfRange) => job.unread.start,
             Err(FetchError::Device | FetchError::UnknownPartition) => job.unread.end,
         };

@@ -57,7 +57,7 @@ use crate::types::{Offset, PartitionNumber, Time, WallTime};
 
 #[derive(Debug, Default)]
 pub struct Jobs {
-    /// No new job begins.
+    /// Whether new jobs are suppressed for shutdown.
     pub winding_down: bool,
     pressure: Pressure,
     relief: Relief,
@@ -114,13 +114,13 @@ impl Jobs {
         }
     }
 
-    /// When the next job is due without an event.
+    /// The time at which the next job is due if no event occurs.
     pub fn deadline(&self, store: &Store) -> Option<Time> {
         let due = [self.scrub.due(), self.compaction_due(store), self.measuring_due(store)];
         due.into_iter().flatten().min()
     }
 
-    /// Handles a notice of the store; returns what is for the log's owner.
+    /// Handles a notice from the store. Returns the event for the log's owner, if there is one.
     pub fn handle(&mut self, now: Time, store: &mut Store, notice: Notice) -> Option<Event> {
         match notice {
             Notice::Event(event) => return Some(event),
@@ -152,7 +152,8 @@ impl Jobs {
         None
     }
 
-    /// Passes an answer to the job that waits for it; if none does, it is for the owner of the log.
+    /// Passes a result to the job that is waiting for it. If none is, it becomes an event for the
+    /// log's owner.
     fn answer(&mut self, now: Time, store: &mut Store, ticket: Ticket, got: Got) -> Option<Event> {
         let got = self.measurer.handle(now, store, ticket, got)?;
         let got = self.compactor.handle(now, store, ticket, got)?;
@@ -202,8 +203,8 @@ impl Jobs {
         self.begin_compaction(store, Urgency::Usual);
     }
 
-    /// Continues cleaning, or begins if slots are short; `share_max` is how much of a slot may be
-    /// live, in sixteenths. Returns whether something is being cleaned.
+    /// Continues cleaning, or starts if free slots are low. `share_max` is the maximum live
+    /// fraction of a slot, in sixteenths. Returns whether a slot is being cleaned.
     fn clean(&mut self, now: Time, store: &mut Store, share_max: Option<u64>) -> bool {
         if !store.is_running() {
             return false;
@@ -226,7 +227,7 @@ impl Jobs {
             self.cleaner.task.abort();
             return false;
         }
-        // Copies of other jobs come first, unless they have no room.
+        // Other jobs' copies come first, unless there is no space for them.
         let others = self.gatherer.is_waiting()
             || store.is_copying() && store.poll_copies() == Copies::Waiting;
         // A slot may turn out to have nothing that can be copied; it is not chosen again.
@@ -240,7 +241,7 @@ impl Jobs {
         false
     }
 
-    /// Goes on with gathering, or begins it when the index is short.
+    /// Continues defragmentation, or starts it if the index is nearly full.
     fn gather(&mut self, now: Time, store: &mut Store) {
         self.gatherer.task.note_full_index(store);
         if self.gatherer.is_waiting() {
@@ -256,7 +257,7 @@ impl Jobs {
         if !self.cleaner.task.is_idle() {
             return self.gatherer.task.pause();
         }
-        // Gathering frees slots only later, so it may not use reserved ones.
+        // Defragmentation frees slots only later, so it may not use reserved ones.
         let room = store.space().free() > store.space().reserve() + 1;
         let capped = !store.has_fault(Fault::NoIndexCap);
         if store.is_running() && !self.is_paused(store) && room && capped {
@@ -264,7 +265,7 @@ impl Jobs {
         }
     }
 
-    /// Begins to measure a run that retention is waiting for, or resumes after a commit.
+    /// Starts measuring a run that retention is waiting for, or resumes after a commit.
     fn begin_measuring(&mut self, store: &mut Store) {
         self.measurer.task.choose(store, self.compactor.task.number());
         if !self.measurer.task.is_idle() && !self.measurer.is_waiting() {
@@ -285,8 +286,8 @@ impl Jobs {
         self.measurer.due().filter(|_| store.is_running() && !self.winding_down)
     }
 
-    /// Begins to compact the partition that needs it most, and to measure those that have to wait
-    /// for retention first.
+    /// Starts compacting the partition that needs it most, and measuring the partitions that
+    /// retention must handle first.
     fn begin_compaction(&mut self, store: &mut Store, urgency: Urgency) {
         self.begin_measuring(store);
         let room = store.has_room_to_move() && !store.is_index_full();
@@ -300,8 +301,8 @@ impl Jobs {
     }
 
     fn compaction_due(&self, store: &Store) -> Option<Time> {
-        // Compaction takes slots, and relies on the cleaner and on checkpoints to free the old
-        // ones. It also keeps the cleaner away from the partition that it is rewriting.
+        // Compaction consumes slots, and relies on the cleaner and on checkpoints to free the old
+        // ones. It also locks the cleaner out of the partition that it is rewriting.
         let is_freeing = !self.cleaner.task.is_idle() || store.is_checkpointing();
         let yields = is_freeing && store.space().free() <= store.space().pressure();
         self.compactor.due().filter(|_| !self.is_paused(store) && !yields)
@@ -311,7 +312,8 @@ impl Jobs {
         self.winding_down || store.space().disk_full
     }
 
-    /// Records are being replaced: a copy of the old ones would supersede them.
+    /// Aborts defragmentation of a partition that is being rewritten, because copies of the old
+    /// records would supersede the new ones.
     pub fn rewritten(&mut self, store: &Store, number: PartitionNumber) {
         if store.is_rewriting(number) && !store.has_fault(Fault::GatherStale) {
             self.gatherer.task.abort(number);

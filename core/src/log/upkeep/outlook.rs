@@ -16,10 +16,12 @@ use alloc::collections::BTreeMap;
 /// Slots that are in use but mostly empty when early expiry begins, since each lane has one open.
 const OPEN_SLOTS: u32 = 2;
 
-/// The cleaner leaves a slot alone if more than this is live, in sixteenths, and nothing has died.
+/// The cleaner skips a slot whose live fraction exceeds this many sixteenths if none of its records
+/// has died.
 const FULL: u64 = 9;
 
-/// `unsent` has the first unsent offset of each partition, and `rank` is that of their holds.
+/// Computes the outlook from each partition's first unsent offset and the rank of the mirror's
+/// holds.
 pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: Rank) -> Outlook {
     let mut outlook = Outlook::default();
     let mut written_by = u64::MAX;
@@ -58,7 +60,8 @@ pub fn outlook(store: &Store, unsent: &BTreeMap<PartitionNumber, Offset>, rank: 
     outlook
 }
 
-/// The framed size of the kept batches, given by slot, and how many more such bytes would fit.
+/// Given the kept batch bytes in each slot, returns their size with frame headers, and how many
+/// more such bytes would fit.
 fn measure(store: &Store, kept: &[u64]) -> (u64, u64) {
     let (space, slot_bytes) = (store.space(), u64::from(store.geometry().slot_bytes));
     let (mut framed, mut occupied) = (0, 0);

@@ -29,7 +29,8 @@ impl Pressure {
     }
 }
 
-/// Updates the state. It does not rise while `is_passing`: upkeep is about to end the shortage.
+/// Updates the state and logs any change. The state does not rise while `is_passing` is set, which
+/// means that maintenance is about to end the shortage.
 pub fn note(pressure: &mut Pressure, space: &Space, is_passing: bool) {
     let next = pressure.next(space);
     if next == *pressure || next > *pressure && is_passing {

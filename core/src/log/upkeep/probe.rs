@@ -33,27 +33,27 @@ pub struct Prober {
 struct Probe {
     ticket: Option<Ticket>,
     suspect: Offset,
-    /// Where the next read begins: with an extent or a batch.
+    /// The offset of the next read: the start of an extent or a batch.
     from: Offset,
-    /// Bytes behind the suspect place that were read.
+    /// Bytes read so far after the suspect offset.
     bytes: usize,
 }
 
 impl Prober {
-    /// Determines which offsets are lost around a failed read; [`Event::Probed`] reports the end.
-    /// Does nothing if that is under way, or if no read failed.
+    /// Starts a probe. [`Event::Probed`] reports completion. Does nothing if one is already running
+    /// or no read has failed.
     pub fn begin(&mut self, store: &mut Store, number: PartitionNumber) {
         let suspect = store.partition(number).and_then(|view| view.suspect);
         let Some(suspect) = suspect.filter(|_| !self.by_number.contains_key(&number)) else {
             return;
         };
-        // Without the footer at hand, from the first that the slot has.
+        // If the footer is not cached, start at the beginning of the run.
         let from = extent_base(store, number, suspect);
         let from = from.or_else(|| Some(run_of(store, number, suspect)?.0)).unwrap_or(suspect);
         self.go_on(store, number, Probe { ticket: None, suspect, from, bytes: 0 });
     }
 
-    /// Reads on until the disk is needed or the end is reached.
+    /// Keeps reading until it must wait for the disk, or the probe ends.
     fn go_on(&mut self, store: &mut Store, number: PartitionNumber, mut probe: Probe) {
         loop {
             let partition = store.partitions().get(&number);
@@ -84,8 +84,8 @@ impl Prober {
         }
     }
 
-    /// Takes the result of a read, if a probe requested it. If the device failed, `until` is the
-    /// end of the extent that it could not read.
+    /// Handles the result of a read, and returns whether a probe requested it. After a device
+    /// error, `until` is the end offset of the unreadable extent.
     pub fn handle(
         &mut self,
         store: &mut Store,
@@ -106,7 +106,7 @@ impl Prober {
     }
 }
 
-/// Judges a read; gives the next one.
+/// Quarantines whatever a read found to be lost. Returns the next read, if any.
 fn judge(
     store: &mut Store,
     number: PartitionNumber,
@@ -127,8 +127,8 @@ fn judge(
             mark_lost(store, number, probe.from, until);
             Probe { from: until, ..on }
         }
-        // Each read that fails is tried again with its first extent alone. Else it was the
-        // footer: what is in the slot cannot be found, and all of it is lost.
+        // A failed read is retried with only its first extent, so that extent is unreadable. If no
+        // extent is reported, the footer failed, and the entire run is lost.
         Err(FetchError::Device) => {
             let run_end = run_of(store, number, probe.from).map(|(_, end)| end);
             let until = unreadable_until.or(run_end)?;
@@ -143,7 +143,7 @@ fn judge(
     (next.bytes < READ_BYTES_MAX as usize).then_some(next)
 }
 
-/// These offsets are lost from now on, also after a restart.
+/// Marks offsets as lost, persistently.
 fn mark_lost(store: &mut Store, number: PartitionNumber, from: Offset, until: Offset) {
     let last = until.plus(-1);
     log::error!("partition {}: offsets {from} to {last} are damaged and have been lost", number.0);
@@ -155,7 +155,7 @@ fn end(store: &mut Store, number: PartitionNumber) {
     store.emit(Event::Probed { partition: number });
 }
 
-/// The offsets that one slot holds around an offset.
+/// The bounds of the run that contains an offset.
 fn run_of(store: &Store, number: PartitionNumber, at: Offset) -> Option<(Offset, Offset)> {
     let partition = store.partitions().get(&number)?;
     let run = partition.run_at(at)?;
@@ -163,7 +163,7 @@ fn run_of(store: &Store, number: PartitionNumber, at: Offset) -> Option<(Offset,
     Some((begin, partition.run_end(run).min(partition.durable_end)))
 }
 
-/// Where the extent begins that counts at an offset, if its slot's footer is in memory.
+/// The base offset of the extent that is current at `at`, if its slot's footer is in memory.
 fn extent_base(store: &Store, number: PartitionNumber, at: Offset) -> Option<Offset> {
     let (begin, _) = run_of(store, number, at)?;
     let partition = store.partitions().get(&number)?;
@@ -172,7 +172,7 @@ fn extent_base(store: &Store, number: PartitionNumber, at: Offset) -> Option<Off
     let (part, flushed_end) = (index.parts.get(&number)?, index.flushed_end);
     let (found, _) = part.extent_at(at, flushed_end)?;
     let base = part.extents.at(found).base_offset.max(begin);
-    // Its beginning may be written over elsewhere in the slot.
+    // The start of the extent may be superseded elsewhere in the slot.
     let whole = part.extent_at(base, flushed_end).is_some_and(|(first, _)| first == found);
     whole.then_some(base)
 }

@@ -84,8 +84,8 @@ impl Jobs {
         }
     }
 
-    /// Compacts internal topics ahead of the cleaner, which would fill the last room with records
-    /// that have been superseded. Returns whether the other steps have to wait.
+    /// Compacts internal topics ahead of the cleaner, which would fill the last free space with
+    /// superseded records. Returns whether the other steps must wait.
     fn compacts_internal(&mut self, store: &mut Store, is_freeing: bool) -> bool {
         if !self.cleaner.task.is_idle() || self.is_paused(store) {
             return false;
@@ -98,7 +98,7 @@ impl Jobs {
         self.compactor.task.is_internal() && store.has_room_to_move()
     }
 
-    /// Counts the contents of the log unless they are known, and then begins compaction.
+    /// Returns the cached survey of the log's contents, or makes a new one and starts compaction.
     fn survey(&mut self, store: &mut Store) -> Survey {
         let at = (store.space().free(), store.space().next_seg_seq);
         if let Some(survey) = self.relief.survey(at) {

@@ -25,30 +25,30 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-/// How long a full log waits for the mirrors' report before it deletes held records without it. A
+/// Time that a full log waits for the mirrors to report before it deletes held records anyway. A
 /// log is often full when it starts, and its oldest records may be the only unsent ones.
 const REPORT_TIMEOUT: Nanos = Nanos(30_000_000_000);
 
-/// How long after held records were deleted their mirror still counts as losing records.
+/// A mirror counts as losing records for this long after held records were deleted.
 const LOSS_RECENT_MS: i64 = 600_000;
 
 #[derive(Debug, Default)]
 pub struct Expiry {
-    /// The owner has looked once.
+    /// Whether the log's owner has applied retention at least once.
     pub begun: bool,
     wanted: bool,
-    /// The next `seg_seq` when retention was applied for a slot.
+    /// The next `seg_seq` at the last pass that opening a slot triggered.
     applied_at: u64,
-    /// Since when early expiry has been waiting for a report of the mirrors.
+    /// The time since which early expiry has been waiting for the mirrors to report.
     unknown_since: Option<Time>,
-    /// The rank of the held records that were deleted last, and retention's clock at the time.
+    /// The rank of the held records that were deleted last, and the retention clock at that time.
     last_loss: Option<(Rank, i64)>,
     pub expired_early_records: u64,
 }
 
 impl Expiry {
-    /// Asks for a look at what policies let go, without waiting for the owner's next one; but not
-    /// before its first, when all policies are known.
+    /// Requests a retention pass ahead of the owner's next periodic one. Ignored before the owner's
+    /// first pass, because not all policies are known until then.
     pub fn look_again(&mut self) {
         self.wanted = self.begun;
     }
@@ -57,9 +57,9 @@ impl Expiry {
         core::mem::take(&mut self.wanted)
     }
 
-    /// Each time that a slot was opened while less than half of them are free, retention is
-    /// applied: a small disk budget is filled within seconds, and what expires is free only some
-    /// commits later. Returns whether it was.
+    /// Applies retention if a slot has been opened while at most half of the slots are free, and
+    /// returns whether it did. A small disk budget can fill up within seconds, and expired records
+    /// are freed only a few commits later.
     pub fn apply_for_slot(&mut self, now: Time, store: &mut Store) -> bool {
         let opened = store.space().next_seg_seq;
         let is_due = store.space().free() <= store.space().count() / 2 && self.applied_at != opened;
@@ -118,7 +118,7 @@ impl Expiry {
         true
     }
 
-    /// Whether early expiry has been postponed for a report of the mirrors.
+    /// Whether early expiry is waiting for the mirrors to report.
     pub fn awaits_holds(&self) -> bool {
         self.unknown_since.is_some()
     }
@@ -181,7 +181,7 @@ fn retention_point(store: &Store, number: PartitionNumber) -> Option<Offset> {
     (log_start > partition.log_start).then_some(log_start)
 }
 
-/// The first offset to keep, so that `max` bytes are left.
+/// The first offset to keep so that at least `max` bytes remain.
 fn kept_by_bytes(
     store: &Store,
     number: PartitionNumber,
@@ -206,8 +206,8 @@ fn kept_by_bytes(
     log_start
 }
 
-/// The first offset that is kept of the last run, if its slot is still open. What was moved to
-/// such a slot goes as in a sealed one.
+/// The first offset to keep within the last run, if its slot is still open. Earlier runs that were
+/// moved to an open slot expire as they would in a sealed one.
 fn kept_in_open(
     store: &Store,
     number: PartitionNumber,
@@ -221,7 +221,7 @@ fn kept_in_open(
     let part = is_open.then(|| store.index_of(run.slot)?.parts.get(&number)).flatten();
     let last = index + 1 == partition.runs.len();
     let Some(part) = part.filter(|_| last) else { return partition.log_start };
-    // By offset: copies of recovery may be behind newer records.
+    // Iterate in offset order, because copies made by recovery may follow newer records.
     let appended = || {
         let mut next = run.base_offset;
         core::iter::from_fn(move || {

@@ -17,11 +17,11 @@ use bytes::Bytes;
 #[derive(Debug)]
 pub enum Want {
     Nothing,
-    /// To be called again after other work.
+    /// Yield to other work, and call the task again after a pause.
     Turn,
-    /// The index of a slot, in memory.
+    /// Load a slot's index into memory.
     Index(u32),
-    /// Bytes of a slot: from where, and how many.
+    /// Read raw bytes of a slot.
     Slot {
         slot: u32,
         at: u32,
@@ -30,12 +30,13 @@ pub enum Want {
     Read(FetchSpec),
     Unpack(Bytes),
     Pack(Bytes, Codec),
-    /// Copies that replace their originals, with the next commit or with one of their own.
+    /// Queue copies that supersede their originals. Request a commit if `commits` is set, and
+    /// otherwise join the next one.
     Copy {
         frames: Vec<Pending>,
         commits: bool,
     },
-    /// A commit for the copies that wait.
+    /// Request a commit for the queued copies.
     Commit,
     /// Replace the records of the partition at these offsets.
     Replace(PartitionNumber, Vec<Replacement>),
@@ -43,7 +44,7 @@ pub enum Want {
 
 #[derive(Debug)]
 pub enum Got {
-    /// It is in memory, if it can be read.
+    /// The index is in memory, unless it was unreadable.
     Index,
     Slot(Option<Bytes>),
     Batches(Result<Batches, FetchError>),
@@ -53,10 +54,10 @@ pub enum Got {
 }
 
 pub trait Task {
-    /// The next piece of work, when nothing is awaited.
+    /// Returns the next request. Called only while no result is outstanding.
     fn next(&mut self, store: &Store) -> Want;
 
-    /// Takes an answer; returns an immediate request.
+    /// Handles a result, and returns a request to perform immediately.
     fn take(&mut self, store: &Store, got: Got) -> Want;
 }
 
@@ -73,7 +74,7 @@ enum Waits {
 /// The pause between two turns.
 const PAUSE: Nanos = Nanos(2_000_000);
 
-/// A job, and what it waits for.
+/// Runs a task and tracks the result that it is waiting for.
 #[derive(Debug, Default)]
 pub struct Worker<T> {
     pub task: T,
@@ -81,7 +82,7 @@ pub struct Worker<T> {
 }
 
 impl<T: Task> Worker<T> {
-    /// When the next turn is due, if it waits for that.
+    /// The time of the task's next turn, if it has yielded.
     pub fn due(&self) -> Option<Time> {
         match self.waits {
             Waits::Turn(at) => Some(at),
@@ -89,12 +90,12 @@ impl<T: Task> Worker<T> {
         }
     }
 
-    /// Whether something is being read, written or packed for it.
+    /// Whether a read, write or codec operation is in flight for the task.
     pub fn is_waiting(&self) -> bool {
         !matches!(self.waits, Waits::Nothing | Waits::Turn(_))
     }
 
-    /// Schedules the next turn at once.
+    /// Schedules a turn immediately.
     pub fn begin(&mut self) {
         self.waits = Waits::Turn(Time::ZERO);
     }
@@ -103,7 +104,7 @@ impl<T: Task> Worker<T> {
         self.waits = Waits::Nothing;
     }
 
-    /// Performs requests of the job until it has to wait, or has none.
+    /// Performs the task's requests until it must wait or has none left.
     pub fn go_on(&mut self, now: Time, store: &mut Store) {
         self.waits = Waits::Nothing;
         while self.waits == Waits::Nothing {
@@ -114,7 +115,7 @@ impl<T: Task> Worker<T> {
         }
     }
 
-    /// Passes the answer to the job if it waits for that ticket; else returns it.
+    /// Passes a result to the task if it is waiting for this request, and otherwise returns it.
     pub fn handle(
         &mut self,
         now: Time,
@@ -129,7 +130,7 @@ impl<T: Task> Worker<T> {
         None
     }
 
-    /// The same, for answers without a ticket.
+    /// Like [`Worker::handle`], for slot and index reads, which have no id.
     pub fn handle_slot(&mut self, now: Time, store: &mut Store, got: Got) {
         let awaited = match got {
             Got::Index => Waits::Index,

@@ -27,10 +27,10 @@ use crate::log::upkeep::verify::Verify;
 use crate::types::{Nanos, Offset, PartitionNumber, Time};
 use bytes::Bytes;
 
-/// What the scrub reads a second at most: a fifth of what a slow card gives.
+/// The maximum read rate: a fifth of a slow card's throughput.
 const BYTES_PER_SECOND_MAX: u64 = 4 << 20;
 
-/// What one step reads, about.
+/// The approximate size of one step's read.
 const STEP_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -49,12 +49,12 @@ impl Scrub {
         self.due = now + self.pause(store);
     }
 
-    /// When the next step is due, if nothing is being read for it.
+    /// The time of the next step, unless a read is in flight.
     pub fn due(&self) -> Option<Time> {
         (self.plan.is_some() && !self.reading).then_some(self.due)
     }
 
-    /// How long to wait between two reads.
+    /// The pause between two reads.
     fn pause(&self, store: &Store) -> Nanos {
         let Some(plan) = self.plan else { return Nanos(0) };
         let used = u64::from(store.space().count() - store.space().free());
@@ -68,7 +68,7 @@ impl Scrub {
         Nanos((plan.pass.0 / steps).max(least))
     }
 
-    /// Asks for the next read, if it is time.
+    /// Issues the next read if it is due.
     pub fn go_on(&mut self, now: Time, store: &mut Store) {
         if self.due().is_none_or(|due| due > now) {
             return;
@@ -104,7 +104,7 @@ impl Scrub {
         })
     }
 
-    /// Takes the result of a read; `unread`: some blocks could not be read.
+    /// Handles the result of a read. If `unread` is set, some blocks were unreadable.
     pub fn read(&mut self, now: Time, store: &mut Store, bytes: Option<Bytes>, unread: bool) {
         self.reading = false;
         let Some(mut work) = self.work.take() else { return };
@@ -119,7 +119,7 @@ impl Scrub {
         }
     }
 
-    /// The slot was read in whole: reports and quarantines its damage.
+    /// Reports and quarantines the damage in a slot that has been read completely.
     fn judge_slot(&mut self, now: Time, store: &mut Store, work: Verify) {
         self.stats.slots += 1;
         self.stats.groups += work.groups;

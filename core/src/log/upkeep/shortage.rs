@@ -3,19 +3,21 @@
 use crate::log::store::Store;
 use crate::types::{Nanos, Time};
 
-/// How often rejected appends cause a search for room, which visits every run.
+/// The minimum interval between attempts that rejected appends trigger. Each attempt visits every
+/// run.
 const REJECTED_EVERY: Nanos = Nanos(100_000_000);
 
 #[derive(Debug, Default)]
 pub struct Relief {
-    /// Something has changed that no commit follows.
+    /// Whether something has changed that will not be followed by a commit.
     is_wanted: bool,
-    /// The earliest time at which a rejected append causes the next search.
+    /// The earliest time at which a rejected append triggers the next attempt.
     quiet_until: Time,
     survey: Option<Survey>,
 }
 
-/// The contents of the log. They are counted again when slots are taken or freed, or records die.
+/// A summary of the log's contents. It is recomputed when slots are opened or freed, or records
+/// die.
 #[derive(Clone, Copy, Debug)]
 pub struct Survey {
     /// The free slots and the next `seg_seq` at the time.
@@ -30,7 +32,7 @@ impl Relief {
         self.survey = None;
     }
 
-    /// Notes that a search for room begins.
+    /// Records the start of an attempt to reclaim space.
     pub fn begin(&mut self, now: Time, store: &Store) {
         self.is_wanted = false;
         if store.is_running() && store.has_rejected() {

@@ -11,7 +11,7 @@ use crate::log::store::Store;
 use crate::types::PartitionNumber;
 
 const BYTES_MAX: usize = 256 << 10;
-/// How often a failed read is repeated before its range is skipped.
+/// Retries of a failed read before its range is skipped.
 const READ_AGAIN_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub struct TransactionReader {
 }
 
 impl TransactionReader {
-    /// Reads on, if there is something to read.
+    /// Issues the next read, if any partition needs one.
     pub fn go_on(&mut self, store: &mut Store) {
         while self.reading.is_none()
             && let Some((partition, offsets)) = store.unread_transactions()
@@ -36,7 +36,7 @@ impl TransactionReader {
         }
     }
 
-    /// Takes what was read if it was asked for here.
+    /// Handles the result of a read, and returns whether this job requested it.
     pub fn handle(
         &mut self,
         store: &mut Store,
@@ -65,7 +65,7 @@ impl TransactionReader {
                 headers.extend(batches.iter().filter_map(|batch| Header::parse(batch).ok()));
                 headers.last().map_or(from, |last| last.last_offset()).plus(1)
             }
-            // Records that are restored from another gateway are applied then.
+            // These records are applied if another gateway restores them later.
             Err(FetchError::Damaged { until }) => *until,
             Err(FetchError::Device) if failures < READ_AGAIN_MAX => {
                 self.failures = failures + 1;

@@ -13,11 +13,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Damaged bytes that are looked through for whole frames at a time: the largest group.
+/// The maximum bytes of damage that are searched for intact frames at a time: the largest group.
 const GAP_BYTES_MAX: usize = 4 << 20;
 
 type Partitions = BTreeMap<PartitionNumber, Partition>;
-/// Offsets from one up to and without another.
+/// A half-open range of offsets.
 type Range = (Offset, Offset);
 
 #[derive(Debug, Default)]
@@ -25,22 +25,23 @@ pub struct Verify {
     pub slot: u32,
     pub seg_seq: u64,
     slot_bytes: u32,
-    /// The groups, and before them the footer; `None` while the header is read.
+    /// Reads the footer and then the groups; `None` while the header is being read.
     reader: Option<SlotReader>,
     header_bad: bool,
-    /// The device could not read something.
+    /// Whether any read failed.
     pub unreadable: bool,
     footer: Option<SlotIndex>,
-    /// Built from the groups; replaces a bad footer.
+    /// The index rebuilt from the groups, which replaces an invalid footer.
     found: SlotIndex,
     boot_epoch: u32,
     pub groups: u64,
-    /// Where groups should be and are not: from, and up to and without.
+    /// Half-open ranges of positions at which groups were expected but not found.
     bad: Vec<(u32, u32)>,
-    /// Bytes of the damage that is being read, and where they begin.
+    /// The bytes of the damaged region being read, and their position.
     gap: Vec<u8>,
     gap_at: u32,
-    /// Batches that are whole: all without a footer, else those in damaged groups.
+    /// The offsets of intact batches: all of them if there is no footer, and otherwise those in
+    /// damaged groups.
     whole: BTreeMap<PartitionNumber, Vec<Range>>,
 }
 
@@ -50,19 +51,19 @@ impl Verify {
         Verify { slot, seg_seq, slot_bytes, found, ..Verify::default() }
     }
 
-    /// A slot that is still written to: up to where it was written when this begins, as memory
-    /// knows it.
+    /// Verifies an open slot against its in-memory index, up to the data written so far.
     pub fn open(geometry: &Geometry, slot: u32, index: SlotIndex) -> Verify {
         let verify = Verify::new(geometry, slot, index.seg_seq);
         Verify { footer: Some(index), ..verify }
     }
 
-    /// The next read: where in the slot, and its length.
+    /// The position in the slot and the length of the next read.
     pub fn wants(&self) -> (u32, u32) {
         self.reader.as_ref().map_or((0, BLOCK), SlotReader::wants)
     }
 
-    /// Takes what was read; `None`: the device failed. Returns whether there is more to read.
+    /// Processes the bytes of one read, which are `None` if the device failed. Returns whether
+    /// there is more to read.
     pub fn feed(
         &mut self,
         geometry: &Geometry,
@@ -111,7 +112,7 @@ impl Verify {
         true
     }
 
-    /// A block in which no group begins.
+    /// Adds a block at which no intact group starts to the current damaged region.
     fn gap(&mut self, at: u32, block: &Bytes, seed: u32, partitions: &Partitions) {
         match self.bad.last_mut() {
             Some((_, until)) if *until == at => *until = at + BLOCK,
@@ -126,7 +127,7 @@ impl Verify {
         self.gap.extend_from_slice(block);
     }
 
-    /// Takes the whole frames out of the damage that was read.
+    /// Salvages the intact frames from the current damaged region.
     fn end_gap(&mut self, seed: u32, partitions: &Partitions) {
         let bytes = Bytes::from(core::mem::take(&mut self.gap));
         for (at, header, body) in search_frames(&bytes, 0, seed) {
@@ -162,7 +163,7 @@ impl Verify {
         }
     }
 
-    /// The damage, with the lost offsets that were not known before.
+    /// Returns the damage found, with the newly lost offsets.
     pub fn damages(&self, partitions: &Partitions, last_seq: u64) -> Vec<Damage> {
         let damage = |what, at, bytes, lost| Damage {
             slot: self.slot,
@@ -196,7 +197,8 @@ impl Verify {
         damages
     }
 
-    /// The first and the last group that may be in damaged bytes; `last_seq` is the slot's last.
+    /// The first and last group that may lie in a damaged region. `last_seq` is the slot's last
+    /// group.
     fn groups_in(&self, from: u32, until: u32, last_seq: u64) -> (u64, u64) {
         let (first, last) = match &self.footer {
             Some(footer) => {
@@ -234,8 +236,8 @@ impl Verify {
         lost
     }
 
-    /// Without a footer: all offsets that the partitions have in this slot, except for intact
-    /// batches.
+    /// All offsets that partitions have in this slot, except for intact batches. Used if there is
+    /// no footer.
     fn lost_of_all(&self, partitions: &Partitions) -> Vec<(u32, i64, i64)> {
         let all = (Offset::ZERO, Offset(i64::MAX));
         partitions
@@ -284,7 +286,7 @@ impl Verify {
         })
     }
 
-    /// The footer to write in place of the bad one, if it has room.
+    /// The index for a new footer, if the old one is invalid.
     pub fn rebuilt(mut self, lane: u8) -> Option<SlotIndex> {
         self.found.lane = lane;
         self.footer.is_none().then_some(self.found)

@@ -21,19 +21,19 @@ use crate::types::{Nanos, Time};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// The governor looks again after so long.
+/// The interval at which the governor updates the cap.
 const LOOK_EVERY: Nanos = Nanos(10_000_000_000);
 
-/// Near the end of the wanted life, the rest is spread over this much at least.
+/// Near the end of the target lifetime, the remaining endurance is spread over at least this long.
 const REST_SECONDS_MIN: u64 = 30 * DAY_SECONDS;
 
-/// Saved endurance is spent at four times the even rate at most.
+/// Saved endurance is spent at no more than this multiple of the even rate.
 const SAVED_FACTOR: u64 = 4;
 
 const PER_SECOND_MAX: u64 = 100_000;
 
 impl Card {
-    /// The flush cap for a card that also takes this many payload bytes a second.
+    /// The flush cap for a card that also stores this many payload bytes per second.
     pub fn flushes_per_second(&self, life: &Life, payload_per_second: u64) -> u32 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         let rest = self.wanted_seconds.saturating_sub(life.seconds).max(REST_SECONDS_MIN);
@@ -43,14 +43,15 @@ impl Card {
         pages.clamp(1, PER_SECOND_MAX) as u32
     }
 
-    /// How long the card lasts from its first day, if it is programmed at this rate.
+    /// The card's total lifetime if it continues to be programmed at this rate.
     fn forecast_seconds(&self, life: &Life, programmed_per_second: u64) -> u64 {
         let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
         life.seconds.saturating_add(left / programmed_per_second.max(1))
     }
 }
 
-/// A rate over the last while: over all the time there was, as long as that is less.
+/// A moving average of a counter's rate. Until the averaging period has elapsed, it is the mean so
+/// far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rate {
     bytes: u64,
@@ -58,7 +59,7 @@ struct Rate {
 }
 
 impl Rate {
-    /// `bytes` is the counter now; it was looked at `step_ms` ago.
+    /// Adds a sample. `bytes` is the counter's value, and the previous sample was `step_ms` ago.
     fn look(&mut self, bytes: u64, step_ms: u64, over_ms: u64) {
         let grown = bytes.saturating_sub(self.bytes).saturating_mul(1000);
         self.bytes = bytes;
@@ -71,7 +72,7 @@ impl Rate {
 #[derive(Debug, Default)]
 pub struct Wear {
     card: Option<Card>,
-    /// The life before this restart.
+    /// The lifetime counters as of this restart.
     before: Life,
     since: Time,
     looked: Time,
@@ -84,7 +85,7 @@ impl Wear {
         Wear { card, before: life, since: now, looked: now, ..Wear::default() }
     }
 
-    /// Looks at what was written and sets the cap, from time to time.
+    /// Samples the write counters and updates the cap, if that is due.
     pub fn govern(&mut self, now: Time, store: &mut Store) {
         let step = now.since(self.looked);
         if step < LOOK_EVERY {
@@ -139,8 +140,8 @@ mod tests {
         Card { endurance_bytes: terabytes * TERABYTE, wanted_seconds: years * YEAR_SECONDS }
     }
 
-    /// Runs a card to the end of its wanted life, a day at a time, with commits of so many bytes as
-    /// often as it is let, and gives what it has programmed.
+    /// Simulates a card's target lifetime a day at a time, committing as often as the cap allows,
+    /// and returns its counters.
     fn live(card: Card, payload_per_second: impl Fn(u64) -> u64) -> Life {
         let mut life = Life::default();
         let mut payload = Rate::default();

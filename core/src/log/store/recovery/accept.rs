@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub header: GroupHeader,
-    /// Where in its slot it begins.
+    /// The group's position in its slot.
     pub at: u32,
 }
 
@@ -47,7 +47,7 @@ pub struct Verdict {
     pub missing: u64,
     /// The highest group that is known to have been acknowledged.
     pub durable_seq: u64,
-    /// The epochs seen, and the last valid group before each.
+    /// The last valid group before each boot epoch that was seen.
     pub bases: BTreeMap<u32, u64>,
     /// The last valid group, or `covered`.
     pub last_seq: u64,
@@ -59,17 +59,17 @@ impl Verdict {
         header.group_seq <= self.durable_seq && !self.was_given_up(header)
     }
 
-    /// Whether a later recovery invalidated a damaged group, by its header.
+    /// Whether a later recovery invalidated a damaged group, according to its header.
     pub fn was_given_up(&self, header: &GroupHeader) -> bool {
         let mut later = self.bases.range(header.boot_epoch.saturating_add(1)..);
         later.any(|(_, &base)| header.group_seq > base)
     }
 }
 
-/// Returns the groups that are at the position in their slot to which they were written, each after
-/// its predecessor. A misdirected write leaves a group among newer or older ones: it is intact, but
-/// its position is wrong, and a footer has one order of groups only. So it is treated as lost, and
-/// its frames are not salvaged.
+/// Returns the groups of a slot that are in ascending order, dropping misplaced ones.
+///
+/// A misdirected write leaves an intact group among newer or older ones. A footer can describe only
+/// one order of groups, so such a group is treated as lost, and its frames are not salvaged.
 pub fn in_place(groups: &[Candidate]) -> Vec<Candidate> {
     let seq = |group: &Candidate| group.header.group_seq;
     let (mut forward, mut backward): (Vec<Candidate>, Vec<Candidate>) = (Vec::new(), Vec::new());
@@ -106,7 +106,7 @@ pub fn judge(mut found: Vec<Candidate>, covered: u64, sealed: u64, faults: Fault
     verdict
 }
 
-/// Rule 1. What is left is in order of `group_seq`.
+/// Applies rule 1. Returns the remaining groups in `group_seq` order.
 fn drop_disowned(found: &mut [Candidate], verdict: &mut Verdict) -> Vec<Candidate> {
     found.sort_by_key(|group| core::cmp::Reverse(group.header.boot_epoch));
     let mut owned: Vec<Candidate> = Vec::with_capacity(found.len());

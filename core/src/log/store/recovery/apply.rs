@@ -24,7 +24,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The most that one read gets, but for a single larger group.
+/// The maximum size of one read, unless a single group is larger.
 const READ_BYTES: u32 = 1 << 20;
 
 impl Recovery {
@@ -80,8 +80,8 @@ impl Recovery {
         self.apply(disk, applying)
     }
 
-    /// Whether a segment had ended when the checkpoint was taken. If a power cut tore the next
-    /// segment of its slot, its header and intact frames may still be there, but all of them were
+    /// Whether a segment had been freed when the checkpoint was taken. If a power cut tore the
+    /// slot's next segment, the old header and intact frames may remain, but all their records were
     /// moved or truncated.
     fn was_free(&self, slot: u32, seg_seq: u64) -> bool {
         self.image.as_ref().is_some_and(|image| {
@@ -90,7 +90,7 @@ impl Recovery {
         })
     }
 
-    /// The first group of each segment, by lane, where it is known.
+    /// The first group of each segment for which it is known, keyed by lane and `seg_seq`.
     fn first_groups(&self) -> BTreeMap<(u8, u64), u64> {
         let alone = self.visited.values().filter_map(|visited| visited.stands_alone.as_ref());
         let alone = alone.map(|index| (index.lane, index.seg_seq, index.first_seq));
@@ -105,8 +105,8 @@ impl Recovery {
     }
 
     /// The lane of a slot without valid groups, if recovery can tell that its records were not
-    /// invalidated before: from a checkpoint, from the footer that an earlier recovery wrote, or
-    /// because the slot is of the latest boot epoch.
+    /// invalidated earlier: from a checkpoint, from a footer that an earlier recovery wrote, or
+    /// because the slot belongs to the latest boot epoch.
     fn lane_of_damaged(&self, slot: u32, visited: &Visited) -> Option<u8> {
         let header = self.headers.get(&slot)?;
         let newest = || self.headers.values().all(|one| one.boot_epoch <= header.boot_epoch);
@@ -114,9 +114,9 @@ impl Recovery {
         sure.then_some(header.lane)
     }
 
-    /// The regions of a slot that are to be applied: its valid `groups` and the damaged regions
-    /// between. If it has no valid groups, everything was written before `next`, the first group of
-    /// the next slot in its lane.
+    /// The regions of a slot to apply: its valid `groups` and the damaged regions between them. If
+    /// it has no valid groups, its contents are ordered before `next`, the first group of the
+    /// lane's next slot.
     fn regions(
         &self,
         (slot, seg_seq): (u32, u64),
@@ -128,7 +128,8 @@ impl Recovery {
         // The segment is newer than the checkpoint.
         let is_new = self.image.as_ref().is_none_or(|image| seg_seq >= image.next_seg_seq);
         let covered = self.replay.covered;
-        // All of the segment is older: what a power cut tore there is of the next one.
+        // The entire segment predates the checkpoint, so any torn data belongs to the slot's next
+        // segment.
         let is_old = visited.sealed_seq.is_some_and(|last| last <= covered);
         let is_old = is_old && !self.faults.has(Fault::SalvageFreed);
         let seq = |group: &Candidate| group.header.group_seq;
@@ -145,7 +146,7 @@ impl Recovery {
                 let inside = from <= group.at && group.at < until;
                 inside && counts && before.is_none_or(|before| seq(before) < seq(group))
             };
-            // Damaged groups behind the last valid one may be older than the region.
+            // Damaged groups after the last valid one may be older than the region.
             let damaged = visited.damaged.iter().filter(after).map(seq).min();
             let group_seq = behind.map(seq).or(damaged).or(before.map(seq)).unwrap_or(next);
             for (from, until, later) in
@@ -184,8 +185,8 @@ impl Recovery {
             self.apply_region(&region, &bytes, index);
         }
         self.indexes.extend(applying.by_footers.apply_before(u64::MAX, &mut self.replay));
-        // Salvaged groups behind the last intact one are valid from now on: the next recovery must
-        // not drop them.
+        // Salvaged groups after the last intact one are valid from now on, so the next recovery
+        // must not drop them.
         for (slot, index) in &mut applying.indexes {
             if index.used() > index.data_end {
                 let damaged = self.visited[slot].damaged.iter().map(|group| &group.header);
@@ -194,7 +195,7 @@ impl Recovery {
                 index.last_seq = seqs.fold(index.last_seq, u64::max);
             }
         }
-        // Slots without valid groups and intact frames are empty.
+        // A slot with neither valid groups nor intact frames is empty.
         let found = |index: &SlotIndex| index.first_seq > 0 || !index.parts.is_empty();
         self.indexes.extend(applying.indexes.into_iter().filter(|(_, index)| found(index)));
         self.seal(disk);
@@ -214,7 +215,7 @@ impl Recovery {
                 }
                 return;
             }
-            // The first read found it intact. Its frames are salvaged.
+            // The group was intact on the first read. Salvage its frames.
             Content::Group(header) => {
                 log::error!(
                     "slot {slot}: the commit group at {at} was intact earlier in recovery but now \
@@ -227,9 +228,9 @@ impl Recovery {
         };
         let source = FrameSource { lane: RetentionClass::checked(index.lane), slot, group_seq };
         for (begin, header, body) in search_frames(bytes, 0, frame_seed(store, index.seg_seq)) {
-            // Frames older than the checkpoint are not applied, as they may have been truncated
-            // since. If their age is not known, a batch is applied if it could follow the existing
-            // records, by its leader epoch, but a replace frame is not.
+            // Frames older than the checkpoint are not applied, because they may have been
+            // truncated since. If the age is unknown, a batch is applied if its leader epoch allows
+            // it to follow the existing records; a replace frame never is.
             let counts = later.unwrap_or_else(|| self.replay.may_follow(&header));
             match body.map(|body| Outline::new(header, begin, &body)) {
                 Some(Some(outline)) => self.replay.frame(&source, &outline, at, index, counts),

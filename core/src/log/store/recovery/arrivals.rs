@@ -1,11 +1,12 @@
-//! Arrival times that recovery finds.
+//! Restores arrival times during recovery.
 
 use crate::log::store::layout::arrivals;
 use crate::log::store::recovery::replay::Replay;
 use bytes::Bytes;
 
 impl Replay {
-    /// Marks beyond the log end are cut at the end of recovery.
+    /// Applies a frame of arrival times. Marks beyond the log end are dropped at the end of
+    /// recovery.
     pub fn arrivals(&mut self, body: &Bytes) {
         let Ok((clock, partitions)) = arrivals::parse(body.clone()) else {
             return log::error!(

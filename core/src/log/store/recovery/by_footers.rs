@@ -15,18 +15,19 @@ use alloc::vec::Vec;
 
 #[derive(Debug, Default)]
 pub struct ByFooters {
-    /// By the group that comes next, and slot.
+    /// Unfinished slots, keyed by their next `group_seq` and the slot number.
     slots: BTreeMap<(u64, u32), Progress>,
-    /// Truncations: group, partition, from where on.
+    /// Truncations as (`group_seq`, partition, first removed offset).
     truncations: BTreeSet<(u64, PartitionNumber, Offset)>,
 }
 
-/// How far a slot was applied.
+/// The progress of applying one slot's footer.
 #[derive(Debug)]
 struct Progress {
     index: SlotIndex,
     group: usize,
-    /// Of each partition, in their order, the next extent, and the bytes of all its frames.
+    /// For each partition in the footer, the index of its next extent and the total size of its
+    /// frames.
     parts: Vec<(usize, u64)>,
 }
 
@@ -48,13 +49,14 @@ impl ByFooters {
         self.slots.insert((first, slot), Progress { index, group: 0, parts });
     }
 
-    /// Applies what was written before a group; gives the slots that are done.
+    /// Applies everything that was written before group `group_seq`. Returns the slots that are
+    /// finished.
     pub fn apply_before(&mut self, group_seq: u64, replay: &mut Replay) -> Vec<(u32, SlotIndex)> {
         let mut done = Vec::new();
         loop {
             let next = self.slots.first_key_value().map(|(&(seq, _), _)| seq);
             let next = next.filter(|seq| *seq < group_seq);
-            // A truncation comes before what else is in its group.
+            // A truncation precedes the rest of its group.
             let until = next.unwrap_or(group_seq);
             let due = |truncation: &&(u64, PartitionNumber, Offset)| truncation.0 <= until;
             while let Some(&(seq, number, from)) = self.truncations.first().filter(due) {
@@ -72,7 +74,7 @@ impl ByFooters {
 }
 
 impl Progress {
-    /// Applies the next group; gives the one after.
+    /// Applies the slot's next group and returns the `group_seq` of the one after it.
     fn apply(&mut self, slot: u32, group_seq: u64, replay: &mut Replay) -> Option<u64> {
         let lane = RetentionClass::checked(self.index.lane);
         let source = FrameSource { lane, slot, group_seq };

@@ -6,8 +6,8 @@
 //! frames, and it is free after the next checkpoint. Until the copy is durable, the original
 //! remains in use.
 //!
-//! A start that takes the last free slot must leave one for the next start, so it copies the meta
-//! lane's slot even if that is three quarters full.
+//! A restart that takes the last free slot must leave one for the next restart, so it copies the
+//! meta lane's slot even if that is three quarters full.
 
 use crate::log::policy::RetentionClass;
 use crate::log::store::layout::frame::FrameHeader;
@@ -18,8 +18,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Recovery {
-    /// Prepares the copy of a slot, unless it is known to hold too much. Its batches are read again
-    /// for that.
+    /// Prepares to copy a slot, unless it is known to hold too much. Drops the outlines of its
+    /// batches, so that they are read again.
     pub fn begin_carry(&mut self, slot: u32) -> Option<Carry> {
         let is_meta = |header: &SlotHeader| header.lane == RetentionClass::Meta as u8;
         let quarters = match self.headers.get(&slot).is_some_and(is_meta) && self.is_nearly_full() {
@@ -37,8 +37,8 @@ impl Recovery {
         Some(Carry { slot, bytes: 0, bytes_max, frames: Some(Vec::new()) })
     }
 
-    /// Whether this start may take the last free slot. Slots that were freed since the checkpoint
-    /// are not known yet, so they count as used.
+    /// Whether this restart may take the last free slot. Slots freed since the checkpoint are not
+    /// known yet, so they count as used.
     fn is_nearly_full(&self) -> bool {
         let known = self.image.iter().flat_map(|image| image.slots.keys());
         let used: BTreeSet<_> = known.chain(self.visited.keys()).collect();

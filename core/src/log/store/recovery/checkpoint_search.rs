@@ -15,13 +15,13 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The group of a root is no longer than others: besides naming the parts, a root is at most as
-/// long as a part.
+/// A root's group is no larger than any other: apart from its list of parts, a root is at most as
+/// large as a part.
 const ROOT_GROUP_BYTES_MAX: u32 = GROUP_BYTES_MAX as u32;
 
 impl Recovery {
-    /// Orders the candidates: the newest group names the newest checkpoint. A group that holds a
-    /// root names the checkpoint before.
+    /// Collects and orders the candidate roots. The newest group points to the newest checkpoint,
+    /// and a group that holds a root points to the previous one.
     pub fn find_roots(&mut self) {
         let mut roots: Vec<(u64, bool, SlotPosition)> = Vec::new();
         for visited in self.visited.values() {
@@ -50,9 +50,9 @@ impl Recovery {
                 return None;
             }
         }
-        // If no group names a checkpoint, there never was one, and everything is replayed.
-        // Otherwise footers stand for most slots; and until there is a new checkpoint, groups go on
-        // naming the damaged one, so that the next recovery does the same.
+        // If no group points to a checkpoint, there never was one, and everything is replayed.
+        // Otherwise most slots are applied from their footers. Until a new checkpoint exists,
+        // groups keep pointing to the damaged one, so that the next recovery does the same.
         self.checkpoint =
             self.tried.first().map(|&root| Durable { as_of: 0, root, slots: Vec::new() });
         self.replay.pieces = self.checkpoint.is_some().then(BTreeMap::new);
@@ -61,14 +61,15 @@ impl Recovery {
 
     pub fn root(&mut self, disk: &mut Disk, bytes: &Bytes, place: SlotPosition) -> Option<Outcome> {
         let room = (self.geometry.slot_bytes - place.at) as usize;
-        // If the write that opened the slot was lost, it still has an earlier segment's header.
-        // Rejecting all its roots would lead back to a checkpoint whose slots have been reused.
+        // If the write that opened the slot was lost, the slot still has an earlier segment's
+        // header. Rejecting all its roots would fall back to a checkpoint whose slots have been
+        // reused.
         let seg_seq = self.headers.get(&place.slot).map(|header| header.seg_seq);
         let seg_seq = seg_seq.max(GroupHeader::peek(bytes).map(|group| group.seg_seq));
         let seed = group_seed(&self.geometry.store);
         let found = group::find(bytes, room, place.slot, seg_seq, seed);
         let Found::Group(header, group) = found else {
-            // Its header may still name the checkpoint before.
+            // The damaged group's header may still point to the previous checkpoint.
             self.remember(GroupHeader::peek(bytes));
             return self.next_root(disk);
         };
@@ -78,7 +79,8 @@ impl Recovery {
         let parsed = root.and_then(|body| image::parse_root(body).ok());
         let Some((as_of, mut places, last)) = parsed else { return self.next_root(disk) };
         places.reverse();
-        // The slot with the root of the checkpoint before; small checkpoints are there in whole.
+        // Also pin the slot with the previous checkpoint's root. A small checkpoint lies entirely
+        // in it.
         let before = header.checkpoint.map(|root| root.slot);
         let before = before.filter(|slot| *slot < self.geometry.slots);
         self.checkpoint = Some(Durable {
@@ -89,7 +91,7 @@ impl Recovery {
         self.next_part(disk, Parts { as_of, places, stream: Vec::new(), last })
     }
 
-    /// The checkpoint before is tried next if this one is damaged.
+    /// Queues the previous checkpoint, in case this one is damaged.
     fn remember(&mut self, header: Option<GroupHeader>) {
         let before = header.and_then(|header| header.checkpoint);
         let present = self.geometry.slots_on(self.settings.medium_bytes);

@@ -9,8 +9,9 @@ use crate::log::store::recovery::Recovery;
 use crate::log::store::recovery::steps::Outcome;
 
 impl Recovery {
-    /// If the header of a slot is blank or older than the checkpoint, the newer header is lost to a
-    /// misdirected write. The records of the newer segment are still there.
+    /// Discards slot headers that are older than the checkpoint says they should be. In such a
+    /// slot, or a blank one, a misdirected write has lost the newer header, but the newer segment's
+    /// records still exist.
     pub fn forget_outlived_headers(&mut self) {
         let Some(image) = &self.image else { return };
         for (&slot, entry) in &image.slots {
@@ -25,14 +26,15 @@ impl Recovery {
         }
     }
 
-    /// Two slots that hold each other's headers: a single misdirected write cannot cause that.
+    /// Fails if two slots hold each other's headers, which a single misdirected write cannot cause.
     pub fn slots_out_of_order(&self) -> Option<Outcome> {
         let misplaced = &self.headerless.misplaced;
         let (&slot, &holds) = misplaced.iter().find(|(_, home)| misplaced.contains_key(home))?;
         Some(Err(OpenError::SlotsOutOfOrder { slot, holds }))
     }
 
-    /// A checkpoint that is named, or a slot that is in it, lies beyond the end of the medium.
+    /// Fails if a checkpoint root, or a slot that the checkpoint lists, lies beyond the end of the
+    /// device.
     pub fn is_too_short(&self) -> Option<Outcome> {
         let bytes = self.settings.medium_bytes;
         let present = self.geometry.slots_on(bytes);

@@ -8,7 +8,7 @@
 //! - Visit: visit every slot that was not sealed at the checkpoint. A visit reads the footer, which
 //!   records where the slot ends, and then the groups. Without a checkpoint, a valid footer is
 //!   enough. Then search the next free slot, whose header may have been lost (see `unmarked`).
-//! - Judge: select the valid groups (see `accept`) and apply them (see `apply`).
+//! - Validate: select the valid groups (see `accept`) and apply them (see `apply`).
 //! - Seal: flush, write a footer to each slot that lacks one, and flush again. Nothing is ever
 //!   appended to those slots.
 //!
@@ -48,9 +48,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Slot headers that are read at the same time.
+/// The number of slot headers that are read concurrently.
 const HEADERS_AT_ONCE: u32 = 64;
-/// The header, and behind its block the header of the first group.
+/// The bytes read per slot: its header block and the header of its first group.
 const PEEK_BYTES: u32 = BLOCK + GROUP_HEADER_BYTES as u32;
 
 #[derive(Debug)]
@@ -60,12 +60,12 @@ pub struct Recovery {
     pub step: Step,
     pub geometry: Geometry,
     pub headers: BTreeMap<u32, SlotHeader>,
-    /// Slots that hold something, but no header that can be read.
+    /// Slots that are not empty but have no valid header.
     pub headerless: Headerless,
-    /// Slots that are still to be visited, the next one last.
+    /// A stack of the slots that remain to be visited.
     to_visit: Vec<u32>,
     pub visited: BTreeMap<u32, Visited>,
-    /// Candidates for the newest checkpoint, the most promising last, and those that were tried.
+    /// A stack of checkpoint roots to try, newest on top, and the roots already tried.
     pub roots: Vec<SlotPosition>,
     pub tried: BTreeSet<SlotPosition>,
     pub image: Option<Image>,
@@ -75,11 +75,11 @@ pub struct Recovery {
     pub replay: Replay,
     /// The footers of the slots that were visited.
     pub indexes: Vec<(u32, SlotIndex)>,
-    /// Batches of nearly empty slots, which are copied.
+    /// Batches to be copied out of nearly empty slots.
     pub carried: Vec<Carry>,
     pub bytes_read: u64,
-    /// Memory that is left for outlines of groups, in bytes: as much as the cache of footers has,
-    /// which is empty now.
+    /// The remaining memory budget for group outlines, in bytes. It borrows the budget of the
+    /// footer cache, which is empty during recovery.
     outlines_left: usize,
     repair: Option<u64>,
 }
@@ -133,8 +133,8 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// An operation of recovery ended; `tag` is the slot for headers. `unread`: some blocks are
-    /// zeros, as the device cannot read them.
+    /// Handles a completed operation, and returns the outcome once recovery has ended. `tag` is the
+    /// slot of a header read. If `unread` is set, unreadable blocks were replaced with zeros.
     pub fn done(
         &mut self,
         disk: &mut Disk,
@@ -143,7 +143,7 @@ impl Recovery {
         unread: bool,
     ) -> Option<Outcome> {
         let done = result != IoResult::Failed;
-        // What cannot be read is treated as damage.
+        // Unreadable data is treated as damage.
         let bytes = result.bytes().unwrap_or_default();
         self.bytes_read += bytes.len() as u64;
         match core::mem::take(&mut self.step) {
@@ -290,9 +290,9 @@ impl Recovery {
         }
     }
 
-    /// A lane's newest slot may have been opened by the commit that a power cut interrupted: then
-    /// the one before is visited, up to the newest that holds a group. Returns whether there is one
-    /// to visit.
+    /// Queues the next slot to visit if a lane has not yielded a group yet, and returns whether it
+    /// did. A lane's newest slot may have been opened by the commit that a power cut interrupted,
+    /// so older ones are visited until one holds a group.
     fn is_lane_unseen(&mut self) -> bool {
         for lane in 0..4 {
             let slots = self.headers.iter().filter(|(_, header)| header.lane == lane);
@@ -340,8 +340,8 @@ impl Recovery {
     pub fn begin_visits(&mut self, disk: &mut Disk) -> Option<Outcome> {
         self.forget_outlived_headers();
         let image = self.image.as_ref();
-        // Slots that were used before the checkpoint and are not in it were free then, and still
-        // are.
+        // A slot that was last used before the checkpoint but is not listed in it was free then,
+        // and still is.
         let is_known = |slot: u32, header: &SlotHeader| {
             image.is_some_and(|image| match image.slots.get(&slot) {
                 Some(entry) => entry.sealed && entry.seg_seq == header.seg_seq,
@@ -354,16 +354,16 @@ impl Recovery {
     }
 
     fn judge(&mut self, disk: &mut Disk) -> Option<Outcome> {
-        // Without a checkpoint, footers stand for their slots. Their groups are not listed here, so
-        // none below the highest of them is missing.
+        // Without a checkpoint, footers substitute for their slots. Those slots' groups are not
+        // listed here, so groups below the highest of them must not count as missing.
         let alone = self.visited.values().filter(|visited| visited.stands_alone.is_some());
         let alone = alone.filter_map(|visited| visited.sealed_seq).max().unwrap_or(0);
         let sealed = self.visited.values().filter_map(|visited| visited.sealed_seq).max();
         let covered = self.image.as_ref().map_or(alone, |image| image.as_of);
         let mut found: Vec<Candidate> = Vec::new();
         for (&slot, visited) in &self.visited {
-            // Groups that the checkpoint covers are in slots that it lists; others are of segments
-            // that had ended by then.
+            // Groups that the checkpoint covers are in slots that it lists. Any others belong to
+            // segments that had been freed by then.
             let counts = |group: &&Candidate| {
                 let Some(image) = &self.image else { return true };
                 let entry = image.slots.get(&slot);
@@ -395,8 +395,8 @@ impl Recovery {
         self.begin_apply(disk)
     }
 
-    /// Valid groups become durable first: they may be in the cache of the system only, and if a
-    /// footer outlived them, a torn tail would look like damage.
+    /// Flushes the valid groups before any footer is written. They may exist only in the page
+    /// cache, and if a footer survived without them, a torn tail would look like damage.
     pub fn seal(&mut self, disk: &mut Disk) {
         self.replay.finish();
         self.indexes.iter_mut().for_each(|(_, index)| self.replay.complete(index));
@@ -404,7 +404,7 @@ impl Recovery {
         disk.flush(Purpose::Start(0));
     }
 
-    /// Writes the footers that are missing, and the headers that were torn.
+    /// Writes missing footers and torn headers, once the flush has completed.
     fn flushed(&mut self, disk: &mut Disk) -> Option<Outcome> {
         let mut operations = 1;
         let torn: Vec<(u32, SlotIndex)> = self.torn_slots().collect();

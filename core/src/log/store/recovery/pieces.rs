@@ -7,7 +7,7 @@ use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// The pieces of a partition, by base offset.
+/// The fragments of a partition, by base offset.
 pub type Pieces = BTreeMap<Offset, Piece>;
 
 /// A range of offsets in one slot.
@@ -17,12 +17,12 @@ pub struct Piece {
     pub slot: u32,
     pub bytes: u32,
     pub max_timestamp: i64,
-    /// Not known for some holes.
+    /// Unknown for some holes.
     pub epoch: Option<LeaderEpoch>,
 }
 
 impl Piece {
-    /// The part of a piece that begins at `base`.
+    /// Cuts offsets `from..until` out of this fragment, which starts at `base`.
     pub fn part(self, base: Offset, from: Offset, until: Offset) -> Piece {
         let run = Run {
             slot: self.slot,
@@ -34,10 +34,10 @@ impl Piece {
     }
 }
 
-/// Inserts a piece, which supersedes older ones at its offsets.
+/// Inserts a fragment, which supersedes older ones at its offsets.
 pub fn overlay(pieces: &mut Pieces, base: Offset, mut piece: Piece) {
     let mut base = base;
-    // Of what is there already, the parts before and behind stay.
+    // Keep the parts of existing fragments that lie before and after the new one.
     let first = pieces.range(..base).next_back().filter(|(_, before)| before.end > base);
     let first = first.map_or(base, |(&first, _)| first);
     let hit: Vec<(Offset, Piece)> =
@@ -62,9 +62,11 @@ pub fn overlay(pieces: &mut Pieces, base: Offset, mut piece: Piece) {
     pieces.insert(base, piece);
 }
 
-/// Leader epochs never decrease along the offsets of a partition. So a piece of a lower epoch
-/// behind one of a higher epoch was truncated, and the slot that said so is free. At the end of the
-/// partition it is dropped; before that, the records that should be there are lost.
+/// Drops fragments that were truncated by a frame whose slot has been freed.
+///
+/// Leader epochs never decrease along a partition's offsets, so a fragment with a lower epoch than
+/// an earlier one must have been truncated. At the end of the partition this moves the log end
+/// back; elsewhere, the records that replaced it are lost.
 pub fn drop_stale(partition: &mut Partition, pieces: &mut Pieces) {
     let mut highest = None;
     let last = pieces.last_key_value().map(|(&base, _)| base);
@@ -89,12 +91,12 @@ pub fn trim_to_first(partition: &mut Partition, pieces: &Pieces) {
     }
 }
 
-/// Makes runs of the pieces, and marks gaps between them and before the first as lost.
+/// Converts fragments to runs, and marks the gaps before and between them as lost.
 ///
-/// A footer has the log start of its partitions as of the time when it was written. If a newer log
-/// start was in a slot that is free now, it is unknown, and trimmed records are taken for lost.
-/// That is the lesser evil: a replica asks others for what it has lost and goes on without what
-/// none has, but it would never ask for records that it takes for trimmed.
+/// A footer holds its partitions' log starts as of the time it was written. If a newer log start
+/// was in a slot that has been freed, trimmed records are mistaken for lost ones. That is the safer
+/// error: a replica requests lost records from its peers and continues without those that no peer
+/// has, but it would never request records that it considers trimmed.
 pub fn build_runs(number: PartitionNumber, partition: &mut Partition, pieces: Pieces) {
     let log_start = partition.log_start;
     let mut end = log_start;

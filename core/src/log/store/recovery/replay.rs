@@ -27,13 +27,13 @@ pub struct Replay {
     pub partitions: BTreeMap<PartitionNumber, Partition>,
     /// The last group that the checkpoint covers.
     pub covered: u64,
-    /// Damaged ranges that the checkpoint knew already.
+    /// The number of damaged ranges already listed in the checkpoint.
     pub known_ranges: u32,
-    /// The pieces of partitions, while there is no checkpoint.
+    /// Each partition's fragments; `Some` only in recovery without a checkpoint.
     pub pieces: Option<BTreeMap<PartitionNumber, Pieces>>,
-    /// The last group that superseded records of a slot.
+    /// For each slot, the last group that superseded records in it.
     pub moved: BTreeMap<u32, u64>,
-    /// Retention's clock as it was written last.
+    /// The last stored state of the retention clock.
     pub clock: StoredClock,
     pub faults: Faults,
 }
@@ -46,7 +46,7 @@ pub struct FrameSource {
 }
 
 impl Replay {
-    /// Begins with a checkpoint. Runs in slots that were reused since then are dead.
+    /// Starts from a checkpoint, dropping its runs in slots that have been reused since.
     pub fn begin(&mut self, image: &mut Image, headers: &BTreeMap<u32, SlotHeader>) {
         self.covered = image.as_of;
         self.partitions = core::mem::take(&mut image.partitions);
@@ -79,7 +79,8 @@ impl Replay {
         index.add_group(group, at + group.padded_bytes() as u32);
     }
 
-    /// Adds a frame of what begins `at` to the index of its slot, and applies it if it `counts`.
+    /// Adds a frame of the group or region at position `at` to its slot's index. Also applies it to
+    /// its partition if `counts` is set.
     pub fn frame(
         &mut self,
         source: &FrameSource,
@@ -96,7 +97,7 @@ impl Replay {
             return;
         }
         if !counts {
-            // Truncations are in the checkpoint.
+            // The checkpoint already reflects any truncation of this frame.
             index.add_below_newer(outline, at, source.group_seq, &self.partitions);
             return;
         }
@@ -116,13 +117,14 @@ impl Replay {
         }
     }
 
-    /// A new partition begins at offset 0: offsets before its first frame are lost or trimmed.
+    /// Returns a partition, creating it if needed. A new one starts at offset 0, so offsets before
+    /// its first frame are either lost or trimmed.
     fn partition(&mut self, lane: RetentionClass, number: PartitionNumber) -> &mut Partition {
         self.partitions.entry(number).or_insert_with(|| Partition::new(lane, Offset::ZERO))
     }
 
-    /// A frame with a damaged body, whose header continues its partition: its offsets are lost, and
-    /// are not assigned again.
+    /// Handles a frame with a damaged body. If its header continues its partition, its offsets are
+    /// marked as lost, so that they are not assigned again.
     pub fn note_damaged(&mut self, header: &FrameHeader) {
         let Some(partition) = self.partitions.get_mut(&header.partition) else { return };
         let plausible = header.kind.is_batch() && (0..1 << 20).contains(&header.last_offset_delta);
@@ -132,7 +134,7 @@ impl Replay {
         }
     }
 
-    /// Whether a frame that may be older than the checkpoint may have been written since.
+    /// Whether a frame of unknown age could have been written after the checkpoint.
     pub fn may_follow(&self, header: &FrameHeader) -> bool {
         let partition = self.partitions.get(&header.partition);
         let last = partition.and_then(|partition| partition.epochs.last());
@@ -143,7 +145,7 @@ impl Replay {
         }
     }
 
-    /// A partition ends there, or restarts.
+    /// Truncates or restarts a partition.
     fn truncate(
         &mut self,
         source: &FrameSource,
@@ -171,9 +173,10 @@ impl Replay {
         }
     }
 
-    /// If another batch with a lower epoch is at the offset where this batch's leader epoch began,
-    /// then the truncate frame between is lost to damage, and so are the batches behind it. Returns
-    /// the offset of that truncation.
+    /// Infers and applies a truncation whose frame was lost to damage, and returns its offset.
+    ///
+    /// The evidence is a batch with a lower leader epoch at the offset where this batch's epoch
+    /// started. The batches that directly followed the truncate frame are lost too.
     fn lost_truncation(
         &mut self,
         source: &FrameSource,
@@ -208,7 +211,8 @@ impl Replay {
         }
         match outline.header.kind {
             _ if by_pieces => {}
-            // It also covers records that it replaced and that are gone.
+            // The frame may extend beyond the log end, if the records that it replaced no longer
+            // exist.
             Kind::Replace if entry.base_offset < partition.log_end => {
                 skip_to(number, partition, entry.end_offset, true);
             }
@@ -248,8 +252,8 @@ impl Replay {
                 }
             }
         }
-        // Otherwise the batch was written twice, by a commit that failed but is not known to: the
-        // first copy is current.
+        // Otherwise the batch was written twice, after a failed commit that recovery cannot
+        // recognize as failed. The first copy stays current.
     }
 
     pub fn log_start(&mut self, source: &FrameSource, number: PartitionNumber, log_start: Offset) {
@@ -261,8 +265,9 @@ impl Replay {
         }
     }
 
-    /// Applies an extent by its slot's footer alone: without a checkpoint. Producers' sequences are
-    /// not in it. It counts frames' headers as well, all of the part's together `frames` bytes.
+    /// Applies an extent from its slot's footer, in recovery without a checkpoint. Footers have no
+    /// producer sequences. An extent's size includes frame headers, so it is scaled by `frames`,
+    /// the size of all the partition's frames in the slot.
     pub fn extent(
         &mut self,
         source: &FrameSource,
@@ -292,7 +297,7 @@ impl Replay {
         }
     }
 
-    /// Puts a piece over those that were there before.
+    /// Adds a fragment on top of the existing ones.
     fn insert_piece(
         &mut self,
         lane: RetentionClass,
@@ -325,13 +330,13 @@ impl Replay {
         partition.epochs.retain(|&(_, start)| start < from);
         partition.producers.truncate(from);
         partition.arrivals.truncate(from);
-        // A log start beyond is older than the truncation.
+        // A log start beyond the truncation point predates the truncation.
         partition.log_start = partition.log_start.min(from);
         partition.log_end = partition.log_end.min(from);
     }
 
-    /// Completes a rebuilt footer: with the log start of its partitions, and so that it covers
-    /// frames that were salvaged behind the last intact group.
+    /// Completes a rebuilt footer: sets its partitions' log starts, and extends it over frames that
+    /// were salvaged after the last intact group.
     pub fn complete(&self, index: &mut SlotIndex) {
         for (number, part) in &mut index.parts {
             if let Some(partition) = self.partitions.get(number) {
@@ -365,7 +370,8 @@ impl Replay {
     }
 }
 
-/// Marks the offsets from the log end up to `base` as lost, unless groups may come out of order.
+/// Advances the log end to `base`. The skipped offsets are marked as lost if groups arrive in
+/// order.
 fn skip_to(number: PartitionNumber, partition: &mut Partition, base: Offset, in_order: bool) {
     if base > partition.log_end {
         if in_order {

@@ -66,13 +66,13 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     let visited = recovery.visited.iter().filter_map(|(&slot, v)| Some((v.seg_seq?, slot)));
     let newest = headers.chain(visited).max();
     let next = recovery.first_new_segment();
-    // Slots that a power cut tore got an empty footer. Its `seg_seq` is never assigned again, even
-    // if the header of the next segment is torn, too.
+    // Slots that a power cut tore were given an empty footer. Never reuse its `seg_seq`, even if
+    // the next segment's header is torn too.
     let footers = recovery.visited.values().map(|visited| visited.footer_seq).max();
     let next = next.max(footers.map_or(0, |seg_seq| seg_seq + 1));
     let next = newest.map_or(next, |(seg_seq, _)| next.max(seg_seq + 1));
-    // Nor is that of a segment whose header was lost: a header that is torn from the next one would
-    // bring its groups back. Their numbers are unchecked, so those that are far off are ignored.
+    // Nor reuse that of a segment whose header was lost: a later torn write could supply a matching
+    // header and revive its groups. These numbers are unverified, so ignore implausible ones.
     let hidden = recovery.headerless.hidden.iter();
     let hidden = hidden.filter(|seg_seq| **seg_seq < next + u64::from(geometry.slots)).max();
     space.next_seg_seq = hidden.map_or(next, |seg_seq| next.max(seg_seq + 1));
@@ -87,9 +87,9 @@ impl Recovery {
         visited.unread || visited.damaged.iter().any(acknowledged)
     }
 
-    /// The headers of slots whose first group is valid but was not acknowledged: both were in one
-    /// write, of which the power cut tore the header. Any other bad header is damage, which is
-    /// reported.
+    /// Rebuilds the headers of slots whose first group is valid but unacknowledged. Both were part
+    /// of one write, in which a power cut tore the header. Any other invalid header is damage, and
+    /// is reported.
     pub fn torn_headers(&self) -> impl Iterator<Item = SlotHeader> {
         let mut firsts = BTreeMap::new();
         for group in &self.verdict.accepted {
@@ -107,9 +107,9 @@ impl Recovery {
         })
     }
 
-    /// Slots without valid groups because a power cut tore them, with an empty index each. They are
-    /// reused first, and often for the same batches at the same positions: without a footer, the
-    /// next power cut could complete a torn group.
+    /// Returns an empty index for each slot that has no valid groups because of a torn write. These
+    /// slots are reused first, often for the same batches at the same positions, so without a
+    /// footer the next power cut could complete a torn group.
     pub fn torn_slots(&self) -> impl Iterator<Item = (u32, SlotIndex)> {
         let known = self.image.iter().flat_map(|image| image.slots.keys());
         let pinned = self.checkpoint.iter().flat_map(|checkpoint| &checkpoint.slots);
@@ -123,9 +123,9 @@ impl Recovery {
     }
 }
 
-/// The last slot that was opened and holds something, or did before it was damaged. Slots that were
-/// opened later hold torn writes only, and are reused first: otherwise, in a crash loop, each
-/// restart would add slots that all later ones have to visit.
+/// The most recently opened slot that holds data, or did before it was damaged. Slots opened later
+/// hold only torn writes and are reused first. Otherwise each restart of a crash loop would add
+/// slots that all later recoveries must visit.
 fn last_used(recovery: &Recovery, space: &Space) -> Option<u32> {
     let is_damaged =
         |slot| recovery.visited.get(&slot).is_some_and(|visited| recovery.is_damaged(visited));
@@ -150,7 +150,7 @@ pub fn writer_of(recovery: &Recovery) -> Writer {
         true => last_seq,
         false => groups().map(|group| group.header.group_seq).fold(last_seq, u64::max),
     };
-    // The `group_seq` of acknowledged groups that are lost is not assigned again.
+    // Never reuse the `group_seq` of acknowledged groups that were lost.
     let next_group_seq = seen.max(recovery.verdict.durable_seq) + 1;
     let mut writer = Writer {
         boot_epoch: boot_epoch.map_or(1, |epoch| epoch + 1),

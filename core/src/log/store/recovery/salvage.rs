@@ -12,8 +12,7 @@ use crate::log::store::recovery::accept::{Candidate, Verdict};
 use crate::log::store::recovery::visit::Visited;
 use alloc::vec::Vec;
 
-/// The damaged regions of a slot, each from its begin up to and without its end. `accepted` are its
-/// valid groups.
+/// Returns the damaged regions of a slot as half-open ranges. `accepted` are its valid groups.
 pub fn damaged_regions(
     (slot, slot_bytes): (u32, u32),
     visited: &Visited,
@@ -45,7 +44,7 @@ pub fn damaged_regions(
     };
     let damaged = visited.damaged.iter().filter(counts);
     let damaged = damaged.map(|group| group.at.saturating_add(group.header.padded_bytes() as u32));
-    // Everything behind an invalidated group is of the same boot epoch.
+    // Everything after an invalidated group belongs to the same boot epoch, and is invalid too.
     let given_up = |group: &&Candidate| group.at >= end && verdict.was_given_up(&group.header);
     let given_up = visited.damaged.iter().find(given_up).map_or(slot_bytes, |group| group.at);
     // Length and epoch in a damaged header may have any value.
@@ -62,9 +61,9 @@ pub fn damaged_regions(
     regions
 }
 
-/// Divides a damaged region that may be older or newer than the checkpoint: groups whose headers
-/// say that they are older are separated, and nothing of them is applied. A header that says that
-/// its group is newer is not trusted that far.
+/// Splits a damaged region whose age relative to the checkpoint is unknown. Groups whose headers
+/// claim to be older become separate regions, which are not applied. A header that claims to be
+/// newer is not trusted.
 pub fn split_by_age(
     visited: &Visited,
     (from, until): (u32, u32),

@@ -19,7 +19,7 @@ use bytes::Bytes;
 /// The current step. Its handler takes it and stores the next one.
 #[derive(Debug, Default)]
 pub enum Step {
-    /// The last writes and flushes of recovery: how many are left.
+    /// The final writes and flush, with the number still in flight.
     Writes(u32),
     #[default]
     Superblock,
@@ -33,7 +33,8 @@ pub enum Step {
     Flush,
 }
 
-/// Copies that were not read yet, and the result of the first superblock.
+/// The search for the superblock's copy: the positions left to try, and the first superblock's
+/// result.
 #[derive(Debug)]
 pub struct Copies {
     pub left: Vec<u64>,
@@ -41,7 +42,7 @@ pub struct Copies {
     pub first: Result<Geometry, superblock::Bad>,
 }
 
-/// The next header to read, and how many are being read.
+/// The next slot header to read, and the number of reads in flight.
 #[derive(Debug, Default)]
 pub struct Headers {
     pub next: u32,
@@ -51,18 +52,18 @@ pub struct Headers {
 /// The purpose of a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aim {
-    /// The newest groups, which name the checkpoint.
+    /// Find the newest groups, which point to the checkpoint.
     Newest,
-    /// Everything that the checkpoint does not cover.
+    /// Read everything that the checkpoint does not cover.
     All,
-    /// A segment in a slot that looks free.
+    /// Search for a segment in a slot that looks free.
     Unmarked,
 }
 
-/// How recovery ended: with an error, the medium is refused.
+/// The result of recovery. An error means that the device cannot be opened.
 pub type Outcome = Result<(), OpenError>;
 
-/// The parts of a checkpoint that are still to be read, the next one last, and the stream so far.
+/// A checkpoint that is being read: a stack of its remaining parts, and the stream so far.
 #[derive(Debug)]
 pub struct Parts {
     pub as_of: u64,
@@ -74,9 +75,10 @@ pub struct Parts {
 /// Slots that are in use but have no readable header.
 #[derive(Debug, Default)]
 pub struct Headerless {
-    /// They are searched for groups of any segment. Slots that look free join them when they are.
+    /// Slots that are searched for groups of any segment. Slots that look free are added once they
+    /// are searched.
     pub slots: Vec<u32>,
-    /// Those with the header of another slot, and which.
+    /// Slots that hold another slot's header, mapped to that slot.
     pub misplaced: BTreeMap<u32, u32>,
     /// Segments whose first group was written, while the slot kept the header of an earlier one.
     pub hidden: Vec<u64>,
@@ -100,7 +102,7 @@ impl Headerless {
 pub struct Applying {
     pub items: VecDeque<Region>,
     pub by_footers: ByFooters,
-    /// The end of the regions of a slot that have to be read.
+    /// For each slot, the end position of the last region that must be read.
     pub ends: BTreeMap<u32, u32>,
     pub indexes: BTreeMap<u32, SlotIndex>,
     pub chunks: [Chunk; 4],
@@ -116,7 +118,8 @@ pub struct Chunk {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Region {
-    /// The group, or the one behind.
+    /// The `group_seq` at which the region is applied: its own, or for a gap that of a neighbouring
+    /// group.
     pub group_seq: u64,
     pub slot: u32,
     pub from: u32,
@@ -127,8 +130,8 @@ pub struct Region {
 #[derive(Clone, Copy, Debug)]
 pub enum Content {
     Group(GroupHeader),
-    /// A region of damaged groups that were acknowledged: whether all are `later` than the
-    /// checkpoint, if that is known.
+    /// A region of damaged groups that were acknowledged. `later` is whether all of them are newer
+    /// than the checkpoint, if that is known.
     Gap {
         later: Option<bool>,
     },
@@ -144,7 +147,7 @@ impl Region {
 }
 
 impl Chunk {
-    /// The bytes of a region; fewer if they could not be read.
+    /// The bytes of a region, if this chunk covers it. They are incomplete after a short read.
     pub fn get(&self, region: &Region) -> Option<Bytes> {
         let begin = region.from.checked_sub(self.at)? as usize;
         if self.slot != region.slot || region.until > self.at + self.len {
@@ -161,12 +164,12 @@ pub struct Carry {
     pub slot: u32,
     pub bytes: usize,
     pub bytes_max: usize,
-    /// Frames and their positions; `None`: there are too many.
+    /// The frames and their positions; `None` if they exceed `bytes_max`.
     pub frames: Option<Vec<(u32, Pending)>>,
 }
 
 impl Carry {
-    /// Takes the batches of a valid group, which begins at that position of a slot.
+    /// Collects the batches of a valid group at the given slot and position.
     pub fn take(&mut self, (slot, at): (u32, u32), group: &Bytes, seed: u32) {
         if slot != self.slot {
             return;
@@ -182,7 +185,7 @@ impl Carry {
             let Some(frames) = &mut self.frames else { return };
             let max_timestamp = BatchHeader::parse(&body).map_or(-1, |batch| batch.max_timestamp);
             let header = header.copy();
-            // A copy, so that the whole read does not stay in memory for it.
+            // Copy the body, so that it does not keep the entire read buffer alive.
             let body = Bytes::copy_from_slice(&body);
             frames.push((at + begin, Pending { header, max_timestamp, body }));
         }

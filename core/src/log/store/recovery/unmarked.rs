@@ -23,7 +23,7 @@ impl Recovery {
         None
     }
 
-    /// Takes the result of that search. Usually it has found an old segment, or none.
+    /// Handles the result of a search. Usually it finds an old segment or none.
     pub(super) fn searched(&mut self, slot: u32, visited: Visited) {
         let marked = self.headers.get(&slot).map(|header| header.seg_seq);
         if visited.seg_seq > marked && visited.seg_seq >= Some(self.first_new_segment()) {

@@ -18,24 +18,24 @@ use bytes::Bytes;
 pub struct Visited {
     /// The segment in the slot; `None` if the slot is empty.
     pub seg_seq: Option<u64>,
-    /// The last group in its footer, if it has one. Footers are written when their groups are
-    /// flushed.
+    /// The last group in the slot's footer, if it has one. A footer is written only after its
+    /// groups are durable.
     pub sealed_seq: Option<u64>,
-    /// The segment of its footer, if the header is lost; else 0.
+    /// The footer's `seg_seq` if the header is lost, and otherwise 0.
     pub footer_seq: u64,
-    /// The footer, when the groups were not read.
+    /// The footer, if it was used instead of reading the groups.
     pub stands_alone: Option<SlotIndex>,
-    /// Intact groups, except for those behind the end that the footer states.
+    /// Intact groups, except for those after the end recorded in the footer.
     pub groups: Vec<Candidate>,
     /// Damaged groups of this segment; their fields are not reliable.
     pub damaged: Vec<Candidate>,
-    /// Whether the device did not give all that it was asked for.
+    /// Whether a read failed or was short.
     pub unread: bool,
-    /// Where the groups end, as the footer states.
+    /// The end position of the groups, as recorded in the footer.
     pub data_end: Option<u32>,
-    /// Checkpoints' roots: the groups' sequences and places.
+    /// The `group_seq` and position of each group that holds a checkpoint root.
     pub roots: Vec<(u64, SlotPosition)>,
-    /// Outlines of groups, by position, as long as there was memory for them.
+    /// Outlines of the groups by position, as far as they fit in the memory budget.
     pub outlines: BTreeMap<u32, Vec<Outline>>,
 }
 
@@ -44,18 +44,18 @@ pub struct Visit {
     pub slot: u32,
     footer_only: bool,
     pub faults: Faults,
-    /// Bytes of memory that are left for outlines.
+    /// The remaining memory budget for outlines, in bytes.
     pub outlines_left: usize,
     reader: SlotReader,
     is_walking: bool,
     found: Visited,
-    /// The highest group that the footer knows.
+    /// The highest `group_seq` in the footer.
     last_seq: u64,
 }
 
 impl Visit {
-    /// Visits a slot that holds segment `seg_seq`; `None` if the header is lost. With
-    /// `footer_only`, a good footer is enough.
+    /// Visits a slot that holds segment `seg_seq`, which is `None` if the header is lost. With
+    /// `footer_only`, the groups are skipped if the footer is valid.
     pub fn new(geometry: &Geometry, slot: u32, seg_seq: Option<u64>, footer_only: bool) -> Visit {
         Visit {
             slot,
@@ -74,8 +74,8 @@ impl Visit {
         disk.read(Purpose::Start(0), geometry.place(self.slot, at), len);
     }
 
-    /// Takes what was read, but for some blocks if it is `unread`; `None` while there is more to
-    /// read.
+    /// Processes the bytes of one read, in which some blocks are missing if `unread` is set.
+    /// Returns `None` while there is more to read.
     pub fn feed(&mut self, geometry: &Geometry, bytes: &Bytes, unread: bool) -> Option<Visited> {
         let unread = unread || bytes.len() < self.reader.wants().1 as usize;
         let (found, last_seq, slot) = (&mut self.found, self.last_seq, self.slot);
@@ -118,7 +118,7 @@ impl Visit {
         None
     }
 
-    /// The footer was read, if there is one; gives what was found if that is enough.
+    /// Handles the footer, or its absence. Returns the result if the groups need not be read.
     fn footer(&mut self, footer: Option<SlotIndex>) -> Option<Visited> {
         match footer {
             Some(index) if self.found.seg_seq.is_some() => {
@@ -145,7 +145,7 @@ impl Visit {
     }
 }
 
-/// Without a header, the newest segment is the current one.
+/// Keeps only the newest segment's groups if the slot has no header.
 fn finish(mut found: Visited) -> Visited {
     if found.seg_seq.is_none() {
         found.seg_seq = found.groups.iter().map(|group| group.header.seg_seq).max();

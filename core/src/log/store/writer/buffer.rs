@@ -19,13 +19,13 @@ use core::ops::Range;
 const LARGE_BYTES: usize = 128 << 10;
 /// Below this size, the two ends that are copied anyway take up much of a batch.
 const SHARED_BYTES_MIN: usize = 32 << 10;
-// The group's checksum takes the sum of a shared batch from the batch.
+// The group's checksum must be able to reuse that of every shared batch.
 const _: () = assert!(SHARED_BYTES_MIN >= HEADER_BYTES + Summed::WORTHWHILE_BYTES);
 
-/// Which batches are written straight from their request's buffer.
+/// Selects the batches that are written straight from their request's buffer.
 #[derive(Clone, Copy, Debug)]
 pub enum Sharing {
-    /// None, so that the group is a single piece.
+    /// None, so that the group is one contiguous buffer.
     Off,
     ForSpeed,
     ForMemory,
@@ -46,10 +46,10 @@ impl Sharing {
 #[derive(Debug)]
 pub struct GroupBuffer {
     copied: Vec<u8>,
-    /// Where the group starts, after the slot's header if there is one.
+    /// The position of the group in `copied`, after the slot's header if there is one.
     start: usize,
     sharing: Sharing,
-    /// The blocks that were not copied, each with the place in `copied` where they belong.
+    /// The blocks that were not copied, each with the position in `copied` at which they belong.
     shared: Vec<(usize, Bytes)>,
     summed: Vec<(Range<usize>, Summed)>,
 }
@@ -85,7 +85,7 @@ impl GroupBuffer {
         }
     }
 
-    /// Completes `header`, and returns the pieces to write one after the other.
+    /// Completes `header`, and returns the chunks to write in order.
     pub fn finish(mut self, header: &mut GroupHeader, seed: u32) -> Vec<Bytes> {
         header.finish(&mut self.copied, self.start, seed, &self.summed);
         let (mut copied, mut done) = (Bytes::from(self.copied), 0);

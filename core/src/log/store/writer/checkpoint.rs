@@ -28,7 +28,7 @@ use crate::types::{Offset, PartitionNumber};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A part at most, and no more than a quarter of a slot.
+/// The maximum size of a part. It is also limited to a quarter of a slot.
 pub const PART_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ pub struct Durable {
 #[derive(Debug, Default)]
 pub struct Checkpointer {
     pub wanted: bool,
-    /// Bytes of groups since the last one was taken.
+    /// Bytes of groups written since the last checkpoint was taken.
     pub written: u64,
     pub interval_bytes: u64,
     last_bytes: u64,
@@ -69,7 +69,7 @@ pub struct Checkpointer {
 
 impl Checkpointer {
     pub fn new(interval_bytes: u64, mut durable: Option<Durable>, written: u64) -> Checkpointer {
-        // After the root's slot, recovery lists that of the checkpoint before. It is not needed
+        // Recovery appends the previous checkpoint's slot after the root's. That slot is not needed
         // once there is a new checkpoint.
         if let Some(Durable { root, slots, .. }) = &mut durable {
             slots.pop_if(|slot| *slot != root.slot);
@@ -77,8 +77,8 @@ impl Checkpointer {
         Checkpointer { interval_bytes, durable, written, ..Checkpointer::default() }
     }
 
-    /// `open_bytes` is the size of all open slots; `sealed` that of a slot that has just been
-    /// sealed.
+    /// Whether to take a checkpoint now. `open_bytes` is the size of all open slots, and `sealed`
+    /// that of a slot that has just been sealed.
     pub fn is_due(&self, open_bytes: u64, sealed: Option<u64>) -> bool {
         let bytes = self.interval_bytes.saturating_sub(open_bytes).max(self.interval_bytes / 2);
         let early = bytes.saturating_sub(sealed.unwrap_or(0)).max(bytes / 2);
@@ -86,7 +86,7 @@ impl Checkpointer {
         matches!(self.state, State::Idle) && (self.wanted || due)
     }
 
-    /// Whether one is being written, or wanted.
+    /// Whether a checkpoint is requested or being written.
     pub fn is_busy(&self) -> bool {
         self.wanted || !matches!(self.state, State::Idle)
     }
@@ -106,7 +106,7 @@ impl Checkpointer {
         durable.chain(parts.iter().map(|part| part.slot)).chain(root).collect()
     }
 
-    /// About how long one is.
+    /// The approximate size of a checkpoint.
     pub fn bytes(&self) -> u64 {
         self.last_bytes
     }
@@ -116,7 +116,7 @@ impl Checkpointer {
         self.durable.as_ref().map_or(0, |durable| durable.as_of)
     }
 
-    /// A frame of the checkpoint was placed in the group that begins at `group_at`.
+    /// Records the position of a checkpoint frame, whose group starts at `group_at`.
     pub fn placed(&mut self, frame: &Pending, at: SlotPosition, seg_seq: u64, group_at: u32) {
         match &mut self.state {
             State::Parts { placed, .. } => placed.push(PartPlace {
@@ -132,7 +132,7 @@ impl Checkpointer {
         }
     }
 
-    /// A commit is durable; the root to write next, if the parts are.
+    /// Returns the root frame to write if all parts are durable. Called after each durable commit.
     pub fn next_root(&mut self) -> Option<Pending> {
         let State::Parts { as_of, count, placed, last } = &mut self.state else { return None };
         if placed.len() < *count {
@@ -145,9 +145,11 @@ impl Checkpointer {
         Some(Pending::with_body(Kind::Checkpoint, image::ROOT, Offset(as_of as i64), body))
     }
 
-    /// A commit is durable. If the new checkpoint's root was in it, gives the slots to keep: its
-    /// own, and those of the one before, with which recovery begins where the new one is damaged.
-    /// Else footers would be left, and they do not know producers' sequences.
+    /// Completes the checkpoint if the commit that just became durable held its root.
+    ///
+    /// Returns the slots to pin: its own, and those of the previous checkpoint, which recovery
+    /// falls back to if the new one is damaged. The only other fallback is the footers, which lack
+    /// producer sequences.
     pub fn root_durable(&mut self) -> Option<Vec<u32>> {
         let State::Root { as_of, parts, place: Some(root) } = &self.state else { return None };
         let slots: Vec<u32> = parts.iter().map(|part| part.slot).chain([root.slot]).collect();
@@ -157,7 +159,7 @@ impl Checkpointer {
         Some(slots.into_iter().chain(before.into_iter().flat_map(|one| one.slots)).collect())
     }
 
-    /// A commit failed.
+    /// Drops the checkpoint in progress after a failed commit, and requests a new one.
     pub fn abort(&mut self) {
         if !matches!(self.state, State::Idle) {
             self.state = State::Idle;
@@ -184,7 +186,7 @@ impl Checkpointer {
         }
         let last = stream.slice(count * bytes_max..);
         self.state = State::Parts { as_of, count, placed: Vec::new(), last };
-        // There is nothing else to write first if it has no other parts.
+        // A checkpoint without parts can write its root immediately.
         self.next_root().into_iter().for_each(push);
     }
 }

@@ -18,13 +18,13 @@ pub struct Commit {
     pub outstanding: u32,
     pub failed: bool,
     pub groups: Vec<Group>,
-    /// Footers that are on their way.
+    /// Footers written by this commit.
     pub sealed: Vec<(u32, SlotIndex)>,
     pub last_seq: u64,
     pub tails: [LaneTail; 4],
-    /// The value of [`Writer::meta_first`] when it was closed.
+    /// The value of [`Writer::meta_first`] when the commit was closed.
     pub meta_first: bool,
-    /// Truncations since it was closed. Their frames are written later.
+    /// Truncations since the commit was closed. Their frames are written later.
     pub truncations: Truncations,
 }
 
@@ -33,9 +33,9 @@ pub struct Group {
     pub lane: RetentionClass,
     pub seq: u64,
     pub place: SlotPosition,
-    /// Its size on flash.
+    /// The group's padded size on flash.
     pub len: usize,
-    /// For the tail cache; `None` if the group is not in one piece.
+    /// The group's bytes for the tail cache; `None` if they are not contiguous.
     pub bytes: Option<Bytes>,
     pub frames: Vec<Pending>,
 }
@@ -97,7 +97,7 @@ impl Truncations {
         self.by_partition.keys().copied()
     }
 
-    /// The first offset of a partition that does not count any more.
+    /// The first offset of a partition that has been truncated.
     pub fn until(&self, number: PartitionNumber) -> Offset {
         self.by_partition.get(&number).map_or(Offset(i64::MAX), Truncation::from)
     }
@@ -106,7 +106,7 @@ impl Truncations {
         self.by_partition.get(&number).is_some_and(|truncation| truncation.restart)
     }
 
-    /// What is left of a failed frame, to be written again.
+    /// The part of a failed frame that survives truncation and must be rewritten.
     pub fn left_of(&self, frame: &Pending) -> Option<Pending> {
         match self.by_partition.get(&frame.header.partition) {
             Some(truncation) => frame.clone().left_by(truncation),

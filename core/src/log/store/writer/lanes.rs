@@ -16,18 +16,20 @@ use crate::types::{Nanos, PartitionNumber, Time};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The most that one group holds, but for a single larger batch: about what a card writes in 50 ms.
+/// The maximum size of a group, unless a single batch is larger. A card writes about this much in
+/// 50 ms.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
-/// How long a commit with further groups may take: a lone reading waits for it.
+/// The target duration of a commit with additional groups, which delays any small write that
+/// follows.
 const COMMIT_TIME_MAX: Nanos = Nanos(50_000_000);
 
 #[derive(Debug, Default)]
 pub struct Writer {
-    /// By the lane's byte.
+    /// Indexed by lane number.
     pub lanes: [LaneWriter; 4],
-    /// When the first pending frame came, or something else asked for a commit.
+    /// The time of the first pending frame, or of another request for a commit.
     pub since: Option<Time>,
-    /// When the frames that were pushed lazily ask for a commit.
+    /// The time at which lazily pushed frames request a commit.
     pub lazy_until: Option<Time>,
     pub boot_epoch: u32,
     pub epoch_base: u64,
@@ -35,14 +37,15 @@ pub struct Writer {
     pub next_group_seq: u64,
     /// The highest group_seq that is known to be flushed.
     pub durable_seq: u64,
-    /// Sealed slots whose footers go out with the next commit.
+    /// Sealed slots whose footers are written with the next commit.
     pub sealed: Vec<(u32, SlotIndex)>,
-    /// Slot headers that were bad and are rewritten with it.
+    /// Repaired slot headers that are written with the next commit.
     pub headers: Vec<SlotHeader>,
-    /// The next commit writes everything that waits in the meta lane before the other lanes.
+    /// Whether the next commit writes all pending frames of the meta lane before the other lanes.
     pub meta_first: bool,
     pub failures_in_row: u32,
-    /// What the disk makes durable in [`COMMIT_TIME_MAX`], at the speed of the last commit.
+    /// The bytes that the disk makes durable in [`COMMIT_TIME_MAX`], at the speed of the last
+    /// commit.
     pub commit_bytes_max: usize,
 }
 
@@ -52,7 +55,7 @@ impl Writer {
         self.wake(now);
     }
 
-    /// Adds a frame that joins the next commit, but does not ask for one before `flush_by`.
+    /// Adds a frame that joins the next commit, but does not request one before `flush_by`.
     pub fn push_lazily(&mut self, flush_by: Time, lane: RetentionClass, pending: Pending) {
         let lane = &mut self.lanes[lane as usize];
         lane.push(pending);
@@ -64,7 +67,8 @@ impl Writer {
         self.lazy_until = self.lazy_until.map(|until| until.min(time));
     }
 
-    /// The time from which a commit is wanted. It lies ahead while all frames are lazy.
+    /// The time from which a commit is requested. It may be in the future while all frames are
+    /// lazy.
     pub fn wanted_at(&self) -> Option<Time> {
         self.since.into_iter().chain(self.lazy_until).min()
     }
@@ -80,7 +84,7 @@ impl Writer {
         self.since = self.since.or(Some(now));
     }
 
-    /// A commit of so many bytes took that long.
+    /// Updates the estimate of the disk's speed from a commit's size and duration.
     pub fn note_speed(&mut self, bytes: usize, time: Nanos) {
         let bytes_max = bytes as u64 * COMMIT_TIME_MAX.0 / time.0.max(1);
         self.commit_bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
@@ -111,9 +115,9 @@ impl Writer {
         }
     }
 
-    /// The lane of a partition's next batch: that of its policy, once nothing of it waits in the
-    /// lane before. Lanes of one commit are written one after the other, so what waited there could
-    /// come behind what follows it.
+    /// The lane for a partition's next batch. After a policy change, this stays the old lane while
+    /// the partition has pending frames there. The lanes of a commit are written in a fixed order,
+    /// so switching earlier could reorder its batches.
     pub fn lane_of(&self, number: PartitionNumber, partition: &Partition) -> RetentionClass {
         let wanted = partition.policy.lane;
         let waits = |pending: &Pending| pending.header.partition == number;
@@ -123,8 +127,8 @@ impl Writer {
         }
     }
 
-    /// How many slots must be opened for the pending frames of the data lanes and for `next`: the
-    /// lane and the body size of one more frame.
+    /// The number of slots that must be opened for the pending frames of the data lanes and for
+    /// `next`, which is the lane and body size of one more frame.
     pub fn slots_wanted(&self, geometry: &Geometry, next: Option<(RetentionClass, usize)>) -> u32 {
         let data = RetentionClass::ALL.into_iter().filter(|&lane| lane != RetentionClass::Meta);
         let wanted = data.map(|lane| {
@@ -135,8 +139,8 @@ impl Writer {
     }
 }
 
-/// The most slots that frames of this total size need. Only half of a slot is certain to be used,
-/// because the next batch may be too large for the rest.
+/// An upper bound on the slots that frames of this total size need. Only half of a slot is certain
+/// to be used, because the next batch may be too large for the rest.
 pub fn slots_for(geometry: &Geometry, frame_bytes: usize) -> u32 {
     group_bytes(frame_bytes).div_ceil(geometry.slot_bytes as usize / 2) as u32
 }
@@ -165,19 +169,21 @@ impl LaneWriter {
         self.pending.push_back(pending);
     }
 
-    /// How many frames the commit that is being closed may leave pending: none of the lazy ones.
+    /// The number of frames that the closing commit may leave pending: those after the last lazy
+    /// one.
     pub fn take_deferrable(&mut self) -> usize {
         self.pending.len().saturating_sub(core::mem::take(&mut self.lazy_frames))
     }
 
-    /// Whether a frame with such a body fits the group that the lane writes next, if it writes one.
+    /// Whether the lane has a pending group with space for one more frame with a body of this size.
     pub fn has_room_for(&self, geometry: &Geometry, body_bytes: usize) -> bool {
         let bytes = GROUP_HEADER_BYTES + self.pending_bytes + FRAME_HEADER_BYTES + body_bytes;
         let left = self.open.as_ref().map_or(0, |open| open.left(geometry, self.pending.len() + 1));
         !self.pending.is_empty() && bytes <= GROUP_BYTES_MAX && pad(bytes) <= left
     }
 
-    /// How many slots must be opened for the pending frames, and one more with a body of this size.
+    /// The number of slots that must be opened for the pending frames, and for one more with a body
+    /// of this size.
     pub fn slots_wanted(&self, geometry: &Geometry, body_bytes: Option<usize>) -> u32 {
         let frames = self.pending.len() + usize::from(body_bytes.is_some());
         let bytes = self.pending_bytes + body_bytes.map_or(0, |body| FRAME_HEADER_BYTES + body);
@@ -185,14 +191,14 @@ impl LaneWriter {
         match frames {
             0 => 0,
             _ if group_bytes(bytes) <= left => 0,
-            // One batch never takes more than one slot. A small log has no more free than that when
-            // it has expired what it may, so it would reject large batches forever.
+            // One batch never needs more than one slot. A small log may never have more than that
+            // to spare, so a higher estimate would reject large batches forever.
             1 => 1,
             _ => slots_for(geometry, bytes),
         }
     }
 
-    /// Bytes of the open slot that pending frames leave.
+    /// Bytes left in the open slot after the pending frames.
     pub fn spare_bytes(&self, geometry: &Geometry) -> usize {
         let left = self.open.as_ref().map_or(0, |open| open.left(geometry, self.pending.len() + 1));
         left.saturating_sub(group_bytes(self.pending_bytes))
@@ -203,10 +209,10 @@ impl LaneWriter {
 #[derive(Debug)]
 pub struct Open {
     pub slot: u32,
-    /// Where the next group begins.
+    /// The position of the next group.
     pub at: u32,
     pub index: SlotIndex,
-    /// The header still has to be written, together with the first group.
+    /// The slot header, until it is written together with the first group.
     pub header: Option<SlotHeader>,
 }
 
@@ -218,7 +224,7 @@ impl Open {
     }
 }
 
-/// How many of the lane's pending frames fit one group in the open slot.
+/// The number of the lane's pending frames that fit in one group in the open slot.
 pub fn fitting(writer: &LaneWriter, open: &Open, geometry: &Geometry) -> usize {
     let mut bytes = GROUP_HEADER_BYTES;
     for (count, frame) in writer.pending.iter().enumerate() {

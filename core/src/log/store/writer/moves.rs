@@ -6,8 +6,8 @@ use crate::log::store::writer::pending::Pending;
 use crate::types::PartitionNumber;
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// The most that one commit takes of them, in bytes, and at most a quarter of a slot, unless a
-/// single frame is larger: they delay the records of the same commit.
+/// The maximum bytes of relocated frames in one commit, because they delay its other records. It is
+/// also limited to a quarter of a slot, but a single frame may be larger.
 pub const MOVE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Moves {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RewriteReason {
     Compaction,
-    /// They were lost, and come from another gateway.
+    /// Lost records are restored from another gateway.
     Repair,
 }
 
@@ -44,12 +44,12 @@ impl Moves {
         self.rewrites.contains_key(&number)
     }
 
-    /// Whether the cleaner has frames that wait.
+    /// Whether copies are queued.
     pub fn is_copying(&self) -> bool {
         self.queue.iter().any(|(_, frame)| frame.header.copied)
     }
 
-    /// Bytes of frames of the cleaner that wait.
+    /// The size of the queued copies.
     pub fn copy_bytes(&self) -> usize {
         let copies = self.queue.iter().filter(|(_, frame)| frame.header.copied);
         copies.map(|(_, frame)| frame.header.frame_bytes()).sum()

@@ -58,24 +58,24 @@ impl Pending {
         Pending { header, max_timestamp: -1, body }
     }
 
-    /// Marks it as a relocated copy.
+    /// Marks the frame as an unchanged copy.
     pub fn copied(mut self) -> Pending {
         self.header.copied = true;
         self
     }
 
-    /// Marks it as a replacement with other content.
+    /// Marks the frame as a replacement with different content.
     pub fn rewritten(mut self) -> Pending {
         self.header.copied = false;
         self
     }
 
-    /// Whether the partition is being rewritten, not only moved.
+    /// Whether the frame changes its records rather than only moving them.
     pub fn is_rewrite(&self) -> bool {
         self.header.kind == Kind::Replace && !self.header.copied
     }
 
-    /// What an index says of it at that place in its slot.
+    /// The frame's index entry, given its position in the slot.
     pub fn entry(&self, at: u32) -> FrameEntry {
         FrameEntry::new(at, &self.header, self.max_timestamp)
     }
@@ -84,8 +84,8 @@ impl Pending {
         self.header.end_offset()
     }
 
-    /// Its records, as the flush window counts them. A frame without any counts as one. A large
-    /// record counts once for every 64 KiB, so that a stream of them is not mistaken for a trickle.
+    /// The frame's weight in records for the flush window: at least one. A batch also counts once
+    /// for every 64 KiB, so that a stream of large records is not mistaken for a trickle.
     pub fn records(&self) -> usize {
         let by_size = if self.header.kind == Kind::Batch { self.body.len() >> 16 } else { 0 };
         by_size.max(self.header.last_offset_delta.max(0) as usize + 1)
@@ -102,7 +102,8 @@ impl Pending {
         frame
     }
 
-    /// A frame that says that these offsets have no records, as one that is copied.
+    /// Creates a hole, flagged as a copy. Returns `None` if the range is empty or too long for one
+    /// frame.
     pub fn hole(
         number: PartitionNumber,
         base: Offset,
@@ -117,8 +118,8 @@ impl Pending {
         Some(hole.copied())
     }
 
-    /// The same, one hole for each leader epoch of the offsets: recovery without a checkpoint needs
-    /// the epochs to tell what was appended after a truncation.
+    /// Creates holes for a range, one for each leader epoch in it. Recovery without a checkpoint
+    /// needs the epochs to recognize records that were appended after a truncation.
     pub fn holes(
         number: PartitionNumber,
         partition: &Partition,
@@ -131,7 +132,7 @@ impl Pending {
         for until in within.chain([end]) {
             let epoch = partition.epoch_at(from).unwrap_or(LeaderEpoch(-1));
             while from < until {
-                // A frame says no more.
+                // One frame cannot cover more offsets.
                 let next = until.min(from.plus(i64::from(i32::MAX)));
                 holes.extend(Pending::hole(number, from, next, epoch));
                 from = next;
@@ -140,7 +141,8 @@ impl Pending {
         holes
     }
 
-    /// What a truncation leaves of a frame that is not written yet, or has to be written again.
+    /// Applies a truncation to a frame that is yet to be written or rewritten, and returns the
+    /// rest.
     pub fn left_by(self, truncation: &Truncation) -> Option<Pending> {
         let FrameHeader { kind, copied, partition, base_offset, .. } = self.header;
         match kind {
@@ -152,8 +154,8 @@ impl Pending {
                 hole.header.copied = copied;
                 Some(hole)
             }
-            // An earlier truncation at a higher offset becomes the same as the later one: recovery
-            // may find only one of the two frames.
+            // An earlier truncation at a higher offset is replaced by the later one, because
+            // recovery may find only one of the two frames.
             Kind::Truncate
                 if base_offset > truncation.from() && !Truncation::of(&self.header).restart =>
             {

@@ -23,14 +23,14 @@
 use crate::log::api::FlushCap;
 use crate::types::{Nanos, Time};
 
-/// Windows in a row without another record, before windows are paused.
+/// Consecutive windows without another record after which windows are paused.
 const MISSES_MAX: u32 = 3;
-/// For how many commits windows are paused, at first and at most.
+/// The initial and the maximum length of that pause, in commits.
 const REST: core::ops::RangeInclusive<u32> = 32..=1024;
-/// It is a trickle if the last `RECENT` commits had fewer than `FEW` records on average.
+/// The load is a trickle if the last `RECENT` commits had fewer than `FEW` records on average.
 const RECENT: usize = 4;
 const FEW: usize = 4;
-/// The longest share of a flush, in eighths of the limit.
+/// The denominator of `share`: the window is `share` eighths of its limit.
 const SHARE_MAX: u32 = 8;
 /// Under load without bursts, a short window probes for them after this many commits.
 const PROBE_EVERY: usize = 32;
@@ -38,20 +38,20 @@ const PROBE_EVERY: usize = 32;
 #[derive(Debug, Default)]
 pub struct Window {
     cap: Option<FlushCap>,
-    /// The flush window: how long the second record of a trickle is waited for.
+    /// The flush window: the time that a trickle's commit waits for a second record.
     wait: Nanos,
-    /// Tokens of the flush cap, in billionths, as of `filled`.
+    /// The flush cap's token bucket, in billionths of a flush, as of `filled`.
     tokens: u64,
     filled: Time,
     pub flush: Nanos,
     done: Time,
-    /// Records that waited when the last commit was done.
+    /// Records that were pending when the last commit became durable.
     waiting: usize,
     recent: [usize; RECENT],
     commits: usize,
     share: u32,
     misses: u32,
-    /// Commits that are still to go without a window, and how many the next rest takes.
+    /// The commits left in the current pause, and the length of the next pause.
     resting: u32,
     rest: u32,
 }
@@ -64,14 +64,14 @@ impl Window {
         Window { cap, wait, tokens, rest: *REST.start(), ..Window::default() }
     }
 
-    /// The cap from now on; what has gathered of the burst stays.
+    /// Changes the cap, keeping the accumulated tokens up to the new burst size.
     pub fn set_cap(&mut self, cap: FlushCap) {
         let full = u64::from(cap.burst.max(1)) * TOKEN;
         self.tokens = if self.cap.is_none() { full } else { self.tokens.min(full) };
         self.cap = Some(cap);
     }
 
-    /// When the last commit became durable.
+    /// The time at which the last commit became durable.
     pub fn done_at(&self) -> Time {
         self.done
     }
@@ -80,18 +80,18 @@ impl Window {
         self.cap
     }
 
-    /// When a commit may be closed that holds `pending` records, of which the first came at
+    /// The time at which a commit with `pending` records may close, if the first arrived at
     /// `since`.
     pub fn closes_at(&self, since: Time, pending: usize) -> Time {
         since.max(self.more_by(since, pending)).max(self.token_at())
     }
 
-    /// How long the flush cap alone holds a commit back whose first frame came at `since`.
+    /// The delay that the flush cap alone adds to a commit whose first frame arrived at `since`.
     pub fn cap_wait(&self, since: Time) -> Nanos {
         self.token_at().since(since.max(self.done + self.length()))
     }
 
-    /// How long a commit waits for more records at present.
+    /// The time that a commit currently waits for more records.
     pub fn length(&self) -> Nanos {
         if self.is_trickle() {
             return if self.resting == 0 { self.wait } else { Nanos(0) };
@@ -108,7 +108,7 @@ impl Window {
         self.recent[self.commits.wrapping_sub(1) % RECENT]
     }
 
-    /// Whether the first record came soon enough after the last commit for others to be expected.
+    /// Whether the first record arrived soon enough after the last commit to expect more.
     fn is_busy(&self, since: Time) -> bool {
         self.commits > 0 && since <= self.done + self.wait.max(self.flush)
     }
@@ -134,7 +134,8 @@ impl Window {
         }
     }
 
-    /// A commit of `records` records is closed, the first of which came at `since`.
+    /// Records that a commit was closed with `records` records, the first of which arrived at
+    /// `since`.
     pub fn closed(&mut self, now: Time, since: Time, records: usize) {
         if let Some(cap) = self.cap {
             let rate = u64::from(cap.per_second.max(1));
@@ -169,7 +170,7 @@ impl Window {
         self.share = 0;
         if self.resting > 0 {
             self.resting -= 1;
-            // The next wait is a single try.
+            // After the pause, a single miss starts the next one.
             self.misses = MISSES_MAX - 1;
         } else if records > self.waiting.max(1) {
             self.misses = 0;
@@ -183,7 +184,7 @@ impl Window {
         }
     }
 
-    /// The commit is durable after a flush of that length; `waiting` records are pending.
+    /// Records that the commit became durable after `flush`, with `waiting` records pending.
     pub fn done(&mut self, now: Time, flush: Nanos, waiting: usize) {
         self.flush = flush;
         self.done = now;
@@ -199,8 +200,8 @@ mod tests {
 
     const FLUSH: Nanos = Nanos(150_000);
 
-    /// Plays a commit that closes when the window says so, with records that came at these times;
-    /// gives when it was closed.
+    /// Simulates a commit whose records arrive at the given times, and returns when the window
+    /// closed it.
     fn commit(window: &mut Window, came: &[Time]) -> Time {
         let since = came[0];
         let mut closed = window.closes_at(since, 1);
@@ -261,7 +262,7 @@ mod tests {
         assert!((3..100).contains(&delayed), "{delayed} of 10,000");
     }
 
-    /// A hundred clients that send again a moment after their answer.
+    /// A hundred clients each send again shortly after their response.
     #[test]
     fn a_burst_is_waited_for_until_it_is_complete() {
         let mut window = Window::new(None, FLUSH_WINDOW);

@@ -51,9 +51,9 @@ enum Pass {
 struct Open {
     header: Header,
     stored: Bytes,
-    /// Its records are readable.
+    /// The uncompressed batch, once it is available.
     plain: Option<Bytes>,
-    /// Unpacking or packing was tried and failed.
+    /// Whether decompression or compression failed.
     opaque: bool,
     /// The rewritten batch, compressed.
     less: Option<Bytes>,
@@ -63,41 +63,42 @@ struct Open {
 pub struct Job {
     pub number: PartitionNumber,
     settings: Compaction,
-    /// The largest batch that is written, in bytes.
+    /// The maximum size of a rewritten batch.
     pub batch_bytes_max: usize,
     /// Replacements are written when they reach this size, in bytes.
     pub part_bytes: usize,
-    /// Retention's clock as a date; `None` while that is not known.
+    /// The retention clock as a date; `None` while that is unknown.
     clock: Option<i64>,
-    /// The first offset that `min.compaction.lag.ms` leaves alone, and that of the first tombstone
-    /// that arrived too lately to go.
+    /// The first offset that `min.compaction.lag.ms` protects, and the first at which a tombstone
+    /// is too recent to remove.
     young: Offset,
     young_tombstone: Offset,
     pass: Pass,
     dirty: Offset,
-    /// Where the map ends; nothing from here on is touched.
+    /// The end of the map. Records from this offset onwards are not touched.
     end: Offset,
     at: Offset,
     map: OffsetMap,
     read: VecDeque<Bytes>,
     open: Option<Open>,
-    /// Offsets that have no records any more, which is not written yet.
+    /// A range of removed offsets that has not been added to `out` yet.
     hole: Option<Range<Offset>>,
-    /// Up to here everything is rewritten.
+    /// All batches below this offset are rewritten, even if they are unchanged.
     copy_until: Offset,
     keeps_tombstones: bool,
-    /// Producers of whose current transaction this pass has found records.
+    /// Producers with records in their current transaction, as far as this pass has read.
     in_transaction: BTreeSet<i64>,
     out: Vec<Replacement>,
     out_bytes: usize,
     worked: usize,
-    /// The size of the batches that the rewrite pass has left or written, once it has begun.
+    /// The total size of the batches that the rewrite pass has kept or written; `None` before that
+    /// pass.
     kept_bytes: Option<u64>,
-    /// Since the compactor has added them to its own.
+    /// Counters that the compactor has not collected yet.
     pub stats: CompactionStats,
 }
 
-/// The most that is read, looked at or written in one turn.
+/// The maximum bytes to read, process or write in one turn.
 pub const TURN_BYTES: usize = 256 << 10;
 
 impl Job {
@@ -137,7 +138,7 @@ impl Job {
         }
     }
 
-    /// The first offset that is dirty when this is over.
+    /// The first offset that is still dirty after this job.
     pub fn end(&self) -> Offset {
         self.end
     }
@@ -146,7 +147,7 @@ impl Job {
         self.kept_bytes
     }
 
-    /// The partition was truncated: the map may refer to truncated records.
+    /// Aborts the job after a truncation, because the map may refer to truncated records.
     pub fn abort(&mut self) {
         (self.pass, self.end) = (Pass::Over, Offset::ZERO);
         (self.open, self.hole) = (None, None);
@@ -159,7 +160,8 @@ impl Job {
         self.map.keys()
     }
 
-    /// Goes on until something is needed; nothing is when it is over.
+    /// Runs until the job needs something, and returns that request. [`Want::Nothing`] means that
+    /// the job has finished.
     pub fn next(&mut self, partition: &Partition) -> Want {
         loop {
             if self.out_bytes >= self.part_bytes {
@@ -200,8 +202,8 @@ impl Job {
         }
     }
 
-    /// Takes the next replacements to write. A large batch is a part of its own, so that a part
-    /// never needs more than the one slot that a full log can spare.
+    /// Takes the next replacements to write. A large batch is written separately, so that one write
+    /// never needs more than the single slot that a full log can spare.
     fn take_part(&mut self) -> Vec<Replacement> {
         let is_large = self.out.len() > 1 && self.out_bytes > 2 * self.part_bytes;
         let last = self.out.pop_if(|last| is_large && matches!(last, Replacement::Batch(_)));
@@ -213,7 +215,7 @@ impl Job {
         part
     }
 
-    /// Opens the next batch that was read; says what has to be read.
+    /// Makes the next buffered batch the current one, or returns a request to read more.
     fn next_batch(&mut self, partition: &Partition) -> Option<Want> {
         if self.at < partition.log_start {
             self.at = partition.log_start;
@@ -262,7 +264,7 @@ impl Job {
         }
     }
 
-    /// Batches were read; none when there are none up to the end.
+    /// Buffers the batches of a read. An empty list means that there are none up to the end.
     pub fn feed(&mut self, batches: Vec<Bytes>) {
         if batches.is_empty() {
             self.at = self.end;
@@ -272,7 +274,7 @@ impl Job {
         self.read.extend(batches);
     }
 
-    /// The records up to `until` cannot be read.
+    /// Skips unreadable records up to `until`.
     pub fn skip(&mut self, until: Offset) {
         self.write_hole();
         self.copy_until = Offset::ZERO;
@@ -281,7 +283,7 @@ impl Job {
         self.read.clear();
     }
 
-    /// Takes a decompressed or compressed batch.
+    /// Handles the result of decompressing or compressing the current batch.
     pub fn repacked(&mut self, batch: Option<Bytes>) {
         let Some(open) = &mut self.open else { return };
         match batch {
@@ -385,7 +387,7 @@ impl Job {
         }
     }
 
-    /// The batch stays as it is; it goes along with what is before it in its slot.
+    /// Keeps a batch unchanged. It is copied if an earlier batch in its slot was rewritten.
     fn keep(&mut self, open: Open) {
         let header = open.header;
         self.write_hole();
@@ -426,7 +428,7 @@ impl Job {
         self.at = end;
     }
 
-    /// There are no records up to `base`.
+    /// Handles a range without records that ends at `base`.
     fn gap(&mut self, base: Offset) {
         if self.hole.is_some() || self.at < self.copy_until {
             self.extend_hole(self.at..base);
@@ -456,7 +458,7 @@ impl Job {
         self.out.push(Replacement::Batch(batch));
     }
 
-    /// The rest of the partition in the same slot, behind `offset`, is copied, too.
+    /// Arranges for the rest of the run that contains `offset` to be copied too.
     fn copy_rest(&mut self, offset: Offset, partition: &Partition) {
         if let Some(run) = partition.run_at(offset) {
             self.copy_until = self.copy_until.max(partition.run_end(run).min(self.end));
@@ -465,12 +467,12 @@ impl Job {
 }
 
 impl Open {
-    /// Whether nothing has to be unpacked.
+    /// Whether the batch needs no decompression before it is processed.
     fn is_readable(&self) -> bool {
         self.plain.is_some() || self.opaque || self.header.is_control()
     }
 
-    /// The uncompressed batch, unless it is not what a log may hold.
+    /// The uncompressed batch, if it is valid.
     fn records(&self) -> Option<&Bytes> {
         let plain = self.plain.as_ref().filter(|_| !self.opaque)?;
         let header = Header::parse(plain).ok()?;
@@ -479,7 +481,7 @@ impl Open {
     }
 }
 
-/// Whether its producer has aborted the transaction that a batch is of.
+/// Whether a batch belongs to an aborted transaction.
 fn is_aborted(header: &Header, partition: &Partition) -> bool {
     let transactions = partition.producers.transactions();
     header.is_transactional() && transactions.is_aborted(header.producer_id, header.base_offset)

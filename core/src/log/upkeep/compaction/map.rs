@@ -10,11 +10,11 @@ use crate::types::Offset;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// The most entries of a table: a power of two. 2.5 MiB, and only while something is compacted.
+/// The maximum table size, a power of two. It needs 2.5 MiB, and only during compaction.
 const ENTRIES: usize = 1 << 17;
 const ENTRIES_MIN: usize = 1 << 10;
 
-/// Offsets are kept as a difference; this one says that the entry is empty.
+/// The offset delta that marks an empty entry.
 const EMPTY: u32 = u32::MAX;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// Returns a map that holds a key for each of `offsets` records, unless that is too large.
+    /// Creates a map large enough for `offsets` distinct keys, up to the maximum size.
     pub fn new(secret: &[u8; 16], offsets: i64) -> OffsetMap {
         let wanted = offsets.clamp(ENTRIES_MIN as i64, ENTRIES as i64) as usize * 2;
         OffsetMap::with_entries(secret, wanted.next_power_of_two().min(ENTRIES))
@@ -46,17 +46,17 @@ impl OffsetMap {
         }
     }
 
-    /// The number of keys, and how many the largest map holds.
+    /// The number of keys, and the capacity of the largest map.
     pub fn keys(&self) -> (u32, u32) {
         (self.used as u32, ENTRIES as u32 / 4 * 3)
     }
 
-    /// Three quarters are filled at most: beyond that, searches become long.
+    /// The load factor is limited to three quarters, beyond which probing gets slow.
     fn keys_max(&self) -> usize {
         self.offsets.len() / 4 * 3
     }
 
-    /// Whether this many keys do not even fit into an empty map.
+    /// Whether this many keys would not fit even in an empty map.
     pub fn never_holds(&self, keys: usize) -> bool {
         keys > self.keys_max()
     }
@@ -66,7 +66,7 @@ impl OffsetMap {
         within && self.used.saturating_add(keys) <= self.keys_max()
     }
 
-    /// Remembers a record. Offsets come ascending, and there must be room.
+    /// Records a key's newest offset. Offsets must ascend, and there must be space.
     pub fn put(&mut self, key: &[u8], offset: Offset) {
         let hash = siphash(self.key, key);
         let at = self.find(hash);
@@ -89,7 +89,7 @@ impl OffsetMap {
         }
     }
 
-    /// Where the hash is, or would be.
+    /// The index of the entry with this hash, or of the empty entry where it belongs.
     fn find(&self, hash: u128) -> usize {
         let mask = self.offsets.len() - 1;
         let mut at = hash as usize & mask;
@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn hashes_are_those_of_the_reference() {
-        // The first and the last vector of the authors' reference code: the bytes of the key
-        // count from 0 to 15, those of the input from 0 on.
+        // The first and last test vectors of the authors' reference code. The key's bytes count
+        // from 0 to 15, and the input's from 0.
         let key = [0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908];
         let input: Vec<u8> = (0..63).collect();
         let hash = |len: usize| siphash(key, &input[..len]).swap_bytes();

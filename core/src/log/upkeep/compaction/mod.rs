@@ -38,39 +38,38 @@ mod tests;
 /// Compacting less is not worth the flushes.
 const DIRTY_BYTES_MIN: u64 = 64 << 10;
 
-/// New bytes in compacted partitions that are worth a look between those of the owner.
+/// Bytes appended to compacted partitions that trigger a check ahead of the owner's periodic one.
 const FRESH_BYTES: u64 = 1 << 20;
 
-/// The dirty ratio, in thousandths, below which compaction is not worth it even in a full log: it
-/// would rewrite a partition again and again for little room.
+/// The dirty ratio, in thousandths, below which even a full log does not compact. It would rewrite
+/// a partition repeatedly for little gain.
 const URGENT_RATIO_MIN: u64 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// The topic's configs decide.
     Usual,
-    /// The log needs room: [`URGENT_RATIO_MIN`] is enough, however small the partition.
+    /// The log needs space, so [`URGENT_RATIO_MIN`] is enough, however small the partition.
     Urgent,
-    /// Internal topics have no room left. Only they are compacted, and only those that are small
-    /// enough for it without a slot to spare, but regardless of how much of them seems to be dirty.
+    /// Internal topics are out of space. Only they are compacted, regardless of their estimated
+    /// dirty ratio, and only if they are small enough not to need a spare slot.
     Internal,
 }
 
 #[derive(Debug, Default)]
 pub struct Compactor {
     job: Option<Box<Job>>,
-    /// What the job has written is not durable yet.
+    /// Whether the job's last replacements are not durable yet.
     is_writing: bool,
-    /// The job that has come to its end.
+    /// A finished job whose progress has not been recorded yet.
     ended: Option<Box<Job>>,
     began: Began,
     is_internal: bool,
     /// The partition's end when the job began.
     began_end: Offset,
-    /// The ends of partitions in which there was nothing to compact: they are skipped until they
-    /// grow.
+    /// The end offsets of partitions that had nothing to compact. They are skipped until they grow.
     fruitless: BTreeMap<PartitionNumber, Offset>,
-    /// Bytes of batches that compacted partitions got since they were looked at.
+    /// Bytes appended to compacted partitions since the last check.
     fresh_bytes: u64,
     /// The free slots and the next `seg_seq` when a job last ended for lack of room. No job begins
     /// until they change or retention is applied.
@@ -92,13 +91,13 @@ impl Compactor {
         self.job.as_ref().map(|job| job.number)
     }
 
-    /// Compacted partitions got so much more. Whether that is worth a look.
+    /// Counts bytes appended to compacted partitions. Returns whether a check is due.
     pub fn note_fresh(&mut self, bytes: u64) -> bool {
         self.fresh_bytes += bytes;
         self.fresh_bytes >= FRESH_BYTES
     }
 
-    /// A partition was truncated: aborts a job that has read the truncated records.
+    /// Handles a truncation by aborting a job that has read the truncated records.
     pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
         self.fruitless.remove(&number);
         if let Some(job) = self.job.as_mut().filter(|job| job.number == number)
@@ -109,7 +108,7 @@ impl Compactor {
         }
     }
 
-    /// A partition is deleted. Returns whether the running job ends with it.
+    /// Handles the deletion of a partition. Returns whether that ended the running job.
     pub fn dropped(&mut self, number: PartitionNumber) -> bool {
         self.fruitless.remove(&number);
         let awaited = self.is_writing && self.number() == Some(number);
@@ -156,7 +155,7 @@ impl Compactor {
         })
     }
 
-    /// Chooses the partition that needs it most; whether there is one.
+    /// Starts a job for the partition that needs it most. Returns whether there is one.
     pub fn choose(&mut self, store: &Store, urgency: Urgency) -> bool {
         self.fresh_bytes = 0;
         if self.no_room_at == Some((store.space().free(), store.space().next_seg_seq)) {
@@ -184,7 +183,7 @@ impl Compactor {
         true
     }
 
-    /// Notes how far a job came that has ended; whether it got further.
+    /// Records the progress of a finished job. Returns whether it made any.
     pub fn end(&mut self, store: &mut Store) -> bool {
         let Some(job) = self.ended.take() else { return false };
         let Some(partition) = store.partitions().get(&job.number) else { return false };
@@ -227,7 +226,7 @@ impl Task for Compactor {
         match got {
             Got::Batches(Ok(batches)) => job.feed(batches),
             Got::Batches(Err(FetchError::Damaged { until })) => job.skip(until),
-            // The log start has moved on; the job looks for it.
+            // The log start has advanced, and the job's next read starts there.
             Got::Batches(Err(FetchError::OutOfRange)) => {}
             Got::Batches(Err(FetchError::UnknownPartition | FetchError::Device)) => self.job = None,
             Got::Repacked(batch) => job.repacked(batch),
@@ -251,7 +250,7 @@ fn is_small_internal(store: &Store, partition: &Partition) -> bool {
         && partition.bytes <= 2 * u64::from(store.geometry().slot_bytes)
 }
 
-/// The part of a partition that was never compacted and is old enough for it.
+/// The part of a partition that has never been compacted and is old enough to be.
 #[derive(Clone, Copy, Debug)]
 struct Dirt {
     bytes: u64,
@@ -264,7 +263,7 @@ impl Partition {
         self.cleaned.max(self.log_start)
     }
 
-    /// The first offset that `min.compaction.lag.ms` leaves alone.
+    /// The first offset that `min.compaction.lag.ms` protects.
     fn young_from(&self, settings: &Compaction, open_ms: i64) -> Offset {
         match settings.min_lag_ms {
             0 => Offset(i64::MAX),
@@ -295,7 +294,7 @@ impl Partition {
         (dirty_bytes > 0).then_some(Dirt { bytes: dirty_bytes, ratio })
     }
 
-    /// Whether the topic's configs ask for compaction.
+    /// Whether compaction is due according to the topic's configs.
     fn is_due(&self, dirt: Dirt, settings: &Compaction, clock: Option<i64>) -> bool {
         let enough = dirt.bytes >= DIRTY_BYTES_MIN
             && dirt.ratio >= u64::from(settings.dirty_ratio_per_mille);

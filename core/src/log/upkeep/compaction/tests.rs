@@ -26,7 +26,7 @@ const SETTINGS: Compaction = Compaction {
     codec: None,
 };
 
-/// A partition whose batches stand in memory, by their base offsets.
+/// A partition whose batches are held in memory, by base offset.
 struct World {
     rng: Rng,
     partition: Partition,
@@ -110,7 +110,7 @@ impl World {
         }
     }
 
-    /// One compaction, cut off after so many writes.
+    /// Runs one compaction, interrupting it after the given number of writes.
     fn turn(&mut self, writes: usize) {
         let map = OffsetMap::with_entries(&[7; 16], self.entries);
         let (number, clocks) = (PartitionNumber(1), (Some(self.clock), self.clock));
@@ -199,7 +199,7 @@ impl World {
         seen
     }
 
-    /// The newest batch with records or without of each producer.
+    /// The last sequence of each producer, including from empty batches.
     fn sequences(&self) -> BTreeMap<i64, i32> {
         let headers = self.batches.values().map(|batch| Header::parse(batch).unwrap());
         let of_producers = headers.filter(|header| header.producer_id >= 0);
@@ -253,7 +253,7 @@ fn check(seed: u64) {
         let keys: Vec<u8> = below.map(|record| record.1.unwrap()).collect();
         let distinct: BTreeSet<u8> = keys.iter().copied().collect();
         assert_eq!(keys.len(), distinct.len(), "seed {seed}: each key once below {cleaned}");
-        // Once more removes the tombstones whose time has come; then there is nothing to do.
+        // Another compaction removes the expired tombstones. After that there is nothing to do.
         world.partition.cleaned = Offset::ZERO;
         world.compact();
         let (again, written) = (world.seen(), world.written);

@@ -14,9 +14,9 @@ pub(super) struct Selection {
     pub horizon: Option<i64>,
 }
 
-/// When a tombstone or transaction marker may be deleted.
+/// The delete horizon of a tombstone or transaction marker.
 struct Horizon {
-    /// The horizon of its batch, and the one for a batch without.
+    /// The horizon stored in the batch, and the one that a batch without a horizon would get now.
     set: Option<i64>,
     latest: Option<i64>,
     is_over: bool,
@@ -32,7 +32,7 @@ pub(super) fn is_pinned(header: &Header, partition: &Partition) -> bool {
 
 impl Job {
     fn horizon_of(&self, header: &Header) -> Horizon {
-        // One that lies further ahead was set by another gateway's clock.
+        // Ignore a horizon that lies further ahead: another gateway's clock set it.
         let latest = self.clock.map(|c| c.saturating_add(self.settings.delete_retention_ms));
         let set = header.delete_horizon().filter(|horizon| latest.is_none_or(|l| *horizon <= l));
         let past = |horizon: i64| self.clock.is_some_and(|clock| clock >= horizon);

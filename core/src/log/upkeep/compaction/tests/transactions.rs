@@ -35,7 +35,7 @@ impl World {
         self.put(Bytes::from(marker_batch(stamp, marker, self.clock)));
     }
 
-    /// Who copies the log as it is now learns this of producers.
+    /// The producer state of a replica that copies the log as it is now.
     fn copied(&self) -> Producers {
         let mut producers = Producers::default();
         for batch in self.batches.values() {
@@ -45,7 +45,8 @@ impl World {
         producers
     }
 
-    /// Where a reader of committed records gets to, and the newest record of each key until there.
+    /// The offset that a `read_committed` consumer reaches, and the newest record of each key up to
+    /// there.
     fn committed(&self, producers: &Producers) -> (Offset, BTreeMap<u8, Seen>) {
         let transactions = producers.transactions();
         let stable = transactions.last_stable_offset(self.partition.log_end);
@@ -129,7 +130,7 @@ fn markers_are_removed_after_the_records_of_their_transactions() {
         world.partition.cleaned = Offset::ZERO;
         world.clock += 2 * RETENTION_MS;
     }
-    // Of the last committed transaction, the last aborted one, and nothing else.
+    // Only the markers of the last committed and the last aborted transaction remain.
     assert!(world.markers() <= 2, "{}", world.markers());
     assert!(world.batches.contains_key(&last));
     assert_eq!(world.partition.producers.transactions().aborted_count(), 1);
