@@ -6,12 +6,12 @@
 //! most [`READ_BYTES_MAX`]; readers fetch again for more. Every frame's checksum is verified before
 //! its batch is returned, unless it comes from the tail cache.
 //!
-//! Why readers of many partitions do not share one scan of a slot: reads go through the page cache,
-//! and a reader of all partitions reads the same region for each of them before moving on. Reading
-//! 204 MB (2,000 commits of 100 x 1 KB) after a restart with an empty page cache took 1.045 device
-//! bytes per byte for all 100 partitions, and 11.7 per byte for a single partition. A shared scan
-//! would have to buffer data for the other readers; the page cache already does that, and releases
-//! the memory under pressure.
+//! Why readers of many partitions do not share one scan of a slot: reads use the page cache, and a
+//! reader of all partitions reads the same region for each of them before moving on. Reading 204 MB
+//! (2,000 commits of 100 x 1 KB) after a restart with an empty page cache took 1.045 device bytes
+//! per byte for all 100 partitions, and 11.7 per byte for a single partition. A shared scan would
+//! need to buffer data for the other readers; the page cache already does that, and releases the
+//! memory under pressure.
 
 use crate::batch::Header as BatchHeader;
 use crate::limits::UNPACKED_BYTES_MAX;

@@ -13,8 +13,8 @@
 //! exceed [`BYTES_PER_SECOND_MAX`], so there are no bursts. A gateway that is switched off every
 //! night still makes progress if the log's owner persists `ScrubStats::slot`.
 //!
-//! Lost offsets are those that the slot's footer lists in the damaged groups, except for batches
-//! that are intact. They are added to the partition's damaged ranges, which checkpoints store, so
+//! The lost offsets are the ones that the slot's footer lists in the damaged groups, except for
+//! intact batches. They are added to the partition's damaged ranges, which checkpoints store, so
 //! that readers get a definite result. Corrupt headers and footers are rebuilt from the groups.
 //! Unreadable blocks are reported, but quarantined only if that is requested: a card may be able to
 //! read them later.

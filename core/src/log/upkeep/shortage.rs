@@ -22,7 +22,7 @@ pub struct Relief {
 pub struct Survey {
     /// The free slots and the next `seg_seq` at the time.
     pub at: (u32, u64),
-    /// Less than a third of the log holds records, apart from those that wait for compaction.
+    /// Whether records fill less than a third of the log, not counting the compaction backlog.
     pub is_mostly_empty: bool,
 }
 

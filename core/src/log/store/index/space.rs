@@ -83,7 +83,7 @@ pub struct Space {
     pub dead: u32,
     /// The number of runs in all slots.
     pub runs: u64,
-    /// Counts the runs that appends have added, and those that a full index has denied them.
+    /// The number of runs that appends have added, or would have added if the index were not full.
     runs_wanted: u64,
 }
 
@@ -219,7 +219,7 @@ impl Space {
         self.free = self.slots.iter().filter(|slot| slot.state == SlotState::Free).count() as u32;
     }
 
-    /// Frees slots without live records that the last checkpoint does not need, and counts those
+    /// Frees slots without live records that the last checkpoint does not need, and counts the ones
     /// that further checkpoints would free.
     ///
     /// Slots with groups after the checkpoint are kept, because recovery must read them. So are

@@ -1,7 +1,7 @@
 //! An extent and its encoding in a footer. See `footer` for the byte layout.
 //!
-//! Why it is delta-encoded against two other extents: sensors keep sending batches of similar size,
-//! and footers would otherwise take one per cent of their slots. Values that equal those of the
+//! Why delta-encode against two other extents: sensors keep sending batches of similar size, and
+//! footers would otherwise take one per cent of their slots. Values that equal those of the
 //! partition's previous extent, or follow from the previous extent in the group, are omitted. In
 //! the best case an extent takes one byte instead of ten.
 

@@ -33,8 +33,8 @@
 //! ```
 //!
 //! An extent is a sequence of frames of one partition that is contiguous both on flash and in
-//! offsets, so a single read fetches it. It ends at 64 KiB, so that a read in the middle does not
-//! have to scan far. Extents are listed in write order. Replace frames may cover any offsets of the
+//! offsets, so a single read fetches it. It ends at 64 KiB, so that a read in the middle need not
+//! scan far. Extents are listed in write order. Replace frames may cover any offsets of the
 //! partition, including those of an older extent in the same slot; the last one wins.
 //!
 //! An extent of zero bytes is a truncation, and its timestamp field holds the group_seq of its

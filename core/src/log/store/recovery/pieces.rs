@@ -95,7 +95,7 @@ pub fn trim_to_first(partition: &mut Partition, pieces: &Pieces) {
 ///
 /// A footer holds its partitions' log starts as of the time it was written. If a newer log start
 /// was in a slot that has been freed, trimmed records are mistaken for lost ones. That is the safer
-/// error: a replica requests lost records from its peers and continues without those that no peer
+/// error: a replica requests lost records from its peers and continues without any that no peer
 /// has, but it would never request records that it considers trimmed.
 pub fn build_runs(number: PartitionNumber, partition: &mut Partition, pieces: Pieces) {
     let log_start = partition.log_start;
