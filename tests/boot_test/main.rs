@@ -13,9 +13,9 @@ use std::time::Duration;
 use weir_core::rng::Rng;
 use weir_tests::board::{Boot, Guest, Ledgers, Pulled, publish_while, take};
 
-/// What QEMU has to be ready in, on two cores that others use, too.
+/// Time limit for booting in QEMU, on two cores that are shared with other work.
 const BOOT_MAX: Duration = Duration::from_secs(400);
-/// What a plug that is pulled waits for: this many seconds, and one more number of a client.
+/// Minimum duration of the load before a power cut, which also waits for one more client message.
 const LOAD_SECONDS_MIN: u64 = 2;
 const LOAD_SECONDS_MAX: u64 = 8;
 
@@ -93,7 +93,7 @@ fn run(options: &Options, boot: Boot) -> Result<String, String> {
     ))
 }
 
-/// Publishes, and pulls the plug while that goes on.
+/// Publishes, and cuts the power in the middle of it.
 fn load_and_pull(guest: &mut Guest, ledgers: &Ledgers, rng: &mut Rng) -> Result<Pulled, String> {
     let (before, position) = (ledgers.acknowledged(), guest.position());
     let behind = position();
@@ -110,7 +110,7 @@ fn load_and_pull(guest: &mut Guest, ledgers: &Ledgers, rng: &mut Rng) -> Result<
     pulled.map_err(|error| format!("cannot make the disk after the cut: {error}"))
 }
 
-/// What the image has said about its memory when it was ready.
+/// The memory use that the image printed when it became ready.
 fn memory_mib(console: &str) -> Option<u64> {
     let (_, rest) = console.rsplit_once("memory in use: ")?;
     rest.split(' ').next()?.parse().ok()

@@ -142,7 +142,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// What a campaign must have done to prove anything, and has not.
+    /// Lists the events that a meaningful campaign must include, and this one did not.
     fn missed(&self) -> Vec<&'static str> {
         let done = [
             ("write was dropped", self.harm.dropped),

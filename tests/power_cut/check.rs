@@ -12,10 +12,10 @@ use weir_core::error::ErrorCode;
 use weir_tests::numbered::{batch, try_records};
 use weir_tests::{Gateway, release_binary, tools};
 
-/// What is stored, by the names of the ledgers.
+/// The stored numbers, by ledger name.
 pub type Found = BTreeMap<String, Vec<u64>>;
 
-/// Where the checker itself appends after a start.
+/// The topic that the checker itself appends to after a start.
 pub const AFTER: &str = "after";
 
 /// A gateway on a disk, set so that a small load fills many slots, and that nothing which the
@@ -29,7 +29,7 @@ pub fn gateway(name: &str, place: &DataLocation<'_>) -> Gateway {
     }
 }
 
-/// What one image has shown.
+/// The result of checking one image.
 #[derive(Debug, Default)]
 pub struct Verdict {
     /// Acknowledged records that were looked for.
@@ -39,7 +39,7 @@ pub struct Verdict {
     pub repaired: bool,
 }
 
-/// What must not happen.
+/// A violation of a promise.
 #[derive(Debug)]
 pub enum Breach {
     /// ext4 cannot be mounted, weir does not start, a client fails.
@@ -48,7 +48,7 @@ pub enum Breach {
     Ledger(Vec<String>),
 }
 
-/// What is known of an image before it is started: by which position it was cut.
+/// The expectations for an image: the ledgers, and the position at which it was cut.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected<'a> {
     pub ledgers: &'a BTreeMap<String, Ledger>,
@@ -57,7 +57,7 @@ pub struct Expected<'a> {
     pub checks_query: bool,
 }
 
-/// The first start on an image: what the ledgers promise is there, and more is appended.
+/// Starts the gateway on an image for the first time, checks the ledgers and appends more records.
 pub fn first_start(
     device: &Device,
     disk: &Shared,
@@ -82,7 +82,7 @@ pub fn first_start(
     Ok(served)
 }
 
-/// What a start has served and taken, and positions of the recording by which it had.
+/// The records that a start served and accepted, and the recording's positions at those times.
 #[derive(Debug, Default)]
 pub struct Served {
     found: Found,
@@ -177,8 +177,8 @@ impl Breach {
 }
 
 impl Expected<'_> {
-    /// Each client's numbers are there once and in order, those that were acknowledged before the
-    /// cut in any case. Gives how many those are.
+    /// Checks that each client's numbers are stored once and in order, including all that were
+    /// acknowledged before the cut. Returns the count of those.
     fn check(&self, found: &Found) -> Result<u64, Breach> {
         let mut broken = Vec::new();
         let mut checked = 0;

@@ -9,7 +9,7 @@ use weir_tests::cut::{Harm, damage};
 #[derive(Debug)]
 pub struct Replay<'a> {
     events: &'a [Event],
-    /// What is there for certain: everything before `upto`.
+    /// The durable contents: all writes before `upto`.
     durable: Pages,
     upto: usize,
 }

@@ -162,7 +162,7 @@ pub struct Device {
     medium: Medium,
 }
 
-/// What stands between weir and the disk.
+/// The storage layer between Weir and the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Medium {
     Ext4,
@@ -187,7 +187,7 @@ impl Device {
         self.folder.join("fuse").join(NAME)
     }
 
-    /// Where the file system is while it is mounted.
+    /// The mount point of the file system.
     pub fn ext4(&self) -> PathBuf {
         self.folder.join("ext4")
     }
@@ -210,7 +210,7 @@ impl Device {
         }
     }
 
-    /// Mounts what has to be mounted.
+    /// Mounts the file system, if the medium has one.
     pub fn open(&self) -> Result<DataLocation<'_>, String> {
         match self.medium {
             Medium::Ext4 => self.mount().map(DataLocation::Ext4),
@@ -225,7 +225,7 @@ impl Device {
         Ok(Ext4(self))
     }
 
-    /// What a Debian machine does before it mounts what was not unmounted.
+    /// Checks the file system, as Debian does before it mounts one after an unclean shutdown.
     pub fn fsck(&self) -> Result<(), String> {
         let output = run(Command::new("e2fsck").args(["-f", "-y"]).arg(self.file()));
         match output.code {
@@ -245,7 +245,7 @@ impl Drop for Device {
     }
 }
 
-/// Where a gateway on the disk keeps its data; given back when dropped.
+/// The data directory of a gateway on the disk. Released when dropped.
 pub enum DataLocation<'a> {
     Ext4(Ext4<'a>),
     File(&'a Device),
@@ -268,14 +268,13 @@ impl DataLocation<'_> {
         }
     }
 
-    /// Takes what the system remembers of the log out of its memory: whoever reads it next asks
-    /// the disk.
+    /// Evicts the log from the page cache, so that the next read goes to the disk.
     pub fn forget(&self) -> Result<(), String> {
         let (log, file) = match self {
             DataLocation::Ext4(ext4) => (self.data().join("flash.log"), ext4.0.file()),
             DataLocation::File(device) => (device.file(), device.file()),
         };
-        // What is nearest to weir first: what it forgets must not come back from there.
+        // The upper layer goes first, so that its dirty pages cannot refill the lower one.
         for path in [log, file] {
             let mut path_as_input = std::ffi::OsString::from("if=");
             path_as_input.push(path);

@@ -12,7 +12,7 @@ const PAGE: usize = 4096;
 
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// What stands on a disk; pages that were never written are zeros. Clones share the pages.
+/// The contents of a disk. Pages that were never written read as zeros. Clones share the pages.
 #[derive(Clone, Debug, Default)]
 pub struct Pages(HashMap<u64, Bytes>);
 
@@ -74,7 +74,7 @@ pub enum Event {
     Flush,
 }
 
-/// Answers `EIO` so many times, then works again.
+/// The number of times that each operation returns `EIO` before it works again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
     /// To writes of commit groups: what ext4 writes for itself goes through, or it would turn the
@@ -158,8 +158,8 @@ impl Disk {
         Ok(())
     }
 
-    /// How many events there were so far. What a client learns after it has asked for this may
-    /// come from any of them, and from none that follows what it asks for afterwards.
+    /// The number of events so far. A response that a client receives between two calls can depend
+    /// on any event before the first call, and on none after the second.
     pub fn position(&self) -> usize {
         self.events.len()
     }

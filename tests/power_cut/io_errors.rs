@@ -12,10 +12,10 @@ use std::time::Duration;
 use weir_tests::{Gateway, root, wait_for};
 
 const DISK_BYTES: u64 = 104 << 20;
-/// What weir says when it moves on, and when it stops writing.
+/// Weir's log messages for switching to another slot, and for stopping all writes.
 const ABANDONED: &str = "its slots are abandoned";
 const FENCED: &str = "the log is fenced";
-/// What the kernel says when ext4 has given up.
+/// The kernel's error once ext4 has remounted itself read-only.
 const READ_ONLY: &str = "Read-only file system";
 
 /// One way to fail.
@@ -28,10 +28,10 @@ struct Case {
 
 #[derive(Clone, Copy)]
 enum Outcome {
-    /// Weir goes on in another slot, and no client notices.
+    /// Weir continues in another slot, and no client notices.
     MovesOn,
-    /// So it does, unless the flush that failed was one of ext4's journal, which turns the whole
-    /// file system read-only at that: then nothing is left to go on with.
+    /// The same, unless the failed flush belonged to ext4's journal. The whole file system then
+    /// becomes read-only, and Weir cannot continue.
     MovesOnIfExt4Does,
     /// Weir writes no more until a restart.
     Fences,
@@ -56,7 +56,8 @@ pub fn run(options: Options) -> bool {
         case("the log alone, writes fail for a while", File, writes, Outcome::Fences),
         case("the log alone, flushes fail for a while", File, flushes, Outcome::Fences),
     ];
-    // Clients wait long for the answers of a gateway that has stopped writing: all at once.
+    // The cases run in parallel, because clients wait a long time for a gateway that has stopped
+    // writing.
     let results: Vec<_> = thread::scope(|scope| {
         let run = |case| scope.spawn(move || try_case(case, options));
         let running: Vec<_> = cases.iter().map(run).collect();

@@ -17,25 +17,25 @@ use weir_tests::numbered::{create, create_with, stamped_batch};
 /// The partitioned topic of the Kafka producers.
 pub const NUMBERED: &str = "numbered";
 pub const PARTITIONS: i32 = 3;
-/// A topic that keeps its last MiB only, so that the slots which it shares with the others have to
-/// be cleaned.
+/// A topic that keeps only its last MiB, which forces cleaning of the slots that it shares with
+/// other topics.
 pub const CHURN: &str = "churn";
-/// How many more records it gets than the others.
+/// The ratio of its records to those of the other topics.
 const CHURN_FACTOR: u64 = 30;
 pub const GROUP: &str = "readers";
-/// Where MQTT messages go without a rule.
+/// The topic for MQTT messages that match no rule.
 pub const SENSORS: &str = "sensors";
 
-/// What one client has sent and what was acknowledged of it: numbers from 0 up.
+/// The numbers, counting from 0, that one client has sent and had acknowledged.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// How many numbers were acknowledged, and a position of the recording by which they were.
+    /// Pairs of a position in the recording and the count of numbers acknowledged by then.
     acked: Vec<(usize, u64)>,
     sent: u64,
 }
 
 impl Ledger {
-    /// How many numbers were acknowledged before this position.
+    /// The count of numbers acknowledged before this position.
     pub fn acked_at(&self, position: usize) -> u64 {
         let before = self.acked.partition_point(|(at, _)| *at <= position);
         before.checked_sub(1).map_or(0, |last| self.acked[last].1)
@@ -69,7 +69,7 @@ impl Ledgers {
     }
 }
 
-/// How much load: one round of a few seconds is about 20 MiB.
+/// The size of the load. One round takes a few seconds and writes about 20 MiB.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub seed: u64,
@@ -86,7 +86,7 @@ pub fn client(gateway: &Gateway) -> Client {
     Client::new(settings)
 }
 
-/// How a client ended.
+/// The result of a client thread.
 type Ended = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// Runs the load on a gateway whose disk is recorded, to its end or to the first error of each

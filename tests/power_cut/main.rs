@@ -42,7 +42,7 @@ weir-power-cut read-errors                   the disk cannot read some blocks
   --minutes   how long to wait for the next image, or for the end, before giving up
 WEIR_BIN names the binary; default target/release/weir.";
 
-/// What the test shows where power cuts cannot be tried.
+/// The exit code on a machine that cannot simulate power cuts.
 const MISSING: u8 = 3;
 
 /// Set in the inner process.
@@ -111,7 +111,7 @@ fn outside() -> ExitCode {
     command.args(["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     command.arg(std::env::current_exe().expect("Linux knows the path of this program"));
     command.args(std::env::args().skip(1)).env(INSIDE, "1");
-    // `mkfs.ext4` and `losetup` are there, but not in everybody's PATH.
+    // `mkfs.ext4` and `losetup` are in these directories, which not every user's PATH includes.
     let path = std::env::var("PATH").unwrap_or_default();
     command.env("PATH", format!("{path}:/usr/sbin:/sbin"));
     let probe =

@@ -22,7 +22,7 @@ const DISK_BYTES: u64 = 104 << 20;
 const BATCH_RECORDS: u32 = 400;
 /// More than the slots that a start looks into.
 const BATCHES: u32 = 60;
-/// Where the numbers of a partition begin: their places are found on the disk by their digits.
+/// The first number of a partition. The test locates records on the disk by their digits.
 const FIRST: u32 = 100_000;
 
 /// The beginnings of weir's blocks.
@@ -109,7 +109,8 @@ impl World<'_> {
         page
     }
 
-    /// Blocks that nobody needed at the start: only their batch is refused, until they can be read.
+    /// Damages blocks that startup did not read. Only their batch is rejected, until they are
+    /// readable again.
     fn while_it_runs(&mut self) -> Result<(), Breach> {
         self.gateway.kill();
         self.start()?;
@@ -172,8 +173,8 @@ impl World<'_> {
         }
     }
 
-    /// Each partition has each number in order, but for these batches. A fetch from there is
-    /// answered with the code, or goes on behind if it is none.
+    /// Checks that each partition has every number in order, except in the `lost` batches. A fetch
+    /// of such a batch must return its error code, or skip the batch if the code is `NONE`.
     fn holds(&self, lost: &BTreeMap<(i32, u32), ErrorCode>) -> Result<(), Breach> {
         let client = client(&self.gateway);
         let mut broken = Vec::new();
@@ -201,8 +202,8 @@ impl World<'_> {
     }
 }
 
-/// The numbers of a partition, and the batches from which a fetch is refused. This consumer goes on
-/// behind them.
+/// Returns a partition's numbers, and the batches whose fetch is rejected. The consumer skips
+/// those.
 async fn read(
     client: &Client,
     partition: i32,

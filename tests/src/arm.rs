@@ -62,10 +62,10 @@ pub fn emulated(target: &str, binary: &Path, options: &[&str]) -> Vec<OsString> 
     program
 }
 
-/// A binary on the processor of a Raspberry Pi 1 or Zero, which ends at the first instruction that
-/// this does not have. The C library there has to be older than Debian's own for these binaries: it
-/// is that of `tests/setup/arm`, which passes floating point numbers otherwise. `sin` and `exp2`
-/// are all that these binaries take from it of that kind: the demo and the mirror's budget.
+/// Emulates the processor of a Raspberry Pi 1 or Zero, which stops at the first instruction that it
+/// lacks. These binaries need a C library older than Debian's, so they use the one from
+/// `tests/setup/arm`, which passes floating-point arguments differently. That affects only `sin`
+/// and `exp2`, which the demo and the mirror's budget call.
 pub fn on_armv6(what: &str, binary: &Path) -> Option<Vec<OsString>> {
     let ready = prepared(what, "armv6-root/complete")?;
     let libraries = ready.parent().expect("it is in a folder").to_string_lossy().into_owned();
@@ -80,7 +80,7 @@ pub fn script(path: &str) -> Command {
     command
 }
 
-/// What `tests/setup/arm` has prepared, or nothing where it could not.
+/// Returns a path that `tests/setup/arm` has prepared, or reports a skip if it is missing.
 pub fn prepared(what: &str, path: &str) -> Option<PathBuf> {
     let path = cache().join(path);
     if !path.exists() {

@@ -11,11 +11,11 @@ pub const SECTOR: usize = 512;
 /// sectors, and is read before the journal. No machine mounts one that is torn.
 const SUPERBLOCK_END: u64 = 2048;
 
-/// What was done to the writes that were not flushed at the cut.
+/// The fate of the writes that were not flushed at the cut.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Harm {
     pub dropped: u64,
-    /// Some sectors are there, others are not.
+    /// Only some of the sectors were written.
     pub torn: u64,
     /// There, though one that was written earlier is not, or stands above it.
     pub reordered: u64,
@@ -65,7 +65,7 @@ pub fn damage(writes: &[(u64, &Bytes)], rng: &mut Rng, mut put: impl FnMut(u64, 
             whole.push(index);
         }
     }
-    // The first of those that are missing or were put later.
+    // The index of the first write that is missing, or that was applied later.
     let mut first_left = first_missing;
     for index in whole.into_iter().rev() {
         harm.reordered += u64::from(index > first_left);

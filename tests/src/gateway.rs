@@ -16,7 +16,7 @@ pub struct Gateway {
     child: Option<Child>,
     /// Bytes that it had printed before it was started last.
     printed_before: usize,
-    /// What is run: an emulator, its arguments and a binary, or nothing for the release binary.
+    /// The command line: an emulator, its arguments and a binary. Empty for the binary under test.
     program: Vec<OsString>,
     folder: PathBuf,
     data: PathBuf,
@@ -258,7 +258,7 @@ impl Gateway {
         crate::tools::run(&mut command)
     }
 
-    /// Status code and body of a GET; `None` when nobody answers.
+    /// Returns the status code and body of a GET, or `None` if there is no response.
     pub fn http(&self, path: &str) -> Option<(u16, String)> {
         http_get(&self.host, self.http_port, path)
     }
@@ -281,7 +281,7 @@ impl Drop for Gateway {
     }
 }
 
-/// Status code and body of a GET; `None` when nobody answers.
+/// Returns the status code and body of a GET, or `None` if there is no response.
 pub fn http_get(host: &str, port: u16, path: &str) -> Option<(u16, String)> {
     let address = format!("{host}:{port}").parse().ok()?;
     let limit = Duration::from_secs(5);

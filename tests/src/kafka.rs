@@ -96,8 +96,8 @@ impl Kafka {
         kafka
     }
 
-    /// One that has further listeners: each by its name, its port, and its security protocol.
-    /// Whoever comes without a login, over the first one, may do everything.
+    /// Starts a broker with additional listeners, each given as name, port and security protocol.
+    /// Anonymous clients of the default listener are superusers.
     pub fn with_listeners(
         folder: PathBuf,
         listeners: &[(&str, u16, &str)],

@@ -44,7 +44,7 @@ impl Client {
         Client::started(name, command.arg(scenario).arg(bootstrap).args(args))
     }
 
-    /// How many events there are of a kind, by what their lines contain.
+    /// Counts the events whose lines contain this text.
     pub fn count(&self, what: &str) -> usize {
         self.lines.lock().unwrap().iter().filter(|line| line.contains(what)).count()
     }
@@ -81,7 +81,7 @@ pub struct Acked {
     pub number: u64,
 }
 
-/// What a member of a group has told.
+/// An event that a group member has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Got {

@@ -61,7 +61,7 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-/// Where `tests/setup/install` has put things.
+/// The directory into which `tests/setup/install` puts the test tools.
 pub fn cache() -> PathBuf {
     let path = std::env::var_os("WEIR_TESTS_CACHE")
         .map_or_else(|| root().join("tests/.cache"), PathBuf::from);

@@ -15,8 +15,8 @@ pub struct Mosquitto {
 }
 
 impl Mosquitto {
-    /// Starts one that lets everybody in and keeps whatever it has to; `more` are further lines of
-    /// its configuration.
+    /// Starts a broker that admits anonymous clients and has unlimited queues. `more` is appended
+    /// to its configuration.
     pub fn started(more: &str) -> Mosquitto {
         let (port, folder) = (free_port(), folder("mosquitto"));
         let config = folder.join("mosquitto.conf");

@@ -159,13 +159,13 @@ mod tests {
         let broker = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut device = Mqtt::raw(broker.local_addr().unwrap().port(), true).unwrap();
         let (mut broker, _) = broker.accept().unwrap();
-        // Success in short and in full, nobody subscribed, quota exceeded.
+        // Success in its short and full forms, no matching subscribers, quota exceeded.
         for body in [&[0, 1][..], &[0, 1, 0], &[0, 1, 0x10], &[0, 1, 0x97]] {
             broker.write_all(&packet(PUBACK, body)).unwrap();
         }
         let answers = [(); 4].map(|()| device.expect(PUBACK, 1).is_ok());
         assert_eq!(answers, [true, true, true, false]);
-        // That nobody waits for this release any more does not take the publish back.
+        // A PUBCOMP with "packet identifier not found" does not undo the publish.
         broker.write_all(&packet(PUBCOMP, &[0, 1, 0x92])).unwrap();
         device.expect(PUBCOMP, 1).unwrap();
     }

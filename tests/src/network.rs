@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Gone with everything in it when dropped.
 #[derive(Debug)]
 pub struct Network {
-    /// What namespaces and links are named by; `None`: loopback addresses.
+    /// The names of the namespaces and links, or `None` if loopback addresses are used.
     spaces: Option<Spaces>,
     subnet: String,
 }
@@ -34,11 +34,11 @@ struct Spaces {
 pub enum End {
     /// The gateway of this number, from 1 up.
     Gateway(usize),
-    /// Whoever is not in a namespace: the tests and all clients.
+    /// The processes outside the namespaces: the tests and all clients.
     Clients,
 }
 
-/// Where a cut link leads.
+/// The unused MAC address to which a cut link sends its packets.
 const NOBODY: &str = "02:00:00:00:00:ff";
 
 impl Network {
@@ -98,7 +98,7 @@ impl Network {
         }
     }
 
-    /// What runs a program where the gateway of this number is.
+    /// The command prefix that runs a program in this gateway's namespace.
     pub fn enter(&self, number: usize) -> Vec<OsString> {
         let Some(spaces) = &self.spaces else { return Vec::new() };
         // `ip netns exec` would also copy all mounts, and so keep the file systems of other tests
@@ -124,7 +124,7 @@ impl Network {
         table.lines().filter_map(unsent).sum()
     }
 
-    /// What `from` says does not reach `to` any more.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: End, to: End) {
         self.neighbour(
             from,
@@ -146,7 +146,7 @@ impl Network {
         }
     }
 
-    /// What a gateway says takes its time, and some of it is lost.
+    /// Delays a gateway's outgoing packets, and drops some of them.
     pub fn slow_down(&self, number: usize) {
         let Some(Spaces { prefix, .. }) = &self.spaces else { return };
         let shape = "root tbf rate 1mbit burst 4kb limit 8kb";
@@ -219,7 +219,7 @@ fn remove_space(space: &str) {
     ip(&format!("netns del {space}")).ok();
 }
 
-/// What tests have left that were killed themselves, by the process ids in the names.
+/// Removes the namespaces and bridges of killed tests, found by the process ids in their names.
 fn remove_leftovers() {
     let alive = |pid: &str| std::path::Path::new("/proc").join(pid).exists();
     let spaces = ip("netns list").unwrap_or_default();

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below those that the kernel gives to outgoing connections (32,768 and up), or a client of
-/// another test could come to sit on a port before its gateway does.
+/// Below the kernel's ephemeral ports (32,768 and up), so that another test's client cannot occupy
+/// a port before its gateway binds it.
 const FIRST: u16 = 10_000;
 const RANGES: u16 = 22;
 const SIZE: u16 = 1_000;
@@ -31,8 +31,7 @@ fn listen(port: u16) -> Option<TcpListener> {
     TcpListener::bind(("127.0.0.1", port)).ok()
 }
 
-/// A port that nobody listens on at this moment. The next one is free, too: Kafka's controller
-/// takes it.
+/// Returns a port that is currently unused. The next port is free too, for Kafka's controller.
 pub fn free_port() -> u16 {
     static RANGE: OnceLock<Range> = OnceLock::new();
     let range = RANGE.get_or_init(Range::take);

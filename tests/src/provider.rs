@@ -16,8 +16,8 @@ pub struct Provider {
 }
 
 impl Provider {
-    /// Tokens are for the client of this name, and good for so many seconds. They are not signed:
-    /// Kafka's default validator takes them so. `accepts` is given a request's head and body.
+    /// Issues tokens for `client` that are valid for `seconds`. They are unsigned, which Kafka's
+    /// default validator accepts. `accepts` receives a request's head and body.
     pub fn accepting(
         client: &'static str,
         seconds: u64,

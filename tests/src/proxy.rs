@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// A throttled link carries one packet at a time, so that its connections take turns.
 const PACKET_BYTES: usize = 1_400;
 
-/// How many reads of one connection and direction can be delayed at the same time.
+/// The maximum number of delayed reads per connection and direction.
 const READS_IN_FLIGHT: usize = 16;
 
 /// Forwards 127.0.0.1:`port` to another port of the loopback address until it is dropped.
@@ -195,7 +195,7 @@ fn forward(shared: &Shared, side: Side, mut from: &TcpStream, to: &TcpStream) {
         let mut buffer = [0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             let due = shared.lock().admit(side, count);
-            // A stream with a hole in it must never go on: what follows would be garbage.
+            // A stream that has lost bytes must never resume, because the rest would be garbage.
             let Some(due) = due.filter(|_| !is_broken) else {
                 is_broken = true;
                 continue;

@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// How long a site may take to be whole again: recovery of a log, an election, catching up.
+/// Time limit for a site to become healthy again: log recovery, an election and catching up.
 pub const WHOLE: Duration = Duration::from_secs(60);
 
 /// Gateways are numbered from 1 up, which are their node ids, too.
 #[derive(Debug)]
 pub struct Site {
     gateways: Vec<Gateway>,
-    /// Those that hold partitions.
+    /// The gateways that hold partitions.
     pub brokers: Vec<usize>,
     pub network: Network,
-    /// Where each listens for the others.
+    /// Each gateway's listening address for its peers.
     peers: Vec<String>,
     folder: PathBuf,
 }
@@ -73,7 +73,7 @@ impl Site {
         Site { gateways, brokers: (1..=count - witnesses).collect(), network, peers, folder }
     }
 
-    /// Starts all at once, and waits until all serve.
+    /// Starts all gateways together, and waits until they are ready.
     pub fn started(mut self) -> Site {
         self.start_all();
         self
@@ -106,7 +106,7 @@ impl Site {
         addresses.collect::<Vec<_>>().join(",")
     }
 
-    /// Starts whoever does not run, and waits until all serve.
+    /// Starts the gateways that are not running, and waits until all are ready.
     pub fn start_all(&mut self) {
         let idle = self.gateways.iter_mut().filter(|gateway| !gateway.is_running());
         idle.for_each(Gateway::launch);
@@ -120,7 +120,7 @@ impl Site {
         self.gateway(number).kill();
     }
 
-    /// `kill -9` of all as nearly at once as it goes.
+    /// Kills all gateways with SIGKILL, as nearly simultaneously as possible.
     pub fn kill_all(&mut self) {
         for gateway in self.gateways.iter().filter(|gateway| gateway.is_running()) {
             tools::signal(gateway.pid(), "STOP");
@@ -149,7 +149,7 @@ impl Site {
         fs::remove_dir_all(self.gateway(number).data()).unwrap();
     }
 
-    /// Creates a topic that `min_insync` replicas have to confirm.
+    /// Creates a topic whose writes need `min_insync` replicas.
     pub fn create(&self, topic: &str, partitions: usize, replicas: usize, min_insync: usize) {
         let said = self.try_create(topic, partitions, replicas, min_insync);
         assert_eq!(said, "created", "{topic}");
@@ -179,7 +179,7 @@ impl Site {
         run(command.env("WEIR_BOOTSTRAP", self.bootstrap()))
     }
 
-    /// What clients are told of a topic's partitions; `None` if nobody answers.
+    /// Returns a topic's partitions as clients see them, or `None` if no gateway responds.
     pub fn partitions(&self, topic: &str) -> Option<Vec<PartitionView>> {
         let list = format!("kcat -b {} -L -J -m 5 -t {topic}", self.bootstrap());
         let output = run(&mut command(&list));
@@ -206,7 +206,7 @@ impl Site {
         partitions.iter().map(view).collect()
     }
 
-    /// Whether each partition of the topic has a leader, and so many replicas in sync.
+    /// Whether each partition of the topic has a leader and this many in-sync replicas.
     pub fn is_in_sync(&self, topic: &str, replicas: usize) -> bool {
         self.partitions(topic).is_some_and(|partitions| {
             !partitions.is_empty() && partitions.iter().all(|view| view.isr.len() == replicas)
@@ -238,7 +238,7 @@ fn write_secret(path: &Path, secret: &str) {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        // What was frozen ends by SIGKILL all the same.
+        // SIGKILL also ends a frozen gateway.
         self.gateways.iter_mut().for_each(Gateway::kill);
         if !std::thread::panicking() {
             fs::remove_dir_all(&self.folder).ok();

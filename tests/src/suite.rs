@@ -15,7 +15,7 @@ pub fn list(name: &str) -> Vec<(String, String)> {
     lines.map(split).collect()
 }
 
-/// Runs some tests, so many at the same time, and panics with what those that fail have said.
+/// Runs tests, `lanes` at a time, and panics with the output of the failed ones.
 pub fn all_pass<T: Send>(
     tests: Vec<T>,
     lanes: usize,

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How a program ended.
+/// The exit code and output of a program.
 #[derive(Debug)]
 pub struct Output {
     pub what: String,
@@ -103,7 +103,7 @@ pub fn rss_kib(pid: u32) -> u64 {
     line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number of KiB")
 }
 
-/// A program that goes on beside a test; ended when dropped.
+/// A program that runs alongside a test, and is terminated when dropped.
 #[derive(Debug)]
 pub struct Background(Child);
 

@@ -27,7 +27,7 @@ fn restore(from: &Path, to: &Path, more: &[&str]) -> Output {
     run(Command::new(release_binary()).arg("restore").arg(from).arg("--data").arg(to).args(more))
 }
 
-/// How many records each partition has.
+/// The log end offset of each partition.
 fn ends(gateway: &Gateway) -> Vec<i64> {
     let client = client(&gateway.bootstrap());
     let asked: Vec<_> = (0..PARTITIONS).map(|index| ("numbers".into(), index, LATEST)).collect();
@@ -120,7 +120,7 @@ fn what_is_no_whole_backup_is_refused_with_its_reason() {
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[1..]).unwrap();
     refused(restore(&copy, &data, &[]), "is incomplete");
-    // What has rotted is copied once more.
+    // A corrupt file is copied again.
     let rotten: Vec<u8> = bytes.iter().map(|byte| byte ^ 1).collect();
     fs::write(&file, rotten).unwrap();
     assert_eq!(backup(&gateway, &copy)["damaged"], false);

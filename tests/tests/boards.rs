@@ -103,7 +103,7 @@ fn the_scripts_of_boards_are_clean() {
     tools::run(&mut check).success();
 }
 
-/// What `boards/image` and the gateway's own `setup` take from a profile.
+/// The settings that `boards/image` and the gateway's `setup` read from a profile.
 const SETTINGS: [&str; 19] = [
     "name",
     "architecture",
@@ -184,7 +184,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Runs a script that has to fail with a sentence that says this.
+/// Runs a script that must fail with this text in its error message.
 fn refused(command: &mut Command, sentence: &str) {
     let output = tools::run(command);
     assert!(matches!(output.code, Some(1 | 2)), "{}\n{}", output.what, output.stderr);

@@ -114,7 +114,7 @@ async fn every_codec_comes_back(client: &Client) {
 
 #[derive(Debug, Default)]
 struct Halves {
-    /// How many partitions each member has.
+    /// The number of partitions assigned to each member.
     counts: [usize; 2],
     /// The values that were seen by either.
     values: BTreeSet<String>,

@@ -68,7 +68,8 @@ fn records_are_produced_and_consumed_by_a_group_that_is_described_and_reset() {
     assert_eq!(got, want, "what was not printed is not committed");
 }
 
-/// What people look for first: the newest value of a sensor, who is silent, an hour as a table.
+/// The first things that users look for: a sensor's latest value, silent sensors, and an hour of
+/// readings as a table.
 #[test]
 fn readings_are_found_in_one_command() {
     let gateway = Gateway::started("cli-last");
@@ -145,8 +146,8 @@ fn what_is_produced_comes_out_as_it_was_meant() {
     }
 }
 
-/// Each asks for 8 MiB and reads nothing, as a dashboard that hangs: together they may take a part
-/// of the memory, and another consumer goes on.
+/// Each consumer fetches 8 MiB and reads nothing, like a hung dashboard. Together they may use only
+/// part of the memory, and another consumer must still make progress.
 #[test]
 fn consumers_that_do_not_read_cost_little_and_hold_up_nobody() {
     let gateway = Gateway::started("cli-unread");
@@ -230,8 +231,9 @@ fn a_reload_says_what_a_restart_would_change() {
     }
 }
 
-/// A rule is in use at once; a subscriber gets what was published while it was disconnected.
-/// It uses QoS 2, because the reload may come before a PUBACK and so repeat a QoS 1 message.
+/// A rule takes effect immediately, and a subscriber receives the messages published while it was
+/// disconnected. It uses QoS 2, because the reload may precede a PUBACK and so repeat a QoS 1
+/// message.
 #[test]
 fn mqtt_rules_change_while_kafka_clients_stay() {
     let mut gateway = Gateway::new("cli-reload-mqtt").config("");
@@ -273,7 +275,7 @@ fn a_gateway_that_is_told_to_stop_while_it_starts_stops() {
     for ms in (40..240).step_by(20) {
         gateway.launch();
         std::thread::sleep(Duration::from_millis(ms));
-        // Fails when it goes on.
+        // Fails if the gateway keeps running.
         gateway.stop();
     }
 }

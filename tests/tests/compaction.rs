@@ -181,7 +181,7 @@ fn kafkas_log_compaction_tester_passes_whatever_the_codec() {
         assert!(said.contains(" 0 mismatches"), "{codec}: {said}");
         let reduction = said.split_once("data consumed (").unwrap().1;
         let reduction: f64 = reduction.split_once('%').unwrap().0.parse().unwrap();
-        // How far compaction got in that time is the machine's affair.
+        // The exact progress of compaction in that time depends on the machine.
         assert!(reduction > 10.0, "{codec}: {said}");
     };
     std::thread::scope(|scope| {
@@ -226,7 +226,7 @@ fn kafka_configs_changes_the_policy_while_the_gateway_runs() {
         ask("configs", &["--describe", "--entity-type", "topics", "--entity-name", "t"]);
     assert!(described.success().contains("cleanup.policy=compact,delete"));
     let read = || run(command("kcat -q -C -e -o beginning -t t -b").arg(&servers));
-    // What was last is what is left, but for the newest batch before.
+    // Only the latest value of each key remains, apart from the newest earlier batch.
     wait_for("the topic to be compacted", LIMIT, || {
         (read().success().lines().count() < 500).then_some(())
     });

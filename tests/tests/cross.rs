@@ -63,7 +63,7 @@ fn the_arm_binaries_of_32_bits_take_mqtt_and_give_kafka_and_keep_it_over_a_power
     takes_mqtt_and_gives_kafka("armv7", emulated(ARMV7, &armv7, &["-cpu", "cortex-a7"]));
     let Some(program) = on_armv6(&format!("{what} on ARMv6"), &armv6) else { return };
     takes_mqtt_and_gives_kafka("armv6", program);
-    // That processor refuses what is newer than it, or this would prove nothing.
+    // The emulated processor must reject newer instructions, or this test would prove nothing.
     let program = on_armv6(what, &armv7).expect("it was there before");
     let version = |cpu: &str| {
         let mut command = Command::new(&program[0]);
@@ -100,8 +100,8 @@ fn takes_mqtt_and_gives_kafka(name: &str, program: Vec<OsString>) -> Gateway {
     gateway
 }
 
-/// Which instructions are executed, as QEMU writes them down: by a processor that has all, and by
-/// one that says it has nothing special.
+/// Compares QEMU's traces of executed instructions on a processor with all extensions, and on one
+/// that reports none.
 fn the_crc_instructions_are_chosen_at_run_time(binary: &Path, data: &Path) {
     let listing = data.with_extension("listing");
     let executed = |options: &[&str]| {

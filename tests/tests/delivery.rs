@@ -81,7 +81,8 @@ fn a_small_queue_survives_a_crash_after_kafka_producers_have_filled_the_disk() {
     assert_eq!(mosquitto(&gateway, &format!("{HUB} -C 2 -W 30")), ["open", "close"]);
 }
 
-/// Its own message fills the client's output, so the packets behind it have to wait for a write.
+/// The client's own message fills its output buffer, so the following packets must wait for a
+/// write.
 #[test]
 fn a_client_that_hears_its_own_large_messages_is_answered() {
     let gateway = Gateway::started("delivery-echo");

@@ -42,7 +42,7 @@ impl Listener {
     }
 }
 
-/// Where Mosquitto's clients connect.
+/// The options that connect Mosquitto's clients to a gateway.
 fn at(gateway: &Gateway) -> String {
     let address = gateway.mqtt_address();
     let (host, port) = address.rsplit_once(':').unwrap();
@@ -56,7 +56,8 @@ fn publish(gateway: &Gateway, numbers: Range<usize>) {
     run_with_input(&mut command(&line), lines.as_bytes()).success();
 }
 
-/// Waits until members have heard so many numbers; returns how many each has, and all of them.
+/// Waits until the members have received `count` numbers. Returns each member's count, and all
+/// numbers.
 fn numbers(members: &[Listener], count: usize) -> (Vec<usize>, Vec<usize>) {
     wait_for("they hear everything", PATIENCE, || {
         let heard: Vec<Vec<String>> = members.iter().map(Listener::heard).collect();
@@ -81,7 +82,8 @@ fn write(gateway: &Gateway, topic: &str, records: &str) {
     run_with_input(&mut command(&line), records.as_bytes()).success();
 }
 
-/// What a client hears whose session lasts, or who wants what is retained.
+/// Returns the messages of a client that resumes a persistent session or subscribes to retained
+/// messages.
 fn hears(gateway: &Gateway, count: usize, args: &str) -> Vec<String> {
     let line = format!("mosquitto_sub {} -C {count} -W 30 -v {args}", at(gateway));
     run(&mut command(&line)).stdout.lines().map(String::from).collect()
@@ -145,7 +147,7 @@ fn members_of_a_shared_subscription_get_each_message_once() {
     assert_eq!(counts, [100; 3], "they take turns");
     assert_eq!(heard, (0..300).collect::<Vec<_>>());
     drop(members);
-    // Nobody is there, and the gateway starts over: the group's place is kept.
+    // The group's position survives a restart while it has no members.
     publish(&gateway, 300..310);
     assert!(gateway.stop().success());
     gateway.start();

@@ -13,7 +13,7 @@ use weir_tests::mqtt::{Mqtt, PUBACK};
 use weir_tests::tools::{command, run};
 use weir_tests::{Gateway, long, wait_for};
 
-/// What one device has sent and what of it was acknowledged.
+/// The counts of one device's sent and acknowledged messages.
 #[derive(Debug, Default)]
 struct Ledger {
     sent: u64,

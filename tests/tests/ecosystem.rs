@@ -13,7 +13,7 @@ use weir_tests::{Gateway, free_port, long, skipped, wait_for};
 /// Programs in Java take their time to begin on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// What a reader of committed records gets of a topic.
+/// Reads a topic with `read_committed`.
 fn committed(gateway: &Gateway, topic: &str) -> Vec<String> {
     let servers = gateway.bootstrap();
     let read = format!("kcat -b {servers} -C -t {topic} -e -q -X isolation.level=read_committed");
@@ -33,8 +33,8 @@ fn connect(folder: &Path, class: &str, properties: &str) -> Background {
     Background::new(script().args(["connect", &class]).arg(path).stdout(said))
 }
 
-/// Its own group protocol (KIP-1071): the gateway creates the repartition topic and the changelog,
-/// and gives out the tasks, which go on after its death.
+/// With the Streams group protocol (KIP-1071), the gateway creates the repartition and changelog
+/// topics and assigns the tasks, which continue after it is killed.
 #[test]
 fn kafka_streams_counts_each_line_once_though_the_gateway_is_killed() {
     let mut gateway = Gateway::started("streams");

@@ -22,7 +22,7 @@ const LIST: &str = "librdkafka_suite.txt";
 
 const PASSWORD: &str = "water-21";
 
-/// How test 0102 fails when it loses a race with itself. It resumes one consumer just as that
+/// The output of test 0102 when it loses a race with itself. It resumes one consumer just as that
 /// consumer's session expires, and expects a single rebalance. There are two if the other consumer
 /// rejoins first. This happens in about one run in twenty, with Apache Kafka as well.
 const RACE: &str = "line 361: 0102_static_group_rebalance#consumer-4: \
@@ -44,7 +44,8 @@ struct Setting {
 }
 
 impl Setting {
-    /// A gateway with an administrator. Whoever does not log in has no less rights than a user.
+    /// Starts a gateway with an administrator. Anonymous clients have the same permissions as
+    /// users.
     fn new(suite: PathBuf) -> Setting {
         let mut gateway = Gateway::new("librdkafka").set("kafka.num_partitions=4");
         gateway.start();
@@ -62,7 +63,8 @@ impl Setting {
     }
 
     fn write_configurations(&self) {
-        // What a test waits for in vain grows with it, too. Kafka's tools take longer.
+        // The multiplier also lengthens waits that are expected to time out. Kafka's tools need
+        // more time.
         let reach = |multiplier: u32| {
             let bootstrap = self.gateway.bootstrap();
             format!("bootstrap.servers={bootstrap}\ntest.timeout.multiplier={multiplier}\n")
@@ -107,7 +109,7 @@ impl Setting {
         self.failure(test)
     }
 
-    /// What a test that fails has said. Behind a colon stands which part of it is run.
+    /// Runs a test, and returns its output if it fails. A colon in the name selects a subtest.
     fn failure(&self, (test, what): &(String, String)) -> Option<String> {
         let (name, part) = test.split_once(':').unwrap_or((test, ""));
         let report = self.path(&format!("{test}.json"));

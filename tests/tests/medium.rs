@@ -16,12 +16,12 @@ use weir_tests::tools::{Output, command, run, run_with_input};
 use weir_tests::{Gateway, folder, numbered, release_binary, wait_for};
 
 const SLOT_BYTES: u64 = 4 << 20;
-/// What refusals say of the log.
+/// The text with which startup errors say that the log is unchanged.
 const UNTOUCHED: &str = "left untouched";
 const CUT_SHORT: [&str; 4] = ["is truncated", UNTOUCHED, "restore it from a copy", "truncate -s"];
 
-/// Publishes numbers with so many bytes of padding until one is not acknowledged, or `until` is
-/// reached; gives the first that was not.
+/// Publishes numbers with `padding` extra bytes, up to `until` or the first that is not
+/// acknowledged. Returns the first unacknowledged number.
 fn publish(gateway: &Gateway, from: u64, until: u64, padding: usize) -> u64 {
     let Ok((mut mqtt, _)) = Mqtt::connect(gateway.mqtt_port, false, "ledger", true) else {
         return from;
@@ -119,7 +119,7 @@ fn the_budget_is_never_exceeded_and_running_out_of_it_is_said() {
     assert!(gateway.weir(&["status"]).success().contains("DISK BUDGET"));
 }
 
-/// How short the disk budget is, as its status says.
+/// The pressure on the disk budget, from the gateway's status.
 fn pressure(gateway: &Gateway) -> String {
     gateway.status()["log"]["pressure"].as_str().unwrap().to_string()
 }
@@ -148,7 +148,7 @@ fn fill(gateway: &Gateway, client: &Client, topic: &str) -> (u32, Error, Vec<Str
     }
 }
 
-/// What goes on while a log is full: reading what was acknowledged, and committing offsets.
+/// Checks that a full log still serves acknowledged records and accepts offset commits.
 fn serves_readers(gateway: &Gateway, client: &Client, acked: u32, committed: i64) {
     let kept = smol::block_on(numbered::records(client, "kept", 0));
     assert!(numbered::numbers(&kept).into_iter().eq(0..acked));
@@ -204,7 +204,7 @@ fn a_log_of_what_nobody_lets_go_refuses_producers_until_there_is_room_and_nothin
     smol::block_on(numbered::create_with(&client, "rest", 1, &[("retention.ms", "-1")]));
     fill(&gateway, &client, "rest");
     let refusals = gateway.status()["log"]["full_refusals"].as_u64();
-    // A client that waits, as its error tells it to, goes on once there is room.
+    // A client that retries, as its error code tells it to, succeeds once there is free space.
     let waits = move || run_with_input(&mut command(&kcat), format!("{acked}:late\n").as_bytes());
     let waiting = std::thread::spawn(waits);
     wait_for("another batch is refused", Duration::from_secs(20), || {
@@ -373,7 +373,7 @@ fn a_disk_that_others_fill_takes_readings_again_when_there_is_room() {
     let Some((_medium, mount, mut gateway)) = on_a_small_file_system("full") else { return };
     let acked = publish(&gateway, 0, 100, 10_000);
     assert_eq!(acked, 100);
-    // What the file system keeps for root is root's, as we may be.
+    // Fills the blocks reserved for root as well, because the test may run as root.
     let filler = File::create(mount.join("filler")).unwrap();
     let piece = vec![1; 64 << 10];
     let mut at = 0;

@@ -27,7 +27,7 @@ fn suite() -> Option<PathBuf> {
     suite.exists().then_some(suite)
 }
 
-/// What a script that fails has said.
+/// Runs a script, and returns its output if it fails.
 fn failure(suite: &Path, script: &str) -> Option<String> {
     let folder = folder(script);
     let mut python = Command::new(cache().join("venv/bin/python3"));

@@ -56,8 +56,8 @@ fn a_node_red_flow_goes_on_when_the_gateway_was_killed() {
     }
 }
 
-/// Telegraf's input and output for MQTT, with a session that lasts: what is published while the
-/// gateway is killed and starts again is there, too.
+/// Telegraf's MQTT input and output, with a persistent session. Messages published around a kill
+/// and restart of the gateway also arrive.
 #[test]
 fn telegraf_reads_and_writes_though_the_gateway_is_killed() {
     let program = cache().join("telegraf");
@@ -85,8 +85,8 @@ fn telegraf_reads_and_writes_though_the_gateway_is_killed() {
     }
 }
 
-/// The core of Home Assistant with its MQTT integration: a sensor is discovered, an automation
-/// tells its state, and the birth message and the will say whether it is there.
+/// Home Assistant's core with its MQTT integration. It discovers a sensor, an automation publishes
+/// the sensor's state, and the birth message and the will show whether Home Assistant is online.
 #[test]
 fn home_assistant_discovers_a_sensor_and_comes_back_after_a_restart() {
     let python = cache().join("home-assistant/bin/python");

@@ -12,8 +12,8 @@ use weir_tests::{Gateway, Mosquitto, cache, root, skipped, wait_for};
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// What `mosquitto_sub` prints until it has had `count` messages: topic, payload, QoS and RETAIN of
-/// each.
+/// Returns the first `count` messages that `mosquitto_sub` prints, each as topic, payload, QoS and
+/// RETAIN.
 fn messages(port: u16, count: usize, arguments: &str) -> Vec<String> {
     let mut subscriber = command(&format!("mosquitto_sub -p {port} -C {count} -W 60 {arguments}"));
     let text = run(subscriber.args(["-F", "%t %p %q %r"])).success();
@@ -97,8 +97,8 @@ fn a_listener_gets_each_message_with_qos_2_once_though_the_gateway_is_killed() {
     }
 }
 
-/// A Mosquitto in front of the gateway shares everything with it, as its manual shows. What one has
-/// brought does not come back to it, and a gateway that is killed gets the rest later.
+/// A Mosquitto bridges all topics to the gateway, as its manual shows. No message returns to its
+/// origin, and a killed gateway receives the rest later.
 #[test]
 fn a_mosquitto_bridge_carries_everything_once_in_both_directions() {
     let mut gateway = Gateway::started("bridge");

@@ -44,7 +44,7 @@ fn who_is_behind_is_named_with_what_it_misses() {
     assert!(metrics.lines().any(|line| line == lag), "{metrics}");
     let status = gateway.weir(&["status"]).success();
     assert!(status.contains("\nlag of panel: 2 records, not connected\n"), "{status}");
-    // What it missed, and what is retained.
+    // Receives the missed messages and the retained one.
     let subscribe = format!("mosquitto_sub -p {port} -i panel -c -q 1 -t a/# -C 3");
     run(&mut command(&subscribe)).success();
     let mqtt = &gateway.status()["mqtt"];

@@ -20,7 +20,7 @@ fn package(what: &str) -> Option<PathBuf> {
     Some(MADE.get_or_init(|| packed(ARM64, &binary)).clone())
 }
 
-/// That for PCs and servers, which needs no other build than the one that is tested.
+/// The package for PCs and servers, which is made from the binary under test.
 fn package_for_pcs() -> &'static Path {
     static MADE: OnceLock<PathBuf> = OnceLock::new();
     MADE.get_or_init(|| packed(AMD64, stripped()))
@@ -249,7 +249,8 @@ fn an_installed_gateway_says_that_it_is_ready_and_an_upgrade_keeps_its_data() {
     assert!(debian.path("/etc/weir/weir.toml").exists());
 }
 
-/// Writes down what a running systemd is told. What changes files only is done.
+/// Replaces `systemctl` with a script that records its calls. Commands that only change files still
+/// run.
 fn pretend_systemd(debian: &Debian) -> PathBuf {
     fs::create_dir_all(debian.path("/run/systemd/system")).unwrap();
     let systemctl = debian.path("/bin/systemctl");

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 use weir_tests::{long, program, release_binary, say, skipped, tools};
 
-/// What `weir-power-cut` ends with where it cannot work.
+/// The exit code of `weir-power-cut` on a machine that does not support it.
 const MISSING: i32 = 3;
 
 /// Minutes that a short campaign may take; alone on a machine it needs one.

@@ -1,5 +1,5 @@
-//! How mirrors, consumers and producers behave when a gateway is rolled back, by `weir restore` or
-//! by copying its files.
+//! The behaviour of mirrors, consumers and producers when a gateway is rolled back, by `weir
+//! restore` or by copying its files.
 
 #![allow(clippy::unwrap_used)]
 
@@ -39,7 +39,7 @@ impl Station {
         let mut gateway = Gateway::new(name).set("flash.bytes=128MiB").config(&route);
         gateway.start();
         smol::block_on(create(&client(&gateway.bootstrap()), TOPIC, 1));
-        // A starting mirror finds the topic at once.
+        // A starting mirror finds the topic immediately.
         gateway.restart();
         Station { gateway, centre }
     }

@@ -26,7 +26,7 @@ fn filled(servers: &str, partitions: &str, lines: usize) -> String {
     lines
 }
 
-/// What one member of the group gets, in order of the lines' numbers.
+/// Returns the lines that one group member receives, sorted by number.
 fn consume(servers: &str, more: &[&str]) -> String {
     let of_group = ["--topic", "t", "--group", "g", "--timeout-ms", "15000"];
     let said = ask(servers, "console-share-consumer", &[&of_group[..], more].concat()).success();
@@ -90,7 +90,7 @@ fn member(broker: &str, servers: &str, number: usize) -> (Background, std::path:
     (Background::new(&mut command), file)
 }
 
-/// How often each record was given to a member that has acknowledged it.
+/// Counts the deliveries of each record to a member that acknowledged it.
 fn acknowledged(files: &[std::path::PathBuf]) -> BTreeMap<String, u32> {
     let mut times = BTreeMap::new();
     for file in files {

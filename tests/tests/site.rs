@@ -16,7 +16,7 @@ fn producer(site: &Site, topic: &str, config: &str) -> Client {
     Client::of_site(topic, "produce", &site.bootstrap(), &args)
 }
 
-/// Waits until so many more records are acknowledged.
+/// Waits until 50 more records are acknowledged.
 fn goes_on(producer: &Client, what: &str) {
     let before = producer.count("acked");
     wait_for(&format!("the producer goes on {what}"), WHOLE, || {
@@ -243,7 +243,8 @@ fn a_qos_2_publish_is_stored_once_though_its_gateway_dies_before_it_is_replicate
     assert_eq!(pumped(&site), ["1", "2", "3"]);
 }
 
-/// What has not reached the leader when the device's gateway dies does not reach it later.
+/// A publish that has not reached the leader when the device's gateway dies must not reach it
+/// later.
 #[test]
 fn a_qos_2_publish_that_is_under_way_when_its_gateway_dies_is_stored_once() {
     let mut site = Site::new("site-late", 3).started();
@@ -268,7 +269,7 @@ fn a_qos_2_publish_that_is_under_way_when_its_gateway_dies_is_stored_once() {
     assert_eq!(pumped(&site), ["1", "2", "3"]);
 }
 
-/// The only gateway that has it is away: its devices wait, and nobody else does.
+/// The only gateway with the partition is offline. Only the devices that publish to it must wait.
 #[test]
 fn a_partition_whose_gateway_is_away_holds_up_only_devices_that_publish_to_it() {
     let mut site = Site::new("site-away", 3).started();
@@ -287,7 +288,7 @@ fn a_partition_whose_gateway_is_away_holds_up_only_devices_that_publish_to_it() 
     second.publish("plant/pump", b"1", 1, 1, false).unwrap();
     second.expect(PUBACK, 1).unwrap();
     site.kill(away);
-    // It goes on when all else is done.
+    // This flood continues after everything else is done.
     let last = 200 + held_by_sockets() / 100_000;
     let flood = std::thread::spawn(move || {
         for number in 1..last {
@@ -316,7 +317,7 @@ fn a_partition_whose_gateway_is_away_holds_up_only_devices_that_publish_to_it() 
     assert_eq!(numbers.collect::<Vec<_>>(), (0..=last).collect::<Vec<_>>());
 }
 
-/// How many bytes a connection can hold between two programs, as the kernel is set.
+/// The number of bytes that the kernel can buffer for one connection.
 fn held_by_sockets() -> u32 {
     let most = |name: &str| -> u32 {
         let sizes = std::fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).unwrap();

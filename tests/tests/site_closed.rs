@@ -11,7 +11,7 @@ use weir_tests::{Site, free_port, release_binary, wait_for};
 const LOGIN: &str = "-X security.protocol=SASL_PLAINTEXT -X sasl.mechanisms=SCRAM-SHA-512 \
                      -X sasl.username=ann -X sasl.password=water-21";
 
-/// Three gateways that know the user `ann`, and serve nobody else.
+/// Three gateways that admit only the user `ann`.
 fn closed_site(name: &str) -> Site {
     let mut site = Site::new(name, 3);
     for number in 1..=3 {
@@ -28,7 +28,7 @@ fn kcat(site: &Site, args: &str) -> Output {
     run(&mut command(&format!("kcat -b {} {args}", site.bootstrap())))
 }
 
-/// At this gateway, whoever leads the partition that it goes to.
+/// Publishes at this gateway, whichever gateway leads the target partition.
 fn publish(site: &mut Site, gateway: usize, topic: &str, payload: &str) {
     let address = site.gateway(gateway).mqtt_address();
     let (host, port) = address.rsplit_once(':').unwrap();
@@ -37,7 +37,7 @@ fn publish(site: &mut Site, gateway: usize, topic: &str, payload: &str) {
     run(&mut command(&line)).success();
 }
 
-/// All records, once as many are there as were acknowledged.
+/// Waits until exactly the published records can be read.
 fn check(site: &Site, published: &BTreeSet<String>) {
     wait_for("all of them can be read", WHOLE, || {
         let read = kcat(site, &format!("{LOGIN} -C -t sensors -o beginning -e -q"));
@@ -64,7 +64,7 @@ fn gateways_reach_partitions_of_others_that_nobody_does_without_a_login() {
     publish_at(&mut site, &[1, 3], 2);
     site.start_all();
     publish_at(&mut site, &[2], 3);
-    // On loopback, where a machine allows no networks of their own, nobody has to log in yet.
+    // On a machine without network namespaces, clients use loopback and need no login yet.
     if site.network.is_real() {
         let refused = kcat(&site, "-L -t sensors -m 5");
         assert_ne!(refused.code, Some(0), "{}", refused.stdout);
@@ -119,7 +119,7 @@ fn a_user_of_one_gateway_logs_in_on_all_also_with_the_controller_away() {
         assert!(output.stderr.contains("Authenticated as ann"), "{number}: {}", output.stderr);
     };
     site.kill(controller);
-    // Nobody waits for the next one, nor is there one when two are gone.
+    // Logins wait for no new controller, which cannot even be elected once two gateways are down.
     let others: Vec<usize> = (1..=3).filter(|number| *number != controller).collect();
     for number in &others {
         logs_in(&mut site, *number);

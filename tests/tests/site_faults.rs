@@ -15,7 +15,7 @@ use weir_tests::ledger::{self, Client};
 use weir_tests::network::End;
 use weir_tests::{Site, cache, kafka, long, say, skipped, tools, wait_for};
 
-/// How long clients may stand still after a fault that leaves a majority.
+/// The longest time that clients may stall after a fault that leaves a majority.
 const STANDSTILL: Duration = Duration::from_secs(45);
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 enum Fault {
     KillLeader,
     FreezeLeader,
-    /// What it says does not reach the other gateways; it hears them.
+    /// The leader's packets do not reach the other gateways, but it receives theirs.
     MuteLeader,
     CutAllPower,
     BlackHole,
@@ -103,7 +103,7 @@ impl Fault {
     }
 }
 
-/// Everybody who works while things fail.
+/// The clients that run during the faults.
 struct Clients {
     /// Of librdkafka, franz-go and kafka-python, each with a topic of its name.
     producers: Vec<Client>,
@@ -228,7 +228,7 @@ fn franz() -> Option<Command> {
     program.exists().then(|| Command::new(program))
 }
 
-/// What a device was told is there, perhaps more than once, since it sends again.
+/// Checks that each message acknowledged to a device is stored. Retries may cause duplicates.
 fn devices(device: Client, read: impl Fn() -> ledger::Log) {
     let lines = device.end(None, PATIENCE);
     let acked: Vec<&str> = lines.iter().filter_map(|line| line.strip_prefix("acked ")).collect();
@@ -240,7 +240,8 @@ fn devices(device: Client, read: impl Fn() -> ledger::Log) {
     say(&format!("site: {} of the device acknowledged, {} there", acked.len(), log.len()));
 }
 
-/// What Kafka's own tools have told: each acknowledged record is there, and is consumed.
+/// Checks the reports of Kafka's verifiable clients: each acknowledged record is stored and
+/// consumed.
 fn verifiable((producer, consumer): (Client, Client), read: impl Fn() -> ledger::Log) {
     let sent = producer.end(Some("TERM"), PATIENCE);
     let told = |lines: &[String], name: &str| {

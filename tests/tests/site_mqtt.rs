@@ -26,7 +26,7 @@ fn publish(site: &mut Site, gateway: usize, topic: &str, payload: &str) {
     run(&mut site.mosquitto(gateway, &line)).success();
 }
 
-/// What a session was sent, in the order in which it came.
+/// Returns the messages of a persistent session, in order of arrival.
 fn listen(site: &mut Site, gateway: usize, count: usize) -> Vec<String> {
     let line = format!("mosquitto_sub -c -i listener -q 1 -R -t plant/# -v -W 30 -C {count}");
     let text = run(&mut site.mosquitto(gateway, &line)).success();
@@ -55,8 +55,8 @@ fn a_client_finds_everything_at_another_gateway_when_its_own_is_lost() {
     // Only the messages of one topic have an order.
     heard.sort_by_key(|line| line.split(' ').next().map(String::from));
     assert_eq!(heard, ["plant/a 2", "plant/a 3", "plant/pump gone"]);
-    // Whoever subscribes after that finds it, though the topic of retained messages may have lost
-    // its leader, too.
+    // A later subscriber receives it, although the topic of retained messages may also have lost
+    // its leader.
     let line = "mosquitto_sub -t plant/# -v -W 30 -C 1";
     let retained = run(&mut site.mosquitto(3, line)).success();
     assert_eq!(retained.trim(), "plant/pump gone");
@@ -125,8 +125,8 @@ fn site_with_downlink(name: &str) -> Site {
     site
 }
 
-/// One of three gateways is lost while all of this goes on: a session whose client is away, a group
-/// that shares messages, and commands that are retained.
+/// Loses one of three gateways while they serve an offline session, a shared subscription and
+/// retained commands.
 fn lose_one(seed: u64) {
     let mut rng = Rng::new(seed);
     let lost = 1 + rng.below(3) as usize;

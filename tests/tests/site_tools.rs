@@ -9,7 +9,7 @@ use weir_tests::{Site, folder, kafka, wait_for};
 
 const RECORDS: usize = 2_000;
 
-/// What one of them prints; that it fails is an error of the test.
+/// Runs one of Kafka's tools, which must succeed, and returns its output.
 fn ask(site: &Site, name: &str, args: &[&str]) -> String {
     kafka::ask(&site.bootstrap(), name, args).success()
 }

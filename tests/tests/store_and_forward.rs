@@ -21,7 +21,7 @@ fn route(name: &str, centre: &Gateway, more: &str) -> String {
     )
 }
 
-/// Creates topics whose records expire at once, and writes to them in this order.
+/// Creates topics whose records expire immediately, and writes to them in this order.
 fn fill(client: &Client, topics: &[&str]) {
     for topic in topics {
         smol::block_on(create_with(client, topic, 1, &[("retention.ms", "1")]));

@@ -103,8 +103,9 @@ fn a_site_copies_each_record_once_though_its_gateways_are_killed() {
     kill_leaders_during(copy, &mut site, &topics, seed).success();
 }
 
-/// Kafka's system test of a group of copiers, with as many partitions and copiers as there; each
-/// gives up every third transaction. Somebody reads meanwhile. With `--long` for ten minutes.
+/// Kafka's system test for a group of copiers, with the same numbers of partitions and copiers.
+/// Each aborts every third transaction, while a consumer reads. With `--long`, it runs for ten
+/// minutes.
 #[test]
 fn javas_copiers_copy_each_record_once_though_leaders_are_killed() {
     let mut site = Site::new("txn-copiers", 3).started();
@@ -161,7 +162,7 @@ fn copy_more(servers: &str, numbers: Range<u32>) {
     }
 }
 
-/// How many numbers each partition has, which must be those from 0 on, in order.
+/// Returns each partition's record count, and checks that its numbers count up from 0.
 fn copied(lines: &[String]) -> Vec<u32> {
     let mut counts = vec![0; PARTITIONS];
     for line in lines {
@@ -198,8 +199,8 @@ fn kill_leaders_during<T>(work: JoinHandle<T>, site: &mut Site, topics: &[&str],
     done
 }
 
-/// Kafka's own test of Kafka Streams, exactly once, with two instances: every result is there, and
-/// none twice, though the gateway is killed every ten seconds, `STREAMS_KILLS` times or 8.
+/// Kafka's own smoke test of Kafka Streams, in exactly-once mode with two instances. Every result
+/// must appear once, although the gateway is killed every ten seconds, `STREAMS_KILLS` times or 8.
 #[test]
 fn kafka_streams_processes_exactly_once_while_the_gateway_is_killed() {
     streams_smoke_test("classic");

@@ -13,7 +13,7 @@ use weir_tests::{
     Gateway, Mosquitto, cache, folder, free_port, release_binary, root, skipped, wait_for,
 };
 
-/// Runs `weir` as somebody whose password is in a file.
+/// Runs `weir` as a user whose password is in a file.
 fn weir_as(gateway: &Gateway, user: &str, password: &str, args: &[&str]) -> Output {
     let file = gateway.folder().join(format!("password-of-{user}"));
     std::fs::write(&file, format!("{password}\n")).unwrap();
@@ -206,7 +206,7 @@ fn mqtt_js_logs_in_without_telling_its_password() {
     assert_eq!(answer("SCRAM-MD5", "s3cret"), "140", "bad authentication method");
 }
 
-/// After a power cut all devices come back at once. How long that takes is in the benchmarks.
+/// After a power cut, all devices reconnect together. The benchmarks measure how long that takes.
 #[test]
 fn devices_that_all_log_in_at_once_are_let_in() {
     let count = if weir_tests::long() { 10_000 } else { 300 };
@@ -271,7 +271,7 @@ const TOPICS: [&str; 12] = [
     "end",
 ];
 
-/// What each user may publish, and what each receives of everything, as lines for people.
+/// Lists the topics that each user may publish to, and those it receives through `#`.
 fn rights_at(port: u16) -> Vec<String> {
     let mut rights = Vec::new();
     for user in ["", "ann", "bob", "root"] {
@@ -321,8 +321,8 @@ fn an_acl_file_gives_the_rights_that_mosquitto_gives() {
                  pattern deny devices/bob/x\nuser bob\ntopic write other\n";
     std::fs::write(&acl, rules).unwrap();
     let (passwords, acl) = (passwords.0.display(), acl.display());
-    // It gives up root to become somebody who may not read the test's folder, and without a limit
-    // for its queues it closes connections after the first publish that it denies.
+    // By default, Mosquitto switches from root to a user who cannot read the test's directory.
+    // Without a queue limit, it closes a connection after the first denied publish.
     let mosquitto = Mosquitto::started(&format!(
         "user root\npassword_file {passwords}\nacl_file {acl}\nmax_queued_messages 1000\n"
     ));

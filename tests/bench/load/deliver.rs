@@ -65,7 +65,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Reads what is there, and acknowledges messages.
+    /// Reads the available bytes, and acknowledges messages.
     fn receive(&mut self, start: Instant, latencies: &mut Latencies) -> io::Result<()> {
         let mut buffer = [0; 64 << 10];
         loop {

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Who has no CONNACK by then is counted as refused.
+/// A client that has no CONNACK after this time counts as rejected.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Client {
@@ -55,7 +55,7 @@ pub fn reconnect(options: &Options) -> io::Result<()> {
 }
 
 impl Client {
-    /// Sends its CONNECT, then reads the answer. Whether that is there.
+    /// Sends the CONNECT, then reads the response. Returns whether the response is complete.
     fn go_on(&mut self, number: usize) -> io::Result<bool> {
         if self.connects {
             self.stream.write_all(&leave::connect(number))?;
@@ -76,7 +76,7 @@ impl Client {
     }
 }
 
-/// A connection that is on its way.
+/// Starts a non-blocking connection attempt.
 fn begin(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::NONBLOCK, None)?;
     match connect(&socket, &address) {

@@ -68,7 +68,7 @@ fn by_class<T: FromStr>(text: &str) -> Option<[T; CLASSES]> {
     values.ok()?.try_into().ok()
 }
 
-/// What reaches the device.
+/// The I/O that reaches the device.
 #[derive(Clone, Copy, Default)]
 struct Counts {
     writes: u64,

@@ -74,7 +74,7 @@ impl Split {
         self.0.iter_mut().zip(kinds).for_each(|(sum, more)| *sum += more);
     }
 
-    /// What came since `before`, as parts of so many bytes of payload, in JSON.
+    /// Returns the bytes written since `before`, as fractions of `payload` bytes, in JSON.
     pub fn since(&self, before: &Split, payload: u64) -> String {
         let mut out = String::from("{");
         for (index, name) in NAMES.iter().enumerate() {

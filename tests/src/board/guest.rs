@@ -17,7 +17,7 @@ const SSH_MAX: Duration = Duration::from_secs(600);
 /// The address at which a guest reaches the server of [`Guest::with_neighbour`].
 pub const NEIGHBOUR: &str = "10.0.2.100";
 
-/// Which board QEMU plays.
+/// The board that QEMU emulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Machine {
     Virt,
@@ -25,7 +25,7 @@ pub enum Machine {
     RaspberryPi3,
 }
 
-/// What is booted: what the firmware of a board would have loaded.
+/// The files and arguments that a board's firmware would have loaded.
 #[derive(Clone, Debug)]
 pub struct Boot {
     pub machine: Machine,
@@ -144,7 +144,7 @@ impl Guest {
         Ok(())
     }
 
-    /// Lets clients publish for so long.
+    /// Lets clients publish for the given time.
     pub fn publish_for(&self, ledgers: &Ledgers, time: Duration) {
         let ports = (self.mqtt_port, self.kafka_port);
         publish_while(ledgers, ports, &self.position(), || std::thread::sleep(time));
@@ -160,8 +160,8 @@ impl Guest {
         }
     }
 
-    /// How long QEMU's recording of the disk is: what a client learns after it has asked for this
-    /// comes from what is recorded before.
+    /// Returns a function that gives the length of QEMU's disk recording. A response that a client
+    /// has received by a call depends only on writes before that position.
     pub fn position(&self) -> impl Fn() -> u64 + Sync + use<> {
         let recording = self.recording();
         move || fs::metadata(&recording).map_or(0, |metadata| metadata.len())
@@ -185,7 +185,7 @@ impl Guest {
         Ok(())
     }
 
-    /// What it has printed on its serial line since it got its power.
+    /// The output on the serial console since power-on.
     pub fn console(&self) -> String {
         let bytes = fs::read(self.folder.join("console")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
@@ -261,7 +261,7 @@ impl Guest {
             fs::write(&relay, script)?;
             network += &format!(",guestfwd=tcp:{NEIGHBOUR}:{port}-cmd:bash {}", relay.display());
         }
-        // A hub to which nobody else is attached.
+        // A hub with no other device attached.
         let nobody = "hubport,id=n0,hubid=0".to_string();
         qemu.args(["-netdev", if self.network { &network } else { &nobody }]);
         if self.recorded {
@@ -299,7 +299,7 @@ impl Guest {
         };
         let file = |path: &Path| format!("filename={}", path.display());
         qemu.args(["-M", "virt", "-cpu", "cortex-a53", "-smp", "2", "-m", "512"]);
-        // A clock that nobody has set.
+        // A clock that has never been set.
         qemu.args(["-rtc", "base=1970-01-01T00:00:00"]);
         qemu.arg("-blockdev").arg(node("layer-file", "file", file(&layer)));
         qemu.arg("-blockdev").arg(node("layer", "qcow2", "file=layer-file".into()));

@@ -11,7 +11,7 @@ use std::process::Command;
 
 /// Of a tiny image, which is its log alone.
 const TINY_DISK_BYTES: u64 = 256 << 20;
-/// The card that a flashed image has to grow on. QEMU's SD card wants a power of two.
+/// The size of the card that a flashed image must expand to. QEMU requires a power of two.
 const CARD_BYTES: u64 = 1 << 30;
 const DEVICE_TREE: &str = "bcm2837-rpi-3-b.dtb";
 

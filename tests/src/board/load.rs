@@ -10,7 +10,7 @@ use std::time::Duration;
 use weir_bridge::client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
 use weir_core::batch::ProducerStamp;
 
-/// Where MQTT messages go without a rule, in four partitions.
+/// The topic for MQTT messages that match no rule. It has four partitions.
 const SENSORS: &str = "sensors";
 const PARTITIONS: i32 = 4;
 /// Of the Kafka producer.
@@ -19,14 +19,14 @@ const NUMBERED: &str = "numbered";
 const DEVICES: [(&str, u8, u64); 3] =
     [("boot/one", 1, 1), ("boot/many", 1, 20), ("boot/exactly", 2, 1)];
 
-/// What one client has sent, and what was acknowledged of it.
+/// The numbers that one client has sent and had acknowledged.
 #[derive(Clone, Debug, Default)]
 struct Ledger {
     /// Ranges of numbers that were acknowledged, one for each time that the board had power.
     acked: Vec<(u64, u64)>,
     /// Of the last range: how long QEMU's recording was when what was acknowledged.
     positions: Vec<(u64, u64)>,
-    /// The next number. Those that were sent and not acknowledged may be there or not.
+    /// The next number. Numbers that were sent but not acknowledged may or may not be stored.
     next: u64,
 }
 
@@ -60,7 +60,7 @@ impl Ledgers {
         });
     }
 
-    /// The plug was pulled when the recording was so long: what was acknowledged later was not.
+    /// Records a power cut at this position of the recording, and discards later acknowledgements.
     pub fn cut(&self, at: u64) {
         let mut ledgers = self.0.lock().expect("nobody panics while holding the ledgers");
         for ledger in ledgers.values_mut() {
@@ -70,14 +70,15 @@ impl Ledgers {
         }
     }
 
-    /// How many numbers were acknowledged so far.
+    /// The count of numbers acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         let ledgers = self.0.lock().expect("nobody panics while holding the ledgers");
         ledgers.values().flat_map(|l| &l.acked).map(|(from, until)| until - from).sum()
     }
 
-    /// Reads everything over Kafka: what was acknowledged is there once and in order, and nothing
-    /// that was not sent. Gives how many records were found, or a sentence for each client's loss.
+    /// Reads everything over Kafka, and checks that acknowledged numbers are stored once and in
+    /// order, and that nothing unsent is stored. Returns the record count, or a message for each
+    /// client's loss.
     pub fn check(&self, port: u16) -> Result<u64, String> {
         let found = smol::block_on(found(port)).map_err(|error| error.to_string())?;
         let ledgers = self.0.lock().expect("nobody panics while holding the ledgers");
@@ -141,7 +142,7 @@ fn number(record: &OwnedRecord) -> u64 {
     number.unwrap_or(u64::MAX)
 }
 
-/// How a client ended: that its connection broke is what a pulled plug is about.
+/// The result of a client thread. A broken connection is expected after a power cut.
 type Ended = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// Publishes with all clients while `work` is under way, which pulls the plug in the end.
@@ -165,7 +166,7 @@ pub fn publish_while<T>(
     })
 }
 
-/// What the clients share.
+/// The state that the clients share.
 #[derive(Clone, Copy)]
 struct Load<'a> {
     ledgers: &'a Ledgers,

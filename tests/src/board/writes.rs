@@ -29,21 +29,21 @@ struct Entry {
     at: u64,
     bytes: u64,
     flags: u64,
-    /// Where its data is in the recording.
+    /// The position of its data in the recording.
     data: u64,
 }
 
 impl Entry {
-    /// Where the recording goes on behind it.
+    /// The position of the next entry in the recording.
     fn end(&self) -> u64 {
         self.data + if self.flags & DISCARD == 0 { self.bytes } else { 0 }
     }
 }
 
-/// What a plug that was pulled has done.
+/// The effect of a power cut.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pulled {
-    /// Where in the recording the plug was pulled. What stands before it has happened.
+    /// The position of the cut in the recording. All earlier entries have happened.
     pub at: u64,
     pub writes: u64,
     pub flushes: u64,
@@ -52,7 +52,7 @@ pub struct Pulled {
     pub harm: Harm,
 }
 
-/// How a guest has ended.
+/// The way in which a guest stopped.
 #[derive(Debug)]
 pub enum End<'a> {
     /// The plug was pulled at some entry behind this position: what follows was never written, and
@@ -85,7 +85,7 @@ pub fn take(recording: &Path, disk: &Path, end: End<'_>) -> io::Result<Pulled> {
     for (index, entry) in entries.iter().enumerate() {
         pulled.flushes += entry.flags & FLUSH;
         if entry.bytes == 0 || entry.flags & DISCARD != 0 {
-            // What a guest has discarded may stay as it was.
+            // A discarded range may keep its old contents.
             continue;
         }
         pulled.writes += 1;
@@ -109,8 +109,8 @@ pub fn take(recording: &Path, disk: &Path, end: End<'_>) -> io::Result<Pulled> {
     result.map(|()| pulled)
 }
 
-/// How many entries there were when the plug was pulled: at random in the later half of those
-/// behind a position, mostly where writes wait for their flush.
+/// Chooses the number of entries before the power cut: at random in the later half of those after
+/// `behind`, and mostly where writes are waiting for a flush.
 fn cut(entries: &[Entry], behind: u64, rng: &mut Rng) -> usize {
     let first = entries.partition_point(|entry| entry.data < behind);
     let from = first + (entries.len() - first) / 2;
@@ -133,7 +133,7 @@ fn entries(recording: &File) -> io::Result<Vec<Entry>> {
     let length = recording.metadata()?.len();
     let mut entries = Vec::new();
     let mut at = SECTOR as u64;
-    // The number of entries in the head is behind by those that were under way.
+    // The entry count in the header omits the entries that were in flight.
     while at < length {
         let mut entry = [0; 32];
         read(recording, at, &mut entry)?;

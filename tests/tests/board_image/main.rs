@@ -24,7 +24,7 @@ const IDLE_KIB_MAX: [(&str, u64); 2] = [("RssAnon:", 2 << 10), ("VmRSS:", 14 << 
 /// Of weir.service, from 0 to 10, as systemd reckons it.
 const EXPOSURE_MAX: f64 = 2.0;
 
-/// What all images of these tests are made of.
+/// The inputs of all images in these tests.
 struct Parts {
     folder: PathBuf,
     /// The private key that may log in; its public half ends in `.pub`.
@@ -80,7 +80,7 @@ impl Parts {
         Guest::new(take(image, &folder, Machine::Virt, words).unwrap(), &folder)
     }
 
-    /// What a command on the board prints.
+    /// Runs a command on the board, and returns its output.
     fn ask(&self, guest: &Guest, command: &str) -> String {
         guest.ssh(&self.key, command, b"").success()
     }
@@ -274,7 +274,7 @@ fn a_hanging_kernel_is_reset(parts: &Parts, guest: &mut Guest) {
     guest.wait_for_the_end(Duration::from_secs(120)).unwrap();
 }
 
-/// What systemd makes of the unit, and the kernel of the file systems.
+/// Checks the unit's state in systemd, and the file systems in the kernel.
 fn it_runs_as_it_was_made(parts: &Parts, guest: &Guest) {
     guest.wait_for_console("OPEN:", BOOT_MAX).unwrap();
     let unit = parts.ask(guest, "systemctl show weir.service; cat /proc/$(pidof weir)/status");
@@ -293,7 +293,8 @@ fn it_runs_as_it_was_made(parts: &Parts, guest: &Guest) {
     ] {
         assert!(unit.lines().any(|found| found == line), "{line} is missing in\n{unit}");
     }
-    // Its own file systems: the root is there to read, devices are closed but for the log.
+    // In the service's mount namespace, the root is read-only and the log is the only accessible
+    // device.
     let inside = parts.ask(
         guest,
         "inside() { nsenter -t $(pidof weir) -m -- \"$@\"; }; inside findmnt -no OPTIONS /; \
@@ -348,7 +349,8 @@ fn a_broken_configuration_is_named_by_a_gateway_that_is_reachable_all_the_same()
     // The clock of this board began in 1970.
     assert!(!report.contains("\n19"), "{report}");
     assert!(!report.contains("0.0.0.0:9092"), "{report}");
-    // What IEEE 802.11 gives as the key of this name and password; the password is on no card.
+    // IEEE 802.11 gives this key for this name and password. The password itself is not on the
+    // card.
     let wifi = parts.ask(&guest, "cat /etc/wpa_supplicant/*.conf /boot/firmware/gateway.conf");
     assert!(wifi.contains("psk=f42c6fc52df0ebef9ebb4b90b38a5f902e83fe1b135a70e23aed762e9710a12e"));
     assert!(wifi.contains("ssid=49454545\n") && wifi.contains("country=DE\n"), "{wifi}");

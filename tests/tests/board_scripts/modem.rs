@@ -1,6 +1,6 @@
 //! The modem script against a stand-in for `mmcli`.
 //!
-//! The keys and values are those that ModemManager's `mmcli --output-keyvalue` prints.
+//! The keys and values match the output of ModemManager's `mmcli --output-keyvalue`.
 
 use crate::card::{Card, assert_has};
 

@@ -42,7 +42,7 @@ fn the_console_has_a_site_to_show_and_a_duplicate_at_the_centre_fails_the_demo()
     let http = demo.line_after("Console: ");
     let gateway = demo.line_after("Gateway: Kafka ");
     let (gateway, centre) = (gateway.split(',').next().unwrap(), demo.line_after("Centre: Kafka "));
-    // The story takes the gateway down for a while, so any command may have to be repeated.
+    // The story takes the gateway down for a while, so any command may need a retry.
     let eventually = |line: String, text: &str| {
         wait_for(text, LIMIT, || {
             let output = weir(&line).stdout;

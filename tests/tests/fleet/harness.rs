@@ -17,13 +17,13 @@ use weir_tests::pki::Pki;
 use weir_tests::tools::{self, Output};
 use weir_tests::{Gateway, Kafka, Proxy, folder, free_port, numbered, release_binary, wait_for};
 
-/// How long a test waits for anything. Generous, because CI is slow.
+/// The limit for every wait. It is generous, because CI is slow.
 pub const LIMIT: Duration = Duration::from_secs(120);
 
 /// The password of every user.
 const PASSWORD: &str = "water";
 
-/// How many [`Link`]s can be in use at the same time.
+/// The maximum number of [`Link`]s in use at the same time.
 const LINKS: usize = 12;
 
 /// An Apache Kafka with ACLs. Anonymous clients of [`Centre::bootstrap`] may do everything; all

@@ -269,7 +269,7 @@ fn fall_silent(mut site: Site, link: &Proxy, centre: &Client, label: &str) {
             read.iter().any(|record| record.offset == offset).then_some(())
         });
         let stalled = start.elapsed();
-        // The commit may already have been on its way.
+        // The commit may already have been in flight.
         let ended = wait_for("the transaction ends", LIMIT, || {
             Some(state(&site)).filter(|it| it.starts_with("Complete") || it == "Empty")
         });

@@ -74,7 +74,7 @@ fn log_in(port: u16, login: &str, id: &str) -> Option<Mqtt> {
     (body[1] == 0).then_some(client)
 }
 
-/// For each login that is accepted, the topics that it may publish to and those that it receives.
+/// Lists the topics that each accepted login may publish to and receive.
 fn abilities(port: u16) -> Vec<String> {
     let mut clients = Vec::new();
     for login in ["anonymous", "ann:a", "bob:b", "bob:wrong"] {

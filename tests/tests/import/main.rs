@@ -36,8 +36,8 @@ impl Setup {
         run(Command::new(release_binary()).args(line.split(' ')).current_dir(&self.0))
     }
 
-    /// Imports the configuration, and checks that `weir.toml`, which ends with the report, has
-    /// these texts, and lacks those that start with `!`.
+    /// Imports the configuration, and checks that `weir.toml`, which ends with the report, contains
+    /// these texts. A text that starts with `!` must be absent.
     fn import(&self, expected: &[&str]) {
         let report = self.weir("config import mosquitto.conf --force").success();
         self.weir("config check --config weir.toml").success();

@@ -16,7 +16,8 @@ use std::time::Duration;
 use weir_tests::{Gateway, long, release_binary, say, skipped, wait_for};
 
 const CAP_MIB: u64 = 128;
-/// What the gateway deducts from `RLIMIT_DATA`, which also counts the unused part of thread stacks.
+/// The amount that the gateway deducts from `RLIMIT_DATA`, which also counts the unused part of
+/// thread stacks.
 const RESERVED_MIB: u64 = 32;
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -38,8 +39,8 @@ fn peak_mib(gateway: &Gateway) -> u64 {
     kib("VmHWM:").saturating_sub(kib("RssFile:")) >> 10
 }
 
-/// Applies the loads to one gateway, whose peak may reach `max_mib`, and which has to keep
-/// serving and to start again with what it has stored.
+/// Applies the loads to one gateway. Its peak memory may reach `max_mib`, and it must keep serving
+/// and restart with the stored data.
 fn check(name: &str, loads: &[Load], max_mib: u64) {
     let mut gateway = small_gateway(name);
     gateway.start();
@@ -121,7 +122,7 @@ fn subscriptions_and_wills_stay_within_their_memory() {
 
 #[test]
 fn subscribers_that_do_not_read_stay_within_their_memory() {
-    // The peak includes the part of the 12 MB burst that is on its way through the log, which is
+    // The peak includes the part of the 12 MB burst that is in flight through the log, which is
     // larger on a busy machine. A queue for each subscriber would take gigabytes.
     check("limits-flood", &[mqtt::flood], 64);
 }

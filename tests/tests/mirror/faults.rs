@@ -65,7 +65,7 @@ pub fn each_record_arrives_once_and_in_order(mut way: Way) {
     ));
 }
 
-/// Shuffles rounds of all faults. The centre is killed last in each round, because that has to wait
+/// Shuffles rounds of all faults. The centre is killed last in each round, because that must wait
 /// for the other scenarios.
 fn draw(rng: &mut Rng, count: usize) -> Vec<Fault> {
     use Fault::*;

@@ -48,7 +48,7 @@ impl Station {
         let mut gateway = Gateway::new(&format!("audit-{name}")).set(flash_bytes()).config(&route);
         gateway.start();
         smol::block_on(create_with(&client(&gateway.bootstrap()), TOPIC, 1, &[]));
-        // A starting mirror finds the topic at once.
+        // A starting mirror finds the topic immediately.
         gateway.restart();
         Station { local: client(&gateway.bootstrap()), centre: client(centre), gateway }
     }

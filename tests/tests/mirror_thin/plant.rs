@@ -89,7 +89,7 @@ pub fn read(client: &Client, topic: &str) -> Vec<Vec<OwnedRecord>> {
     (0..count).map(|partition| smol::block_on(records(client, topic, partition))).collect()
 }
 
-/// What the centre has of one partition.
+/// The centre's copy of one partition.
 #[derive(Debug, Default)]
 pub struct Arrived {
     /// The offset after the last reading or gap.
@@ -99,8 +99,8 @@ pub struct Arrived {
     pub lost: Vec<Range<i64>>,
 }
 
-/// Checks what must hold at every moment: each offset is accounted for once and in order, no row is
-/// there twice, and each thinned reading is counted in a row.
+/// Checks the invariants: each offset is accounted for once and in order, no row is duplicated, and
+/// each thinned reading is counted in a row.
 pub fn check(to: &Client) -> Vec<Arrived> {
     // The markers are read first, because their rows must have been there before them.
     let probes = read(to, "gw.probes");

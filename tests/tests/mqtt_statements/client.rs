@@ -24,14 +24,14 @@ pub struct Client {
     next: u16,
 }
 
-/// What a CONNECT says beside its client identifier.
+/// The fields of a CONNECT other than its client identifier.
 #[derive(Default)]
 pub struct Connect<'a> {
     pub flags: u8,
     pub keep_alive: u16,
     /// Of MQTT 5.
     pub properties: &'a [u8],
-    /// What follows the client identifier.
+    /// The payload after the client identifier.
     pub rest: &'a [u8],
 }
 
@@ -103,7 +103,7 @@ impl World {
         Client { mqtt: Mqtt::raw(self.port, self.v5).unwrap(), v5: self.v5, next: 0 }
     }
 
-    /// What follows a client identifier for a will.
+    /// Encodes a will, which follows the client identifier.
     pub fn will(&self, properties: &[u8], topic: &str, payload: &str) -> Vec<u8> {
         let length: &[u8] = if self.v5 { &[properties.len() as u8] } else { &[] };
         let properties = if self.v5 { properties } else { &[] };
@@ -125,7 +125,7 @@ impl Client {
         id
     }
 
-    /// What a SUBACK or UNSUBACK says of each filter.
+    /// Returns the reason code for each filter in a SUBACK or UNSUBACK.
     fn answer(&mut self, first: u8, id: u16) -> Vec<u8> {
         let (got, body) = self.mqtt.receive().unwrap();
         assert_eq!((got, &body[..2]), (first, &id.to_be_bytes()[..]), "{body:x?}");

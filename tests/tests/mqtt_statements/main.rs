@@ -17,7 +17,7 @@ use weir_tests::Gateway;
 /// The statements with what they say, and what shows that they hold.
 type Case = (&'static str, fn(World));
 
-/// Runs all cases in these versions of the protocol; names those that fail.
+/// Runs all cases with these protocol versions, and names the failed ones.
 fn check(name: &str, versions: &[bool], cases: &[Case]) {
     let gateway = Gateway::started(name);
     let mut failed = Vec::new();

@@ -156,7 +156,7 @@ fn matches(world: World) {
     client.subscribe(&[("#", 0), ("+/t", 0)]);
     publisher.publish(0, "$statements/t", "not for wildcards at the beginning");
     client.mqtt.send(&packet(0xc0, &[])).unwrap();
-    // What other cases have retained comes, too.
+    // The retained messages of other cases arrive too.
     while let (first @ 0x30..0x40, body) = client.mqtt.receive().unwrap() {
         assert_ne!(body[2], b'$', "{first:x}");
     }

@@ -122,7 +122,7 @@ fn stream(gateway: &Gateway) {
     });
 }
 
-/// How far the share group is: partition, start offset, and how much is left.
+/// The share group's progress: partition, start offset and lag.
 fn shares(gateway: &Gateway) -> Vec<(i32, i64, i64)> {
     let group = DescribeShareGroupOffsetsRequestGroup { group_id: "workers".into(), topics: None };
     let described = ask(gateway, &DescribeShareGroupOffsetsRequest { groups: vec![group] });
@@ -178,7 +178,7 @@ fn share(gateway: &Gateway) {
 fn access(gateway: &Gateway) -> Vec<String> {
     let users = ask(gateway, &DescribeUserScramCredentialsRequest::default()).results;
     let users = users.into_iter().map(|user| format!("{} {:?}", user.user, user.credential_infos));
-    // Of any type, and those of MQTT, which has to be named.
+    // "Any" does not include MQTT's resource type, which must be requested separately.
     let acls = [1, 100].map(|resource_type_filter| {
         let request = DescribeAclsRequest {
             resource_type_filter,
@@ -317,7 +317,7 @@ fn opens_whole_as_it_is(name: &str) {
     let (mut gateway, left) = unpacked(name);
     gateway.start();
     assert_eq!(found(&gateway), left, "after the upgrade");
-    // What the new release has written itself at its start and its end changes nothing either.
+    // The data that the new release writes at startup and shutdown changes nothing either.
     assert!(gateway.stop().success());
     gateway.start();
     assert_eq!(found(&gateway), left, "after a restart");

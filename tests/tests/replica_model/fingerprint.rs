@@ -6,14 +6,14 @@ use crate::partition::{Controller, State};
 use std::hash::{Hash, Hasher};
 use weir_core::types::NodeId;
 
-/// Where each gateway goes: all orders of three.
+/// All permutations of three gateways.
 const ORDERS: [[usize; REPLICAS]; 6] =
     [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// Two states with the same fingerprint can go on in the same ways, but for the names of the
-/// gateways. Left out is what the leader and the follower know and never act on here, where an
-/// answer follows each fetch at once and time stands still: how often somebody has fetched and
-/// when, what it was told, how high the partition epoch is.
+/// States with the same fingerprint have the same successors, up to the names of the gateways. In
+/// this model, each fetch is answered immediately and time does not advance. The fingerprint
+/// therefore omits state that the leader and follower never act on: the count and times of fetches,
+/// the responses to them, and the value of the partition epoch.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let orders = ORDERS.iter().map(|order| self.code(order));
@@ -105,7 +105,7 @@ impl Code {
         self.number(nodes.iter().map(|node| 1 << order[node.0 as usize]).sum());
     }
 
-    /// Where a record of the model stands says all of it but its epoch.
+    /// A record's position determines everything about it except its epoch.
     fn entries(&mut self, entries: &[(i32, usize)]) {
         for at in 0..3 {
             self.number(entries.get(at).map_or(0, |(epoch, _)| *epoch as usize));

@@ -8,7 +8,7 @@ pub const REPLICAS: usize = 3;
 /// Time stands still.
 pub const NOW: Time = Time(1);
 
-/// What a model does wrong on purpose, to see that it is found.
+/// A deliberate bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// Records count as durable before they are on flash.
@@ -16,7 +16,7 @@ pub enum Mutation {
     /// A follower of a new epoch cuts its log at the high watermark that it knows, and does not
     /// compare epochs (Kafka before KIP-101).
     TruncateByHighWatermark,
-    /// A leader takes whoever fetches into the in-sync set.
+    /// The leader adds every follower that fetches to the in-sync set.
     ExpandTooEarly,
 }
 
@@ -27,7 +27,7 @@ pub type Entry = (i32, usize);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gateway {
     pub log: Vec<Entry>,
-    /// What a crash leaves.
+    /// The entries that survive a crash.
     pub flash: Vec<Entry>,
     pub role: Role,
 }
@@ -40,7 +40,8 @@ pub enum Role {
     Follows(usize, Follower),
 }
 
-/// What a leader was told. It keeps this to itself, and the model needs it to know states apart.
+/// The inputs that a leader has received. They are private to it, but the model needs them to
+/// distinguish states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
     pub partition_epoch: i32,
@@ -75,7 +76,7 @@ impl Gateway {
         }
     }
 
-    /// How far log and flash agree.
+    /// The length of the common prefix of the log and the flash.
     fn common(&self) -> usize {
         self.log.iter().zip(&self.flash).take_while(|(one, other)| one == other).count()
     }
@@ -122,8 +123,8 @@ impl Gateway {
         Some((*leader, fetch))
     }
 
-    /// What a leader says to a fetch, and the records that come with it. `None`: nothing that the
-    /// follower could use.
+    /// Returns the leader's response to a fetch and its records, or `None` if the follower could
+    /// not use it.
     pub fn serve(&mut self, from: usize, fetch: Fetch) -> Option<(Answer, Vec<Entry>)> {
         let Role::Leads(leader, heard) = &mut self.role else { return None };
         let log = &self.log;

@@ -29,7 +29,7 @@ use weir_tests::{long, say};
 
 const LOST: &str = "NoCommittedRecordLostGlobally";
 
-/// Explores everything, which has to be `at_least` so many states.
+/// Explores all states, of which there must be `at_least`.
 fn check(bounds: Bounds, at_least: usize) {
     let began = Instant::now();
     let threads = available_parallelism().map_or(1, |count| count.get());
@@ -88,7 +88,7 @@ fn every_mutation_is_found() {
     }
 }
 
-/// What the search takes for the same state has to go on in the same ways.
+/// States that the search treats as equal must have the same successors.
 #[test]
 fn states_of_one_fingerprint_go_on_alike() {
     let records = if long() { 2 } else { 1 };

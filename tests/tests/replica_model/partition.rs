@@ -29,7 +29,7 @@ pub struct State {
     pub gateways: [Gateway; REPLICAS],
     pub controller: Controller,
     pub produced: u8,
-    /// What any leader has said to be committed.
+    /// The entries that any leader has reported as committed.
     pub committed: Vec<Entry>,
     pub broken: bool,
 }
@@ -47,10 +47,10 @@ pub struct Controller {
     pub granted: u8,
 }
 
-/// What can happen next. What only its own gateway can see happens with the next thing that shows
-/// it: a follower flushes just before it fetches, is elected or crashes, and learns of a new epoch
-/// just before it fetches from the new leader; who is elected learns of it at once, since an
-/// election that nobody has heard of is one that has not happened yet.
+/// A possible next step. A step that only its own gateway can observe is merged with the next one
+/// that reveals it. A follower flushes just before it fetches, is elected or crashes, and learns of
+/// a new epoch just before it fetches from the new leader. An elected gateway learns of its
+/// election immediately, because an election that no gateway knows of has no effect yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Produce(usize),
@@ -70,7 +70,7 @@ pub enum Action {
     Learn(usize),
     /// A leader's AlterPartition request is granted.
     AlterPartition(usize),
-    /// The same, but whoever is behind has not been so for long, and stays.
+    /// The same, but the lagging replicas have not lagged for long, and stay in the set.
     AlterEarly(usize),
     Elect {
         at: usize,
@@ -147,7 +147,7 @@ impl Model for Partition {
             Action::Follow { at, flushes } => {
                 state.flush(at, flushes);
                 self.learn(&mut state, at);
-                // What it does before it fetches makes a difference then.
+                // With this mutation, the state before the fetch matters.
                 if self.mutation != Some(Mutation::TruncateByHighWatermark) {
                     self.fetch(&mut state, at)?;
                 }
@@ -273,7 +273,7 @@ impl Partition {
         }
         let behind = controller.isr.iter().filter(|member| !isr.contains(member));
         let behind: Vec<NodeId> = behind.copied().filter(|_| early).collect();
-        // Nobody is behind, or nobody joins: the same as late, or no request at all.
+        // If no replica lags or none joins, this equals the late request, or no request at all.
         let differs = !behind.is_empty() && isr.len() + behind.len() > controller.isr.len();
         (granted && (!early || differs)).then_some(())?;
         isr.extend(behind);

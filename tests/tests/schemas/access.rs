@@ -75,7 +75,7 @@ fn patterns_of_rules_and_mirrors_do_not_reach_the_topic() {
     let records = weir(&gateway, "", "consume _schemas --exit --from-beginning", "").success();
     assert!(records.contains("record") && !records.contains("reading"), "{records}");
 
-    // A starting mirror finds all its topics at once.
+    // A starting mirror finds all its topics immediately.
     gateway.restart();
     let centre = client(&centre.bootstrap());
     let has = |topic: &str| smol::block_on(centre.topic(topic)).is_ok();

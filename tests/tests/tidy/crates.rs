@@ -1,5 +1,5 @@
-//! The order of the top-level modules of `edge-node` and `bridge`. A module may import only those
-//! that are listed before it, which also rules out cycles.
+//! The order of the top-level modules of `edge-node` and `bridge`. A module may import only the
+//! modules listed before it, which also rules out cycles.
 
 use super::{product_code, report};
 use std::path::Path;

@@ -176,8 +176,8 @@ fn imports_of_the_core_point_down_only() {
 struct Layered {
     folder: &'static str,
     path: &'static str,
-    /// From the bottom up, by the first part of a module's path; `""` is the folder's `mod.rs`.
-    /// What stands in none of them is above all.
+    /// The layers from the bottom up, by the first part of a module's path. `""` is the directory's
+    /// `mod.rs`. A module that is not listed is above all layers.
     layers: &'static [&'static [&'static str]],
     files_min: usize,
 }
@@ -232,8 +232,7 @@ impl Layered {
         }
     }
 
-    /// What a file imports from others of the folder, as module paths below it. A folder's `mod.rs`
-    /// may import the files that it joins.
+    /// Returns a file's imports from the same directory, as module paths below it.
     fn imports(&self, module: &str, text: &str) -> Vec<String> {
         let code = text.lines().map(|line| line.split("//").next().unwrap_or(""));
         let code = code.collect::<Vec<&str>>().join("\n");
@@ -261,7 +260,7 @@ impl Layered {
         let up = all.flat_map(|(module, others)| others.iter().map(move |other| (module, other)));
         let up = up.filter(|(module, other)| self.layer(module) < self.layer(other));
         let mut breaches: Vec<String> = up.map(|(a, b)| format!("{a} imports {b}")).collect();
-        // What imports nothing that is left goes; circles stay.
+        // Removes modules that import no remaining module, until only cycles are left.
         loop {
             let left: BTreeSet<String> = imports.keys().cloned().collect();
             imports.retain(|_, others| others.iter().any(|other| left.contains(other)));

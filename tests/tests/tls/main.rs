@@ -45,7 +45,7 @@ impl Secured {
         self.gateway.data().join("tls/ca.pem")
     }
 
-    /// What `openssl s_client` says of Kafka's listener.
+    /// Runs `openssl s_client` against the Kafka listener.
     fn s_client(&self, arguments: &str) -> Output {
         let line = format!("openssl s_client -connect 127.0.0.1:{} {arguments}", self.kafka);
         run(&mut command(&line))
@@ -197,7 +197,7 @@ fn a_client_is_who_its_certificate_says() {
     let log = secured.gateway.log();
     assert!(log.contains("its certificate is not from a CA in tls.client_ca"), "{log}");
     assert!(!log.contains("pump-8"));
-    // None has to have one.
+    // A client certificate is optional.
     secured.kcat(&secured.made_ca(), &["-L"], b"").success();
     fs::remove_dir_all(folder).unwrap();
 }
@@ -298,7 +298,7 @@ fn the_console_takes_logins_and_lets_administrators_change() {
     assert_eq!(code(&["-b", token], "/api/v1/status"), "200");
     assert_eq!(code(&["-b", &token.replace("weir=", "weir=1")], "/"), "401");
 
-    // A proxy that takes plain HTTP from elsewhere would let everybody read the password.
+    // A proxy that accepts plain HTTP from other hosts would expose the password.
     let plain = format!("http://127.0.0.1:{}/metrics", secured.gateway.http_port);
     let forwarded = |proto: &str| {
         let mut curl = Command::new("curl");

@@ -127,7 +127,8 @@ impl Ours {
     }
 }
 
-/// What `kafka-wire` reads, after it wrote the same bytes again; `None` if it refuses them.
+/// Decodes with `kafka-wire`, and checks that it encodes the same bytes again. Returns `None` if it
+/// rejects them.
 fn wire_debug<W: KafkaMessage + Debug>(what: &str, version: i16, bytes: &Bytes) -> Option<String> {
     let version = ApiVersion::new(version);
     let limits = DecodeLimits::default();

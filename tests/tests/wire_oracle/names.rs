@@ -54,7 +54,7 @@ pub fn check_same(key: ApiKey, what: &str, ours: &str, theirs: &str) {
     assert!(rest.is_empty(), "{what}: only they have {rest:?}");
 }
 
-/// What each field of a message has held, to see that the made-up messages are worth comparing.
+/// The values that each field has held, to verify that the generated messages vary enough.
 #[derive(Default)]
 pub struct Seen(BTreeMap<String, BTreeSet<String>>);
 

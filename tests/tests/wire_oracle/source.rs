@@ -46,8 +46,8 @@ pub fn make_up<P: Decodable>(rng: &mut Rng, version: i16) -> P {
     message
 }
 
-/// A value of so many bytes that is no likely length. A wild count must not be large: this decoder
-/// allocates what a count claims.
+/// Returns a value of `len` bytes that is not a plausible length. It must not be a large count,
+/// because this decoder allocates for the claimed count.
 fn wild(rng: &mut Rng, len: usize) -> Option<Vec<u8>> {
     let raw = rng.next_u64();
     match len {
@@ -61,7 +61,7 @@ fn wild(rng: &mut Rng, len: usize) -> Option<Vec<u8>> {
 
 pub struct Source {
     rng: Rng,
-    /// What was handed out, one entry a question.
+    /// The values returned so far, one per read.
     values: Vec<Vec<u8>>,
     at: usize,
     /// Whether questions beyond `values` are answered.
@@ -109,7 +109,7 @@ impl Buf for Source {
         try_get_i32: i32, try_get_u64: u64, try_get_i64: i64, try_get_u128: u128, try_get_f64: f64
     );
 
-    /// A number, or whether a structure is there: -1 is null.
+    /// A number, or a structure's presence marker, where -1 is null.
     fn try_get_i8(&mut self) -> Result<i8, TryGetError> {
         let value = self.next(1, |rng, _| [[0xff], [1], [1]][rng.below(3) as usize].into());
         let short = TryGetError { requested: 1, available: 0 };

@@ -19,8 +19,8 @@ pub const OVERFLOW_READINGS: u32 = 400;
 
 const MIRRORS: [&str; 2] = ["own", "shared"];
 
-/// Makes gateways that all have the same `weir.toml`. Their environment adds the name, and the
-/// address of the link for those that have one of their own.
+/// Creates gateways that all have the same `weir.toml`. Their environment adds the name, and the
+/// link's address if a gateway has its own.
 pub struct Cards<'a> {
     links: &'a Links,
     config: String,

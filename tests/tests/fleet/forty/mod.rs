@@ -12,7 +12,7 @@ use screen::Screen;
 use std::time::Instant;
 use weir_tests::{long, say};
 
-/// What happens to a site.
+/// The fault that a site suffers, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Steady,
