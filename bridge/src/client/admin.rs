@@ -54,7 +54,7 @@ impl Client {
             .try_for_each(|it| Error::check(it.error_code, || format!("setting {name} of {topic}")))
     }
 
-    /// Creates a topic; that it exists already is `TOPIC_ALREADY_EXISTS`.
+    /// Creates a topic. Fails with `TOPIC_ALREADY_EXISTS` if it exists.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<()> {
         let configs = topic.configs.iter().map(|(name, value)| CreatableTopicConfig {
             name: name.clone(),
@@ -92,8 +92,7 @@ impl Client {
         self.retry(Broker::Controller, async || {
             let response = self.request(Broker::Controller, &request).await?;
             for answer in response.responses {
-                // A topic that is not there is no passing trouble here, although it is for a
-                // producer.
+                // This code is retriable for a producer, but final here.
                 if answer.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                     return Ok(Err(answer.error_code));
                 }
@@ -105,8 +104,7 @@ impl Client {
         .or_else(|code| Error::check(code, || format!("deleting topic {name}")))
     }
 
-    /// The value of one config of a topic, such as `cleanup.policy`; `None` when the broker tells
-    /// none.
+    /// Returns a topic config such as `cleanup.policy`, or `None` if the broker reports no value.
     pub async fn topic_config(&self, topic: &str, config: &str) -> Result<Option<String>> {
         self.config(RESOURCE_TOPIC, topic, config).await
     }
@@ -138,7 +136,7 @@ impl Client {
         .await
     }
 
-    /// Gives a topic more partitions; `count` is how many it has then.
+    /// Increases a topic's number of partitions to `count`.
     pub async fn create_partitions(&self, name: &str, count: i32) -> Result<()> {
         let request = CreatePartitionsRequest {
             topics: vec![CreatePartitionsTopic {

@@ -20,7 +20,7 @@ const SERVICE: &str = "kafka-cluster";
 /// The `X-Amz-Expires` of a token.
 const LIFETIME: Duration = Duration::from_secs(900);
 
-/// Which access key signs, and for which region.
+/// The region and the source of the access key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aws {
     pub region: String,
@@ -31,14 +31,14 @@ pub struct Aws {
     pub profile: Option<String>,
 }
 
-/// The region that stands in the name of a broker, as in `b-1.x.kafka.eu-west-1.amazonaws.com`.
+/// Extracts the region from a broker's name, such as `b-1.x.kafka.eu-west-1.amazonaws.com`.
 pub fn region_of(host: &str) -> Option<&str> {
     host.split_once(".amazonaws.com")?.0.rsplit('.').next().filter(|region| region.contains('-'))
 }
 
 impl Aws {
     /// Signs a token. Its lifetime is 0 unless the key came from a program: signing is cheap, and a
-    /// new key or a corrected clock then takes effect at once.
+    /// new key or a corrected clock then takes effect immediately.
     pub(super) async fn token(&self) -> Issued {
         let aws = self.clone();
         let (key, is_from_program) = runtime::unblock(move || aws_keys::find(&aws)).await?;
@@ -56,7 +56,7 @@ impl Aws {
 }
 
 impl AccessKey {
-    /// As `aws-msk-iam-sasl-signer` makes it. `now`: since 1970.
+    /// Builds the same token as `aws-msk-iam-sasl-signer`. `now` is the time since 1970.
     fn token(&self, region: &str, now: Duration, agent: &str) -> String {
         let host = format!("kafka.{region}.amazonaws.com");
         let time = time(now.as_secs());
@@ -71,7 +71,7 @@ impl AccessKey {
              &X-Amz-Credential={credential}&X-Amz-Date={time}&X-Amz-Expires=900"
         );
         let signed = "&X-Amz-SignedHeaders=host";
-        // What is signed has its parameters in order.
+        // The canonical request lists its parameters in sorted order.
         let request = format!(
             "GET\n/\n{begin}{session}{signed}\nhost:{host}\n\nhost\n{}",
             hex(digest::digest(&digest::SHA256, b"").as_ref())
@@ -113,7 +113,7 @@ mod tests {
     /// 2026-12-23 20:15:30.
     const NOW: Duration = Duration::from_secs(1_798_056_930);
 
-    /// What `aws-msk-iam-sasl-signer-python` 1.0.2 signs with these keys at this time.
+    /// The expected tokens come from `aws-msk-iam-sasl-signer-python` 1.0.2.
     #[test]
     fn a_token_has_the_bytes_of_the_signer_of_aws() {
         let (id, secret) = ("KEYOFTHETEST".into(), "secret/of+the=test".into());

@@ -25,7 +25,7 @@ pub(super) struct AccessKey {
     pub id: String,
     pub secret: String,
     pub session_token: Option<String>,
-    /// Since 1970.
+    /// The expiry time, measured from 1970.
     pub expires: Option<Duration>,
 }
 
@@ -190,7 +190,8 @@ fn run(command: &str) -> io::Result<Output> {
     }
 }
 
-/// Reads what a pipe holds now. Its end may never come if the program left a daemon behind.
+/// Reads the available bytes without blocking. A daemon that the program started may keep the pipe
+/// open indefinitely.
 fn drain(pipe: &mut Option<impl Read + AsFd>, bytes: &mut Vec<u8>) {
     if let Some(pipe) = pipe
         && rustix::io::ioctl_fionbio(&*pipe, true).is_ok()

@@ -33,17 +33,17 @@ use super::versions::Versions;
 use crate::runtime::{self, tcp::Dialer};
 use crate::{LocalNode, MemoryConnection};
 
-/// Where a broker is reached.
+/// The way to reach a broker.
 #[derive(Clone)]
 pub(super) enum Address {
     Local(Arc<dyn LocalNode>),
-    /// Another gateway of the site, and where its Kafka listener is.
+    /// Another gateway of the site, and the address of its Kafka listener.
     Peer(Arc<dyn LocalNode>, NodeId, String),
     /// `host:port`.
     Tcp(String),
 }
 
-/// What a connection needs to know of the client's settings.
+/// The part of the client's settings that a connection needs.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionSettings {
     pub client_id: String,
@@ -62,33 +62,33 @@ enum Transport {
 
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// For messages.
+    /// The broker's name in error messages.
     broker: String,
     client_id: String,
     outgoing: Sender<Outgoing>,
-    /// Never carries anything: closing it ends the task, even one whose write hangs.
+    /// Closing this channel ends the task, even during a blocked write. Nothing is sent on it.
     stop: Sender<()>,
     versions: Versions,
     correlation_id: AtomicI32,
     opened: Instant,
     /// Milliseconds after `opened` at which the last request was made.
     used_ms: AtomicU64,
-    /// Milliseconds after `opened` until which the broker does not read, for a quota.
+    /// Milliseconds after `opened` until which the broker throttles this connection.
     silent_until_ms: AtomicU64,
     request_timeout: Duration,
     sasl: Option<Sasl>,
     tokens: Tokens,
     dialer: Dialer,
-    /// When to log in again. Locked for writing while that is done.
+    /// The time to reauthenticate. Write-locked during reauthentication.
     session: RwLock<Option<Instant>>,
-    /// Anything but ApiVersions, which brokers answer before the login.
+    /// Whether any request but ApiVersions, which needs no login, has received a response.
     has_answered: AtomicBool,
-    /// Why it ended, if an operator has to do something about it.
+    /// The reason why the connection closed, if it needs an operator's attention.
     refused: Arc<OnceLock<Error>>,
     _task: smol::Task<()>,
 }
 
-/// A request without its type: so what sends it is compiled once, and not for each of forty types.
+/// A type-erased request, so that the sending code is compiled once instead of for forty types.
 #[derive(Clone, Copy)]
 pub(super) struct AnyRequest<'a> {
     pub key: ApiKey,
@@ -96,12 +96,12 @@ pub(super) struct AnyRequest<'a> {
     pub frame: &'a (dyn Fn(i16, i32, &str) -> Frame + Sync),
 }
 
-/// What makes the frame of a request, by its version, its correlation id and the client's id.
+/// Returns a function that encodes a request, given the version, correlation id and client id.
 pub(super) fn framed<R: Request + Sync>(request: &R) -> impl Fn(i16, i32, &str) -> Frame + Sync {
     |version, correlation_id, client| encode_request(request, version, correlation_id, Some(client))
 }
 
-/// An answer that is not decoded yet.
+/// A response that has not been decoded yet.
 #[derive(Debug)]
 pub(super) struct Answer {
     version: i16,
@@ -109,13 +109,13 @@ pub(super) struct Answer {
 }
 
 impl Connection {
-    /// Connects, learns which versions the broker speaks, and logs in.
+    /// Connects, negotiates API versions, and authenticates.
     pub async fn open(address: &Address, settings: &ConnectionSettings) -> Result<Connection> {
         let mut connection = match address {
             Address::Local(node) => {
                 let transport = Transport::Memory(node.connect());
                 let connection = Connection::start("the local node", transport, settings).await?;
-                // The local node wants no login.
+                // The local node requires no login.
                 connection.has_answered.store(true, Ordering::Relaxed);
                 connection
             }
@@ -187,8 +187,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Whether a request may be put on it. One that was idle for long is not trusted: routers
-    /// forget silent connections without telling, and a new one costs less than the time-out.
+    /// Whether the connection is open and was used recently. Routers silently drop idle
+    /// connections, and reconnecting is cheaper than a timeout.
     pub fn is_usable(&self, idle_max: Duration) -> bool {
         let used = self.opened + Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
         let idle = runtime::elapsed(used.max(self.silent_until()));
@@ -203,15 +203,15 @@ impl Connection {
         &self.versions
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub async fn request<R: Request + Sync>(&self, request: &R) -> Result<R::Response> {
         let frame = framed(request);
         let request = AnyRequest { key: R::API_KEY, frame: &frame };
         self.decoded::<R>(&self.exchange(request, false, Duration::ZERO).await?)
     }
 
-    /// The same for a request of any type. `newest`: in the newest version that both sides know,
-    /// not in the usual one. `held`: how long the broker may hold the answer back.
+    /// Sends a type-erased request. With `newest`, it uses the newest common version instead of the
+    /// usual one. `held` is how long the broker may delay the response.
     pub async fn exchange(
         &self,
         request: AnyRequest<'_>,
@@ -226,8 +226,8 @@ impl Connection {
         self.exchange_in(version, request, held, Some(self.session().await?)).await
     }
 
-    /// Waits until requests may go out, and logs in again if that is due. Whoever holds the session
-    /// keeps it from being renewed: for as long as it takes to hand over a request.
+    /// Waits until requests may be sent, and reauthenticates if that is due. The guard blocks
+    /// reauthentication, so the caller holds it only until its request is queued.
     async fn session(&self) -> Result<RwLockReadGuard<'_, Option<Instant>>> {
         loop {
             let session = self.session.read().await;
@@ -243,7 +243,7 @@ impl Connection {
         }
     }
 
-    /// A request that belongs to the login.
+    /// Sends a request that is part of the authentication exchange.
     pub async fn ask<R: Request + Sync>(&self, request: &R) -> Result<R::Response> {
         let version = self.known(R::API_KEY, self.versions.newest(R::API_KEY))?;
         self.ask_in(version, request).await
@@ -255,7 +255,7 @@ impl Connection {
         self.decoded::<R>(&self.exchange_in(version, request, Duration::ZERO, None).await?)
     }
 
-    /// Returns when to do it again.
+    /// Returns the time to reauthenticate.
     async fn log_in(&self) -> Result<Option<Instant>> {
         let Some(sasl) = &self.sasl else { return Ok(None) };
         let lifetime = log_in(sasl, &self.tokens, &self.broker, self).await?;
@@ -286,8 +286,8 @@ impl Connection {
             answer.recv().await.map_err(|_| self.lost(key))
         };
         let timeout = async {
-            // Counts from the end of a silence that the answer to another request has announced,
-            // or of the last wait for the rate limit.
+            // The timeout restarts after throttling that another response has announced, and after
+            // the last wait for the rate limit.
             let mut due = runtime::now() + self.request_timeout + held;
             while due > runtime::now() {
                 runtime::sleep_until(due).await;
@@ -295,7 +295,7 @@ impl Connection {
                 let since = self.dialer.delayed_until().map_or(silent, |until| until.max(silent));
                 due = since + self.request_timeout + held;
             }
-            // Nobody can tell a hung link from a slow one; what else waits here is given up, too.
+            // A hung link looks like a slow one, so fail the other pending requests too.
             self.close();
             Err(Error::new(ErrorKind::TimedOut, self.context(key)))
         };
@@ -327,8 +327,7 @@ impl Connection {
         }
     }
 
-    /// ApiVersions in a version that names us, and once more in the oldest if the broker has not
-    /// that.
+    /// Sends ApiVersions v3, which names the client software, and falls back to v0.
     async fn negotiate(&self) -> Result<Versions> {
         let request = ApiVersionsRequest {
             client_software_name: "weir".into(),
@@ -347,7 +346,7 @@ impl Connection {
         self.stop.close();
     }
 
-    /// Until when a quota keeps the broker from reading.
+    /// The time at which the broker stops throttling this connection.
     pub fn silent_until(&self) -> Instant {
         self.opened + Duration::from_millis(self.silent_until_ms.load(Ordering::Relaxed))
     }
@@ -373,5 +372,5 @@ impl Connection {
     }
 }
 
-/// The part of a session after which the client logs in again, as the Java client does.
+/// The fraction of a session after which the client reauthenticates, as in the Java client.
 const SESSION_USED: f64 = 0.85;

@@ -28,7 +28,7 @@ pub struct ConsumerSettings {
     pub session_timeout: Duration,
     pub rebalance_timeout: Duration,
     pub heartbeat_interval: Duration,
-    /// Where a partition starts that the group has no offset for: [`EARLIEST`] or [`LATEST`].
+    /// The start of a partition without a committed offset: [`EARLIEST`] or [`LATEST`].
     pub reset_to: i64,
     /// Makes the membership static (KIP-345).
     pub instance_id: Option<String>,
@@ -61,9 +61,9 @@ pub struct Consumer {
     client: Client,
     settings: ConsumerSettings,
     group: Option<Group>,
-    /// The next offset of each partition that is read, in the order in which they are asked for.
+    /// The next offset of each assigned partition, in fetch order.
     positions: Vec<FetchFrom>,
-    /// What is committed, where that is not everything that was polled.
+    /// The offsets to commit, if they differ from `positions`.
     processed: Option<Vec<FetchFrom>>,
 }
 
@@ -72,16 +72,15 @@ struct Group {
     member: Membership,
     joined: bool,
     heartbeat_due: Instant,
-    /// The partition counts that were divided, if this member is the leader, and when to look
-    /// again.
+    /// On the group leader: the partition counts that it assigned, and the time of the next check.
     divided: Option<(BTreeMap<String, i32>, Instant)>,
 }
 
-/// How often a group's leader looks whether its topics have more partitions.
+/// How often the group leader checks for new partitions.
 const TOPICS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Consumer {
-    /// A member of a group. It joins when it is first polled.
+    /// Creates a group member, which joins on the first poll.
     pub fn in_group(
         client: Client,
         group: &str,
@@ -95,7 +94,7 @@ impl Consumer {
         Consumer { client, settings, group: Some(group), positions: Vec::new(), processed: None }
     }
 
-    /// A reader of its own, from given offsets on.
+    /// Creates a consumer without a group, which starts at the given offsets.
     pub fn of_partitions(
         client: Client,
         from: Vec<FetchFrom>,
@@ -104,28 +103,28 @@ impl Consumer {
         Consumer { client, settings, group: None, positions: from, processed: None }
     }
 
-    /// What is read at this moment, and the next offset of each.
+    /// The assigned partitions and the next offset of each.
     pub fn positions(&self) -> &[FetchFrom] {
         &self.positions
     }
 
-    /// Goes on from other offsets.
+    /// Replaces the partitions and their offsets.
     pub fn seek(&mut self, positions: Vec<FetchFrom>) {
         self.positions = positions;
     }
 
-    /// From now on not everything is committed that was polled, but these offsets.
+    /// Sets the offsets that later commits use instead of the polled positions.
     pub fn set_processed(&mut self, offsets: Vec<FetchFrom>) {
         self.processed = Some(offsets);
     }
 
-    /// Changes whenever the group is rebalanced; -1 outside of one.
+    /// The generation id, which changes with each rebalance. It is -1 outside a group.
     pub fn generation(&self) -> i32 {
         let group = self.group.as_ref().filter(|group| group.joined);
         group.map_or(-1, |group| group.member.generation_id)
     }
 
-    /// Stays in the group, or joins it, and reads nothing.
+    /// Joins the group or keeps the membership alive, without fetching.
     pub async fn rest(&mut self) -> Result<()> {
         match &self.group {
             Some(group) if !group.joined => self.join().await,
@@ -133,8 +132,8 @@ impl Consumer {
         }
     }
 
-    /// What has come since the last call; waits at most the fetch limits' `max_wait`. Nothing may
-    /// also mean that the group was rebalanced.
+    /// Returns new records, waiting at most `limits.max_wait`. The result is also empty when a
+    /// rebalance starts.
     pub async fn poll(&mut self) -> Result<Vec<Polled>> {
         if let Some(group) = &self.group
             && !group.joined
@@ -163,14 +162,14 @@ impl Consumer {
                 polled.push(records);
             }
         }
-        // The one that was asked first is asked last, so that a busy partition starves nobody.
+        // Rotate the fetch order, so that a busy partition cannot starve the others.
         if !self.positions.is_empty() {
             self.positions.rotate_left(1);
         }
         Ok(polled)
     }
 
-    /// Commits what was polled, or what was said to be processed.
+    /// Commits the polled positions, or those of [`Consumer::set_processed`].
     pub async fn commit(&mut self) -> Result<()> {
         let Some(group) = &self.group else { return Ok(()) };
         let offsets: Vec<CommittedOffset> = self
@@ -192,8 +191,8 @@ impl Consumer {
         self.client.commit_as(&group.member, &offsets).await
     }
 
-    /// Leaves the group, so that the others need not wait for the session time-out. Commits
-    /// nothing.
+    /// Leaves the group, so that it rebalances without waiting for the session timeout. Does not
+    /// commit.
     pub async fn close(self) -> Result<()> {
         match self.group {
             Some(group) if group.joined && group.member.instance_id.is_none() => {
@@ -237,8 +236,8 @@ impl Consumer {
         Ok((!records.is_empty()).then_some(Polled { topic, partition, high_watermark, records }))
     }
 
-    /// Sends the heartbeat that is due and looks for new partitions. False when the group is being
-    /// divided again: the positions are committed then, and the next poll joins.
+    /// Sends a heartbeat if one is due, and checks for new partitions. If a rebalance is needed,
+    /// commits the positions and returns false; the next poll then rejoins.
     async fn stay(&mut self) -> Result<bool> {
         let Some(group) = &mut self.group else { return Ok(true) };
         let grown = match &mut group.divided {
@@ -303,8 +302,8 @@ impl Consumer {
     }
 }
 
-/// Where to resume after OFFSET_OUT_OF_RANGE. The error does not carry the log start offset, so
-/// that is looked up: a consumer that retention has overtaken skips nothing that is left.
+/// Returns the offset to resume at after OFFSET_OUT_OF_RANGE. The error lacks the log start offset,
+/// so that is looked up: a consumer that fell behind retention skips no remaining record.
 async fn reset(client: &Client, from: &FetchFrom, reset_to: i64) -> Result<i64> {
     let FetchFrom { topic, partition, offset } = from;
     let find = async |time| {
@@ -319,7 +318,7 @@ async fn reset(client: &Client, from: &FetchFrom, reset_to: i64) -> Result<i64> 
     Ok(next)
 }
 
-/// Joins and synchronises once; gives the partitions of this member.
+/// Sends JoinGroup and SyncGroup, and returns this member's partitions.
 async fn join_once(
     client: &Client,
     group: &mut Group,
@@ -359,7 +358,7 @@ async fn join_once(
         .collect())
 }
 
-/// What the leader of a group does: divides the partitions over the members.
+/// Assigns the partitions to the members, as the group leader.
 async fn divide(
     client: &Client,
     answer: &JoinGroupResponse,
@@ -391,7 +390,7 @@ async fn divide(
     Ok((counts, encoded.collect()))
 }
 
-/// How many partitions topics have; one that does not exist has none yet.
+/// Returns each topic's number of partitions, which is 0 if it does not exist.
 async fn partition_counts(client: &Client, topics: &[String]) -> Result<BTreeMap<String, i32>> {
     let names: Vec<&str> = topics.iter().map(String::as_str).collect();
     let cluster = client.cluster(Some(&names)).await?;
@@ -406,7 +405,7 @@ fn counts_topics(counts: &BTreeMap<String, i32>, subscribed: &[String]) -> Vec<S
     topics
 }
 
-/// Errors after which a member simply joins again; all others are returned.
+/// Prepares the member to rejoin after a rebalance or an eviction. Returns any other error.
 pub(crate) fn forgive(member: &mut Membership, error: Error) -> Result<()> {
     match error.code() {
         Some(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),

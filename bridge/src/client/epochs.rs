@@ -20,7 +20,7 @@ pub struct EpochEnd {
 }
 
 impl Client {
-    /// Asks where a leader epoch ends (KIP-320). `None` if the epoch is newer than the leader's.
+    /// Returns the end of a leader epoch (KIP-320), or `None` if it is newer than the leader's.
     pub async fn epoch_end(
         &self,
         topic: &str,

@@ -9,34 +9,34 @@ use super::handling::{Asked, Handling};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     pub kind: ErrorKind,
-    /// What was asked of whom, for the reader of a log line.
+    /// The operation and its target, for log messages.
     pub context: String,
-    /// The records of a batch that are to blame, where the broker names them (KIP-467).
+    /// The records that caused a batch to be rejected, if the broker reports them (KIP-467).
     pub records: Vec<RecordError>,
 }
 
-/// A record that a broker will not take.
+/// A record that a broker has rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordError {
-    /// In its batch, from 0 on.
+    /// The zero-based index in the batch.
     pub index: i32,
     pub message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// No connection, or it ended before the answer came. What was asked may have happened.
+    /// The connection failed or closed before the response. The request may have taken effect.
     Network,
-    /// No answer in time: the link hangs. What was asked may have happened.
+    /// No response arrived in time. The request may have taken effect.
     TimedOut,
-    /// The broker speaks no version of the API that we speak.
+    /// The broker and this client have no version of the API in common.
     Unsupported,
-    /// The broker's bytes are not what the protocol says.
+    /// The response violates the protocol.
     Malformed,
-    /// One side does not take the other's login or certificate, or a file that this needs is not
-    /// there: somebody has to change something.
+    /// A login or certificate was rejected, or a file that it needs is missing. An operator must
+    /// correct this.
     Login,
-    /// The broker says no, and why.
+    /// The broker returned an error code.
     Code(ErrorCode),
 }
 
@@ -54,7 +54,7 @@ impl Error {
         }
     }
 
-    /// Whether the same request may succeed later without anybody changing anything.
+    /// Whether the same request may succeed later without an operator's help.
     pub fn is_retriable(&self) -> bool {
         match self.kind {
             ErrorKind::Network | ErrorKind::TimedOut => true,
@@ -63,7 +63,7 @@ impl Error {
         }
     }
 
-    /// What the client does about it. Without `asked`, only Kafka's own word on the code counts.
+    /// Classifies the error. Without a request kind, only Kafka's retriable flag counts.
     pub fn handling(&self, asked: Option<Asked>) -> Handling {
         match (self.kind, asked) {
             (ErrorKind::Code(code), Some(asked)) => Handling::of(asked, code),
@@ -72,7 +72,7 @@ impl Error {
         }
     }
 
-    /// The answer's code as a result; `context` is made only when it is an error.
+    /// Converts an error code to a result. `context` is called only for an error.
     pub fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
         match code {
             ErrorCode::NONE => Ok(()),

@@ -16,20 +16,20 @@ use super::error::{Error, ErrorKind, Result};
 use super::handling::{Asked, Handling};
 use super::{Broker, Client};
 
-/// Instead of a timestamp: the log start offset.
+/// The special timestamp that selects the log start offset.
 pub const EARLIEST: i64 = -2;
-/// Instead of a timestamp: the last stable offset.
+/// The special timestamp that selects the last stable offset.
 pub const LATEST: i64 = -1;
 
 /// Fetches see committed transactions only.
 const READ_COMMITTED: i8 = 1;
 
-/// Who asks where a partition ends: a consumer, which may read that far, or somebody who wants to
-/// know where the leader's log ends (the ids are Kafka's).
+/// Kafka's replica ids for ListOffsets. A consumer gets the end of the records that it may read,
+/// and a debugging client gets the leader's log end offset.
 const CONSUMER: i32 = -1;
 const DEBUGGING: i32 = -2;
 
-/// A partition and where to read on.
+/// A partition and the next offset to fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchFrom {
     pub topic: String,
@@ -39,10 +39,10 @@ pub struct FetchFrom {
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
-    /// How long brokers wait until `min_bytes` are there.
+    /// How long a broker waits for `min_bytes` to become available.
     pub max_wait: Duration,
     pub min_bytes: i32,
-    /// Bytes of one answer, and of one partition in it. A first batch that is larger comes whole.
+    /// Size limits for a response and for each partition in it. The first batch may exceed them.
     pub max_bytes: i32,
     pub partition_max_bytes: i32,
 }
@@ -58,7 +58,7 @@ impl Default for FetchLimits {
     }
 }
 
-/// What the leader has from an offset on.
+/// One partition of a fetch response.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     pub topic: String,
@@ -68,12 +68,11 @@ pub struct Fetched {
     pub last_stable_offset: i64,
     pub log_start_offset: i64,
     pub aborted_transactions: Vec<AbortedTransaction>,
-    /// Whole batches, the last one perhaps cut off. The first may start before the offset asked
-    /// for.
+    /// Record batches. The first may start before the fetch offset, and the last may be truncated.
     pub records: Bytes,
 }
 
-/// An offset by time, as ListOffsets has it.
+/// One partition of a ListOffsets response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetAt {
     pub topic: String,
@@ -84,15 +83,15 @@ pub struct OffsetAt {
 }
 
 impl Client {
-    /// Reads on from some offsets, each at its leader, with one request to each broker at the same
-    /// time. What concerns single partitions stands in the answer, as a code; it is learnt from.
+    /// Fetches partitions from their leaders, with one concurrent request per broker. A partition's
+    /// error is returned in its [`Fetched`], and invalidates stale metadata.
     pub async fn fetch(&self, from: &[FetchFrom], limits: FetchLimits) -> Result<Vec<Fetched>> {
         self.fetch_by_id(&BTreeMap::new(), from, limits).await
     }
 
-    /// The same of the topics with these ids, by name: one that was deleted and created again under
-    /// its name meanwhile is `UNKNOWN_TOPIC_ID`. Brokers older than Kafka 3.1 (KIP-516) are asked
-    /// by name, and so is everybody unless the ids of all topics are known.
+    /// Like [`Client::fetch`], but identifies topics by id (KIP-516), so that a recreated topic
+    /// returns `UNKNOWN_TOPIC_ID`. Uses names if `ids` lacks any of the topics, or if the broker is
+    /// older than Kafka 3.1.
     pub async fn fetch_by_id(
         &self,
         ids: &BTreeMap<String, TopicId>,
@@ -128,7 +127,7 @@ impl Client {
         for (wants, response) in responses {
             let response = match response {
                 Ok(response) => response,
-                // One broker of several is away: the others are read on.
+                // One broker is unavailable. Return the records of the others.
                 Err(error) if one_works => {
                     log::debug!("{error}");
                     let code = error.code().unwrap_or(ErrorCode::NETWORK_EXCEPTION);
@@ -153,8 +152,8 @@ impl Client {
         Ok(fetched)
     }
 
-    /// The offset of the first record at or after a timestamp, or of [`EARLIEST`] and [`LATEST`],
-    /// for some partitions. An offset of -1 says that there is no such record.
+    /// Returns, for each partition, the first offset at or after a timestamp, which may be
+    /// [`EARLIEST`] or [`LATEST`]. The offset is -1 if there is no such record.
     pub async fn list_offsets(&self, wanted: &[(String, i32, i64)]) -> Result<Vec<OffsetAt>> {
         let mut found = Vec::new();
         for (topic, partition, timestamp) in wanted {
@@ -173,7 +172,7 @@ impl Client {
         Ok(found.first().map_or(0, |found| found.offset.max(0)))
     }
 
-    /// Where the leader's log of a partition ends, whether its followers have all of it or not.
+    /// The leader's log end offset, including records that are not replicated yet.
     pub async fn log_end(&self, topic: &str, partition: i32) -> Result<i64> {
         let to = Broker::Leader(topic, partition);
         let asked = async || self.list_offset_once(DEBUGGING, topic, partition, LATEST).await;
@@ -264,7 +263,7 @@ fn fetch_request(
             partition_max_bytes: limits.partition_max_bytes,
             ..Default::default()
         };
-        // The order is kept: brokers fill an answer in the order in which they are asked.
+        // Keep the order, because brokers fill a response in the order of the request.
         match topics.last_mut() {
             Some(last) if last.topic == want.topic => last.partitions.push(partition),
             _ => topics.push(FetchTopic {
@@ -284,7 +283,7 @@ fn fetch_request(
     }
 }
 
-/// Runs futures at the same time and gives their results in order.
+/// Runs futures concurrently, and returns their results in order.
 pub(crate) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut running: Vec<_> = futures.into_iter().map(|f| (Box::pin(f), None)).collect();
     std::future::poll_fn(|context| {

@@ -22,8 +22,7 @@ pub(super) struct Outgoing {
     pub reply: Sender<Bytes>,
 }
 
-/// Requests that wait for their answer; dropping an entry's sender tells the caller that none will
-/// come.
+/// Requests in flight, by correlation id. Dropping a sender fails its request.
 type Pending = Arc<Mutex<BTreeMap<i32, Sender<Bytes>>>>;
 
 type Ended = std::io::Result<()>;
@@ -82,7 +81,7 @@ pub(super) async fn run_memory(
     outgoing.close();
 }
 
-/// The next request to be written; who waits for it is remembered first.
+/// Registers the next request as pending, and returns its frame.
 async fn next_frame(outgoing: &Receiver<Outgoing>, pending: &Pending) -> Option<Frame> {
     let Outgoing { correlation_id, frame, reply } = outgoing.recv().await.ok()?;
     pending.lock().unwrap_or_else(|e| e.into_inner()).insert(correlation_id, reply);
@@ -99,10 +98,10 @@ fn deliver(pending: &Pending, body: Bytes) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Begins an alert of any version of TLS; as a size it would be 335 MB.
+/// The first bytes of a TLS alert in any version. As a frame size they would mean 335 MB.
 const TLS_ALERT: &[u8] = &[21, 3];
 
-/// The next frame, with its size in front.
+/// Reads a frame, including its size prefix.
 async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Bytes> {
     let mut bytes = [0; 4];
     reader.read_exact(&mut bytes).await?;
@@ -113,7 +112,7 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> std::io::Result<By
     if size > FRAME_BYTES_MAX {
         return Err(std::io::Error::other(format!("a response of {size} bytes")));
     }
-    // Grows with what arrives, never by what is claimed.
+    // Grow the buffer as data arrives, instead of trusting the announced size.
     let mut frame = bytes.to_vec();
     reader.take(size as u64).read_to_end(&mut frame).await?;
     if frame.len() - bytes.len() < size {
@@ -135,7 +134,7 @@ async fn write_frame(writer: &mut Stream, frame: &Frame) -> std::io::Result<()> 
     writer.flush().await
 }
 
-/// A frame in one piece, as the in-memory connection and the decoder take it.
+/// Returns a frame as one buffer without its size prefix, for in-memory connections and decoding.
 pub(crate) fn without_size(frame: Frame) -> Bytes {
     match frame.0.as_slice() {
         [one] if one.len() >= 4 => one.slice(4..),

@@ -18,7 +18,7 @@ use weir_core::wire::offsets::{
 use super::error::{Error, ErrorKind, Result};
 use super::{Broker, Client};
 
-/// What a group has committed for one partition.
+/// A group's committed offset for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     pub topic: String,
@@ -29,7 +29,7 @@ pub struct CommittedOffset {
     pub metadata: String,
 }
 
-/// Who a member is in its group. The default is nobody: what tools commit with.
+/// A member's identity in its group. Tools commit offsets with [`Membership::outside`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub group: String,
@@ -59,8 +59,8 @@ pub(crate) struct GroupTimeouts {
 const PROTOCOL_TYPE: &str = "consumer";
 
 impl Client {
-    /// What a group has committed, for some partitions or for all. `require_stable` waits for
-    /// offsets of transactions that are still open (KIP-447).
+    /// Returns a group's committed offsets, for some partitions or for all. `require_stable` waits
+    /// for offsets in open transactions (KIP-447).
     pub async fn committed(
         &self,
         group: &str,
@@ -127,7 +127,7 @@ impl Client {
         .await
     }
 
-    /// Commits offsets of a group that has no members at this moment.
+    /// Commits offsets for a group that currently has no members.
     pub async fn commit(&self, group: &str, offsets: &[CommittedOffset]) -> Result<()> {
         self.commit_as(&Membership::outside(group), offsets).await
     }
@@ -180,7 +180,8 @@ impl Client {
         .await
     }
 
-    /// Joins once. `MEMBER_ID_REQUIRED` comes back as an answer: it carries the id to join with.
+    /// Sends one JoinGroup. `MEMBER_ID_REQUIRED` is returned as a response, because it carries the
+    /// member id for the next attempt.
     pub(crate) async fn join(
         &self,
         member: &Membership,
@@ -209,7 +210,7 @@ impl Client {
         Ok(response)
     }
 
-    /// Hands out (as leader) or asks for the assignment of a generation.
+    /// Sends SyncGroup and returns this member's assignment. Only the leader passes `assignments`.
     pub(crate) async fn sync(
         &self,
         member: &Membership,
@@ -269,16 +270,15 @@ impl Client {
     }
 }
 
-/// A coordinator writes what one request commits as one batch of `__consumer_offsets`, which has to
-/// fit that topic's `max.message.bytes` (1 MiB by default): half of it, since what a record adds is
+/// The coordinator writes a commit as one batch of `__consumer_offsets`, which must fit that
+/// topic's `max.message.bytes` (1 MiB by default). This is half of that, because record sizes are
 /// only estimated.
 const OFFSETS_REQUEST_BYTES: usize = 500_000;
 
-/// What a committed offset takes besides its topic and its metadata: the group, the numbers, the
-/// record's own fields.
+/// The estimated size of an offset record, excluding its topic name and metadata.
 const OFFSET_BYTES: usize = 200;
 
-/// Offsets in runs that a coordinator takes in one request.
+/// Splits offsets into chunks that each fit into one commit request.
 pub(super) fn offsets_requests(
     mut offsets: &[CommittedOffset],
 ) -> impl Iterator<Item = &[CommittedOffset]> {

@@ -7,10 +7,9 @@
 
 use weir_core::error::ErrorCode;
 
-/// What was asked for: the same code means different things to different requests.
+/// The kind of request, on which the meaning of an error code depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// Produce.
     Produce,
     /// InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn.
     Transaction,
@@ -22,21 +21,21 @@ pub enum Asked {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handling {
-    /// The same request again after a pause.
+    /// Retry the request after a delay.
     Retry,
-    /// The leader or coordinator is another one now: look it up, then the same request again.
+    /// Look up the new leader or coordinator, then retry the request.
     Refresh,
-    /// Only this partition is concerned; the others go on. Somebody has to change something (a
-    /// right, a topic), so it is tried again after a longer time.
+    /// Only this partition is affected. An operator must change a permission or the topic, so retry
+    /// after a longer delay.
     Partition,
-    /// The broker will never take these records as they are.
+    /// The broker will never accept these records unchanged.
     Records,
-    /// The transaction is aborted, and the producer goes on with its next epoch.
+    /// Abort the transaction, and continue with the next producer epoch.
     Abort,
-    /// What the client holds is outdated, since another one took over or the broker forgot it:
-    /// start over from what is committed.
+    /// The client was fenced, or the broker has lost its state. Start over from the committed
+    /// state.
     Restart,
-    /// Given up: only a change of rights, configuration or software helps.
+    /// Give up. Only a change of permissions, configuration or software helps.
     Fatal,
 }
 
@@ -58,7 +57,7 @@ impl Handling {
         }
     }
 
-    /// Whether the same request is sent again.
+    /// Whether the request is retried.
     pub fn repeats(self) -> bool {
         matches!(self, Retry | Refresh)
     }
@@ -67,7 +66,7 @@ impl Handling {
 #[rustfmt::skip]
 pub(super) const TABLE: &[(ErrorCode, [Handling; 4])] = &[
     // Code                                            Produce    Transaction Fetch    Group
-    // Where a partition is led (Kafka's InvalidMetadataException).
+    // The partition's leader (Kafka's InvalidMetadataException).
     (ErrorCode::NOT_LEADER_OR_FOLLOWER,               [Refresh,   Retry,     Refresh,   Refresh]),
     (ErrorCode::LEADER_NOT_AVAILABLE,                 [Refresh,   Retry,     Refresh,   Retry]),
     (ErrorCode::FENCED_LEADER_EPOCH,                  [Refresh,   Retry,     Refresh,   Retry]),
@@ -80,14 +79,14 @@ pub(super) const TABLE: &[(ErrorCode, [Handling; 4])] = &[
     (ErrorCode::UNKNOWN_TOPIC_ID,                     [Refresh,   Retry,     Refresh,   Retry]),
     (ErrorCode::INCONSISTENT_TOPIC_ID,                [Refresh,   Retry,     Refresh,   Retry]),
     (ErrorCode::OFFSET_NOT_AVAILABLE,                 [Retry,     Retry,     Refresh,   Retry]),
-    // Where a group or a transactional id is coordinated.
+    // The location of a group or transaction coordinator.
     (ErrorCode::NOT_COORDINATOR,                      [Fatal,     Refresh,   Fatal,     Refresh]),
     (ErrorCode::COORDINATOR_NOT_AVAILABLE,            [Fatal,     Refresh,   Fatal,     Refresh]),
     (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,         [Retry,     Retry,     Retry,     Retry]),
     (ErrorCode::REQUEST_TIMED_OUT,                    [Retry,     Refresh,   Retry,     Refresh]),
     (ErrorCode::CONCURRENT_TRANSACTIONS,              [Retry,     Retry,     Fatal,     Retry]),
     (ErrorCode::UNSTABLE_OFFSET_COMMIT,               [Fatal,     Retry,     Fatal,     Retry]),
-    // The partition, for a while or until somebody changes it.
+    // The partition, temporarily or until an operator changes it.
     (ErrorCode::NOT_ENOUGH_REPLICAS,                  [Retry,     Retry,     Fatal,     Retry]),
     (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,     [Retry,     Retry,     Fatal,     Retry]),
     (ErrorCode::TOPIC_AUTHORIZATION_FAILED,           [Partition, Partition, Partition, Partition]),
@@ -98,7 +97,7 @@ pub(super) const TABLE: &[(ErrorCode, [Handling; 4])] = &[
     (ErrorCode::OPERATION_NOT_ATTEMPTED,              [Fatal,     Retry,     Fatal,     Fatal]),
     (ErrorCode::OFFSET_OUT_OF_RANGE,                  [Fatal,     Fatal,     Partition, Fatal]),
     (ErrorCode::UNKNOWN_SERVER_ERROR,                 [Partition, Fatal,     Retry,     Fatal]),
-    // The records. A corrupt batch is sent again: the bytes may have been damaged on the way.
+    // The records. A corrupt batch is retried, because it may have been damaged in transit.
     (ErrorCode::CORRUPT_MESSAGE,                      [Retry,     Retry,     Fatal,     Fatal]),
     (ErrorCode::MESSAGE_TOO_LARGE,                    [Records,   Partition, Fatal,     Partition]),
     (ErrorCode::RECORD_LIST_TOO_LARGE,                [Records,   Partition, Fatal,     Partition]),

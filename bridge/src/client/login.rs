@@ -23,10 +23,10 @@ use super::tokens::{TokenError, Tokens};
 use crate::auth::{nonce, salted};
 use crate::runtime::{self, tcp::Dialer};
 
-/// Who a client says to be, and how it proves that.
+/// A SASL mechanism and its credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sasl {
-    /// The broker is told the password: for connections with TLS.
+    /// Sends the password in clear text, so it should be used with TLS.
     Plain {
         username: String,
         password: Secret,
@@ -50,11 +50,11 @@ impl Sasl {
         }
     }
 
-    /// The name that the broker's ACLs have for it.
+    /// The user name that the broker's ACLs refer to.
     pub fn username(&self) -> Option<&str> {
         match self {
             Sasl::Plain { username, .. } | Sasl::Scram { username, .. } => Some(username),
-            // Which part of a token is the name, the broker decides.
+            // The broker decides which claim of a token is the name.
             Sasl::OAuth(_) | Sasl::Aws(_) => None,
         }
     }
@@ -68,7 +68,7 @@ impl Sasl {
         }
     }
 
-    /// When the files were changed last that it needs.
+    /// Returns when a credentials file was last modified.
     pub fn changed(&self) -> Option<SystemTime> {
         match self {
             Sasl::Plain { password, .. } | Sasl::Scram { password, .. } => password.changed(),
@@ -78,7 +78,7 @@ impl Sasl {
     }
 }
 
-/// Logs in; returns for how long, if the broker says that.
+/// Authenticates, and returns the session lifetime if the broker sets one.
 pub(super) async fn log_in(
     sasl: &Sasl,
     tokens: &Tokens,
@@ -130,7 +130,7 @@ fn kind_of(error: &TokenError) -> ErrorKind {
 /// second after this message (see also aws/aws-msk-iam-auth#28).
 const TOO_MANY_CONNECTS: &str = "Too many connects";
 const TOO_MANY_CONNECTS_PAUSE: Duration = Duration::from_secs(1);
-/// Kafka's `SaslServerAuthenticator` says this when, for example, an AWS role has a new session
+/// Kafka's `SaslServerAuthenticator` returns this when, for example, an AWS role has a new session
 /// name (aws/aws-msk-iam-auth#104). A new connection is accepted.
 const PRINCIPAL_CHANGED: &str = "Cannot change principals";
 
@@ -185,7 +185,7 @@ impl Login<'_> {
         Ok(answer.auth_bytes.to_vec())
     }
 
-    /// Logs in with a token from `tokens`, and records what the broker made of it.
+    /// Logs in with a token from `tokens`, and records whether the broker accepted it.
     async fn token(
         &mut self,
         tokens: &Tokens,
@@ -210,7 +210,7 @@ impl Login<'_> {
         if answer.is_empty() {
             return Ok(());
         }
-        // What is wrong with the token. The broker ends the login when it hears that we know.
+        // The response describes the error. The broker fails the login once we acknowledge it.
         self.say(vec![1]).await.ok();
         Err(self.refused(format!(
             "the broker rejected the token: {}: {}",
@@ -222,7 +222,7 @@ impl Login<'_> {
     async fn scram(&mut self, mechanism: Mechanism, user: &str, password: String) -> Result<()> {
         let (login, message) = scram::Login::begin(mechanism, user, &nonce());
         let answer = self.say(message).await?;
-        // Salting takes milliseconds, or as long as the broker wants within its bounds.
+        // Salting takes milliseconds, or longer if the broker demands many iterations.
         let proof = smol::unblock(move || {
             let password = password.as_bytes();
             login.answer(&answer, |salt, rounds| salted(mechanism, password, salt, rounds))

@@ -1,4 +1,4 @@
-//! Logins and TLS against a simulated cluster that asks for them.
+//! Tests SASL and TLS against a simulated cluster that requires them.
 
 #![allow(clippy::unwrap_used)]
 
@@ -70,7 +70,7 @@ fn a_client_logs_in_or_says_once_what_is_wrong() {
             assert_eq!((error.kind, centre.logins()), (ErrorKind::Login, (0, 1)), "{error}");
             let said = error.to_string();
             assert!(said.contains(mechanism) && said.contains("Invalid username"), "{said}");
-            // Somebody corrects it, with an editor that saves as Windows does.
+            // Correct the password with a Windows editor, which adds a byte order mark and CRLF.
             std::fs::write(&path, format!("\u{feff}{PASSWORD}\r\n")).unwrap();
             ask(&client).await.unwrap();
             assert_eq!(centre.logins(), (1, 1));
@@ -134,7 +134,7 @@ impl Pki {
         Some(self.folder.join(name))
     }
 
-    /// TLS in front of a broker; returns its port.
+    /// Starts a TLS proxy for a broker, and returns its port.
     fn serve(&self, broker: String, wants_certificate: bool) -> (u16, smol::Task<()>) {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec!["localhost".to_string()]).unwrap();

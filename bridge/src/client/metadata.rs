@@ -14,14 +14,14 @@ use super::handling::Asked;
 use super::{Bootstrap, Broker, Client};
 use crate::runtime;
 
-/// Topics that are remembered: a client that asks for more asks again.
+/// The most topics in the cache, which is cleared when it overflows.
 const TOPICS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub cluster_id: Option<String>,
     pub controller: i32,
-    /// Node id and `host:port`.
+    /// Each broker's `host:port`, by node id.
     pub brokers: BTreeMap<i32, String>,
     pub topics: Vec<Topic>,
 }
@@ -33,7 +33,7 @@ pub struct Topic {
     pub id: TopicId,
     pub is_internal: bool,
     pub error_code: ErrorCode,
-    /// In the order of their indexes.
+    /// Sorted by index.
     pub partitions: Vec<Partition>,
 }
 
@@ -41,7 +41,7 @@ pub struct Topic {
 pub struct Partition {
     pub index: i32,
     pub error_code: ErrorCode,
-    /// -1 while there is none.
+    /// -1 if the partition has no leader.
     pub leader: i32,
     pub leader_epoch: i32,
     pub replicas: Vec<i32>,
@@ -51,10 +51,10 @@ pub struct Partition {
 #[derive(Debug, Default)]
 pub(super) struct MetadataCache {
     brokers: BTreeMap<i32, String>,
-    /// How many the cluster had when it was last asked for all.
+    /// The number of brokers in the last metadata response.
     brokers_count: Option<usize>,
     controller: Option<i32>,
-    /// Leaders by partition index, and when they were learnt.
+    /// By topic: the time of the response, and the leader of each partition.
     topics: BTreeMap<String, (Instant, BTreeMap<i32, i32>)>,
 }
 
@@ -97,7 +97,8 @@ impl MetadataCache {
 }
 
 impl Client {
-    /// Asks for some topics, or for all; each topic carries its own error code. Creates none.
+    /// Requests metadata for some topics or for all, without creating any. Each topic has its own
+    /// error code.
     pub async fn cluster(&self, topics: Option<&[&str]>) -> Result<Cluster> {
         let named = |name: &&str| MetadataRequestTopic {
             name: Some(name.to_string()),
@@ -115,7 +116,7 @@ impl Client {
         Ok(cluster)
     }
 
-    /// One topic, or the error that its cluster has for it.
+    /// Requests one topic's metadata, and fails if it has an error code.
     pub async fn topic(&self, name: &str) -> Result<Topic> {
         let cluster = self.cluster(Some(&[name])).await?;
         let topic = cluster.topics.into_iter().find(|topic| topic.name == name);
@@ -126,12 +127,12 @@ impl Client {
         Ok(topic)
     }
 
-    /// The leader's node id, from memory or asked again.
+    /// Returns the leader's node id, from the cache if possible.
     pub async fn leader(&self, topic: &str, partition: i32) -> Result<i32> {
         self.leaders(&[(topic, partition)]).await?.remove(0)
     }
 
-    /// The leaders' node ids, in order. One request asks for all that are not known.
+    /// Returns the leaders' node ids, in order. One request looks up all that are not cached.
     pub(super) async fn leaders(&self, partitions: &[(&str, i32)]) -> Result<Vec<Result<i32>>> {
         let mut unknown: Vec<&str> = {
             let state = self.state();
@@ -173,7 +174,8 @@ impl Client {
         Err(Error::new(code, "the cluster currently has no controller"))
     }
 
-    /// Whether the cluster has one broker only. A coordinator that was found says nothing of that.
+    /// Whether the cluster has only one broker. The cached addresses cannot tell, because
+    /// FindCoordinator also adds to them.
     pub(super) async fn is_lone_broker(&self) -> Result<bool> {
         let known = self.state().metadata.brokers_count;
         let count = match known {
@@ -195,8 +197,7 @@ impl Client {
         })
     }
 
-    /// Metadata requests take this way: [`Client::request`] would need the future to contain
-    /// itself.
+    /// Bypasses [`Client::request`], which needs metadata and would make the future recursive.
     async fn request_any(&self, request: &MetadataRequest) -> Result<MetadataResponse> {
         let connection = self.any_connection().await?;
         connection.request(request).await
@@ -204,8 +205,8 @@ impl Client {
 }
 
 impl Cluster {
-    /// Whether the node in this process is the first of those that serve, so that it does what only
-    /// one of them should do. So is a client of no such node.
+    /// Whether the local node is the serving broker with the lowest id. Always true for a client
+    /// without a local node.
     pub fn is_first(&self, bootstrap: &Bootstrap) -> bool {
         match bootstrap {
             Bootstrap::Local(local) => self.brokers.keys().next() == Some(&local.node().0),
@@ -215,7 +216,7 @@ impl Cluster {
 }
 
 impl Broker<'_> {
-    /// What such a broker is asked for, where that decides what an error code means.
+    /// The kind of request that goes to this destination, if it affects how errors are handled.
     pub(super) fn asked(&self) -> Option<Asked> {
         match self {
             Broker::Leader(..) => Some(Asked::Fetch),

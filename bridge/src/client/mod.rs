@@ -89,10 +89,10 @@ use connection::{Address, Answer, AnyRequest, Connection, ConnectionSettings, fr
 use metadata::MetadataCache;
 use tokens::Tokens;
 
-/// Where a cluster is found first.
+/// The initial contact with a cluster.
 #[derive(Clone)]
 pub enum Bootstrap {
-    /// The node in the same process, and by it the others of its cluster.
+    /// The node in this process, through which the other gateways of its site are reached.
     Local(Arc<dyn LocalNode>),
     /// `host:port` of some brokers.
     Tcp(Vec<String>),
@@ -101,22 +101,21 @@ pub enum Bootstrap {
 #[derive(Clone)]
 pub struct Settings {
     pub bootstrap: Bootstrap,
-    /// What brokers show in their logs and quotas.
+    /// The name that brokers use for this client in logs and quotas.
     pub client_id: String,
     pub connect_timeout: Duration,
-    /// How long a broker may take for an answer, beyond the time that the request itself allows
-    /// it.
+    /// The time allowed for a response, in addition to any wait that the request specifies.
     pub request_timeout: Duration,
     /// How long retriable errors are retried before they are returned.
     pub retry_for: Duration,
-    /// Connections that were idle longer are opened again.
+    /// A connection that has been idle for longer is reopened.
     pub idle_max: Duration,
-    /// TLS to all brokers; `None`: plain TCP. The node in the same process needs none.
+    /// TLS for all brokers except the local node. `None` uses plain TCP.
     pub tls: Option<ClientTls>,
-    /// The login to all brokers but the node in the same process.
+    /// The credentials for all brokers except the local node.
     pub sasl: Option<Sasl>,
-    /// A broker that has no others beside it is asked where it was found, also if it tells clients
-    /// to connect elsewhere: its name may be unknown on the very machine that it runs on.
+    /// Keeps using the bootstrap address of a single-broker cluster instead of the advertised one,
+    /// which may not resolve even on the broker's own machine.
     pub stays_with_lone_broker: bool,
     /// How long cached metadata is used unless a broker contradicts it.
     pub metadata_age_max: Duration,
@@ -145,10 +144,10 @@ impl Settings {
     }
 }
 
-/// Whom a request is for.
+/// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broker<'a> {
-    /// Whoever is connected.
+    /// Any broker, preferably one that is already connected.
     Any,
     Controller,
     Node(i32),
@@ -175,16 +174,15 @@ struct Inner {
 #[derive(Default)]
 struct State {
     slots: BTreeMap<String, Arc<Slot>>,
-    /// Which bootstrap address is tried next.
+    /// The index of the next bootstrap address to try.
     bootstrap_next: usize,
-    /// How often something turned out to be wrong that brokers had said.
+    /// The number of times that cached metadata was found to be stale.
     forgotten: usize,
     metadata: MetadataCache,
     coordinators: BTreeMap<(CoordinatorKind, String), i32>,
 }
 
-/// A connection to one address, opened when it is needed. Held locked while it is opened, so that
-/// requests of one moment share it.
+/// A lazily opened connection. It is locked while connecting, so concurrent requests share it.
 type Slot = smol::lock::Mutex<Option<Arc<Connection>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -193,7 +191,7 @@ enum CoordinatorKind {
     Transaction = 1,
 }
 
-/// The pause before the first repetition; it doubles up to [`RETRY_PAUSE_MAX`].
+/// The delay before the first retry. It doubles up to [`RETRY_PAUSE_MAX`].
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -208,7 +206,7 @@ impl Client {
         &self.inner.settings
     }
 
-    /// Sends one request once. The caller looks at the error codes inside the answer.
+    /// Sends a request once. The caller must check the error codes in the response.
     pub async fn request<R: Request + Sync>(
         &self,
         to: Broker<'_>,
@@ -217,8 +215,7 @@ impl Client {
         self.request_held(to, request, Duration::ZERO).await
     }
 
-    /// The same for a request that the broker may hold back, such as a Fetch with its
-    /// `max_wait_ms`.
+    /// Like [`Client::request`], for a request that the broker may delay by up to `held`.
     pub async fn request_held<R: Request + Sync>(
         &self,
         to: Broker<'_>,
@@ -228,7 +225,7 @@ impl Client {
         self.request_in(to, request, false, held).await
     }
 
-    /// `newest`: in the newest version that both sides know.
+    /// With `newest`, uses the newest version that both sides support.
     async fn request_in<R: Request + Sync>(
         &self,
         to: Broker<'_>,
@@ -254,11 +251,11 @@ impl Client {
             let answer = connection.exchange(request, newest, held).await?;
             Ok((connection, answer))
         };
-        // The broker was not reached or did not answer: another one may be in charge by now.
+        // After a network failure, another broker may have taken over the role.
         exchange.await.inspect_err(|_| self.forget(to))
     }
 
-    /// A connection of its own to another gateway of the site, for whoever writes the frames.
+    /// Opens a dedicated connection to another gateway, for a caller that writes its own frames.
     pub(crate) async fn frames(&self, node: NodeId) -> Result<MemoryConnection> {
         let kafka = self.node_address(node.0).await?;
         match &self.inner.settings.bootstrap {
@@ -269,8 +266,8 @@ impl Client {
         }
     }
 
-    /// Repeats `attempt` while it fails with what may pass, with growing pauses, for `retry_for`.
-    /// What is known of `to` is learnt again in between.
+    /// Retries `attempt` after retriable errors, with exponential backoff, for up to `retry_for`.
+    /// Refreshes the metadata for `to` if an error suggests that it is stale.
     pub async fn retry<T>(
         &self,
         to: Broker<'_>,
@@ -294,7 +291,7 @@ impl Client {
         }
     }
 
-    /// The pause before the next attempt; the error again if there is to be none.
+    /// Waits before the next attempt, or returns the error if it must not be retried.
     async fn pause(
         &self,
         error: Error,
@@ -316,7 +313,7 @@ impl Client {
         Ok(())
     }
 
-    /// Drops what was believed about a broker that answered otherwise.
+    /// Discards the cached metadata for a destination.
     pub fn forget(&self, to: Broker<'_>) {
         let mut state = self.state();
         state.forgotten = state.forgotten.wrapping_add(1);
@@ -332,7 +329,7 @@ impl Client {
         }
     }
 
-    /// How long quotas still keep brokers from reading what is sent.
+    /// The time until no broker throttles this client any more.
     pub fn silent_for(&self) -> Duration {
         let slots: Vec<Arc<Slot>> = self.state().slots.values().cloned().collect();
         let open = slots.iter().filter_map(|slot| slot.try_lock()?.clone());
@@ -340,12 +337,12 @@ impl Client {
         until.max().map_or(Duration::ZERO, |until| until.saturating_duration_since(runtime::now()))
     }
 
-    /// Ends every connection; the next request opens new ones.
+    /// Closes all connections. The next request opens new ones.
     pub fn disconnect(&self) {
         self.state().slots.clear();
     }
 
-    /// Also forgets the cluster's layout. OAuth tokens and TLS sessions are kept.
+    /// Closes all connections and discards all metadata. Keeps OAuth tokens and TLS sessions.
     pub fn reset(&self) {
         *self.state() = State::default();
     }
@@ -377,15 +374,13 @@ impl Client {
         self.connect(&address).await
     }
 
-    /// The local node, a broker that is connected already, or the next bootstrap address that
-    /// answers.
+    /// Connects to the local node, else to a connected broker, else to a bootstrap address.
     async fn any_connection(&self) -> Result<Arc<Connection>> {
         let addresses = match &self.inner.settings.bootstrap {
             Bootstrap::Local(node) => return self.connect(&Address::Local(node.clone())).await,
             Bootstrap::Tcp(addresses) => addresses,
         };
-        // Another one each time: a broker that is cut off from the others says what was true
-        // before.
+        // Rotate after stale metadata, because a partitioned broker keeps returning it.
         let slots: Vec<Arc<Slot>> = {
             let state = self.state();
             let first = state.forgotten % state.slots.len().max(1);
@@ -408,7 +403,7 @@ impl Client {
             };
             match self.connect(&Address::Tcp(next)).await {
                 Ok(connection) => return Ok(connection),
-                // The others would say the same; some clusters lock out who asks too often.
+                // Other brokers would reject it too, and repeated failures can cause a lockout.
                 Err(error) if error.kind == ErrorKind::Login => return Err(error),
                 Err(error) => failure = error,
             }
@@ -456,7 +451,7 @@ impl Client {
         })
     }
 
-    /// The version of an API that is spoken with a broker.
+    /// The API version that is used with a broker.
     async fn version(&self, to: Broker<'_>, key: ApiKey) -> Result<Option<i16>> {
         Ok(self.connection(to).await?.versions().pick(key))
     }
@@ -491,7 +486,7 @@ impl Client {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing in here is left half changed by a panic.
+        // No panic can leave the state inconsistent.
         self.inner.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }

@@ -19,25 +19,25 @@ const LIMITS: Limits = Limits {
     body_bytes_max: 1 << 20,
 };
 
-/// Where tokens come from, and for whom.
+/// The token endpoint and the client's credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OAuth {
     pub url: Url,
     pub client_id: String,
     pub client_secret: Secret,
-    /// What the token is for, as the provider calls it; empty: the provider's default.
+    /// The requested scope. Empty selects the provider's default.
     pub scope: String,
-    /// The service that the token is for, which Auth0 requires; empty: none is named.
+    /// The service that the token is for, which Auth0 requires. Omitted if empty.
     pub audience: String,
     /// `None` tries each method.
     pub client_auth: Option<ClientAuth>,
-    /// What the broker wants to know beside the token (KIP-342), as Confluent Cloud does.
+    /// SASL extensions that are sent with the token (KIP-342). Confluent Cloud requires some.
     pub extensions: Vec<(String, String)>,
     /// The provider's CA; `None`: the system's.
     pub ca: Option<PathBuf>,
 }
 
-/// How the client id and secret are sent to the provider.
+/// The way to send the client id and secret to the provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     /// HTTP Basic with both parts form-encoded first, as RFC 6749, section 2.3.1 requires.
@@ -174,7 +174,7 @@ fn read_token(response: &Response) -> Result<(String, u64), TokenError> {
     Err(TokenError { message, is_transient })
 }
 
-/// The one message of the mechanism.
+/// Builds the initial client response (RFC 7628, section 3.1).
 pub(super) fn message(token: &str, extensions: &[(String, String)]) -> Vec<u8> {
     let mut message = format!("n,,\u{1}auth=Bearer {token}\u{1}");
     for (name, value) in extensions {

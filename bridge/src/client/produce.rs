@@ -16,7 +16,7 @@ use super::handling::{Asked, Handling};
 use super::{Broker, Client, RETRY_PAUSE, RETRY_PAUSE_MAX};
 use crate::runtime;
 
-/// How far a batch must have come before it is acknowledged.
+/// The replicas that must have a batch before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
     Leader = 1,
@@ -26,11 +26,11 @@ pub enum Acks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Produced {
     pub base_offset: i64,
-    /// -1 unless the topic keeps append times.
+    /// -1 unless the topic uses `LogAppendTime`.
     pub log_append_time_ms: i64,
 }
 
-/// A batch and where it goes.
+/// A batch and its destination.
 #[derive(Clone, Debug)]
 pub struct ToPartition {
     pub topic: String,
@@ -38,12 +38,12 @@ pub struct ToPartition {
     pub batch: Bytes,
 }
 
-/// How long a request with batches may take.
+/// Time limits for producing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProduceTimes {
-    /// How long batches are repeated that fail with what may pass.
+    /// How long to retry batches after retriable errors.
     pub repeat_for: Duration,
-    /// What the link needs for the bytes, beyond the request's time-out.
+    /// The time that the link needs to transfer the batches, which extends the request timeout.
     pub carry: Duration,
 }
 
@@ -56,8 +56,8 @@ pub(super) struct InTransaction<'a> {
 }
 
 impl Client {
-    /// Appends one batch and repeats it while it fails with what may pass. A batch that carries no
-    /// producer id may then be there twice.
+    /// Appends one batch, and retries after retriable errors. A retry may duplicate a batch that
+    /// has no producer id.
     pub async fn produce(
         &self,
         topic: &str,
@@ -88,12 +88,10 @@ impl Client {
         self.produced(&response, &batch)
     }
 
-    /// Appends one batch to each of many partitions, with one request to each leader at the same
-    /// time. What fails with what may pass is repeated; with a producer id, leaders know a repeated
-    /// batch.
+    /// Appends one batch to each of several partitions, with one concurrent request per leader.
+    /// Retries after retriable errors; leaders deduplicate batches that have a producer id.
     ///
-    /// A batch without an answer in time is not repeated: a link that was too slow for it once is
-    /// too slow for it again.
+    /// A batch that timed out is not retried, because the link would again be too slow for it.
     pub async fn produce_many(
         &self,
         transactional_id: Option<&str>,
@@ -201,7 +199,7 @@ impl Client {
         }
     }
 
-    /// The answer for one batch; `Malformed` when there is none.
+    /// Extracts one batch's result. Fails with `Malformed` if the response omits its partition.
     fn produced(&self, response: &ProduceResponse, batch: &ToPartition) -> Result<Produced> {
         let (topic, partition) = (&batch.topic, batch.partition);
         let answers = response.responses.iter().filter(|answer| answer.name == *topic);
@@ -226,12 +224,12 @@ impl Client {
     }
 }
 
-/// Whether the same batch may be taken a moment later.
+/// Whether a retry of the same batch may succeed.
 fn may_repeat(error: &Error) -> bool {
     error.kind != ErrorKind::TimedOut && error.handling(Some(Asked::Produce)).repeats()
 }
 
-/// What was refused, with the broker's own words where it has some.
+/// Describes a rejected batch, with the broker's error message if there is one.
 fn refusal(topic: &str, answer: &PartitionProduceResponse) -> String {
     let partition = answer.index;
     let record = answer.record_errors.iter().find_map(|e| e.batch_index_error_message.as_ref());

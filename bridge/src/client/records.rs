@@ -1,5 +1,5 @@
-//! Decodes fetched bytes into records: takes complete batches, decompresses them within a limit,
-//! and skips aborted transactions.
+//! Splits a fetch response into batches, skips aborted transactions, and decompresses records
+//! within a limit.
 
 use std::collections::BTreeSet;
 
@@ -11,23 +11,23 @@ use super::error::{Error, ErrorKind, Result};
 use super::fetch::Fetched;
 use crate::compress;
 
-/// The batches of an answer that a reader of committed data sees, in order.
+/// Iterates over the complete batches of a response, as a `read_committed` consumer sees them.
 #[derive(Debug)]
 pub struct Batches {
     records: Bytes,
     topic: String,
     partition: i32,
-    /// By first offset, the next one last.
+    /// Sorted by descending first offset, so that the next is last.
     aborted: Vec<AbortedTransaction>,
-    /// Producers inside an aborted transaction at this place.
+    /// Producers that are inside an aborted transaction at the current offset.
     aborting: BTreeSet<i64>,
 }
 
-/// One of them.
+/// An item of [`Batches`].
 #[derive(Debug)]
 pub enum Batch {
     Data(Header, Bytes),
-    /// Only offsets: a transaction's marker, or records that were aborted.
+    /// A transaction marker or an aborted batch, which only occupies offsets.
     Skipped(Header),
 }
 
@@ -64,8 +64,7 @@ impl Batches {
             self.aborted.pop();
         }
         if header.is_control() {
-            // Either marker ends the transaction; what follows of this producer belongs to another
-            // one.
+            // A commit or abort marker ends this producer's transaction.
             self.aborting.remove(&header.producer_id);
             return Batch::Skipped(header);
         }
@@ -82,7 +81,7 @@ impl Iterator for Batches {
     fn next(&mut self) -> Option<Result<Batch>> {
         match batch::next_batch(&mut self.records)? {
             Ok((header, batch)) => Some(Ok(self.judge(header, batch))),
-            // An answer may end in the middle of a batch: the limit of its bytes was reached.
+            // The size limit of a response may cut off its last batch.
             Err(batch::BatchError::Truncated) => {
                 self.records.clear();
                 None
@@ -114,7 +113,7 @@ pub fn open_section(header: &Header, batch: &Bytes, bytes_max: usize) -> Result<
     }
 }
 
-/// The records of a batch from `from` on.
+/// Returns the records of a batch from offset `from` on.
 pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<OwnedRecord>> {
     let section = open_section(header, batch, compress::SECTION_BYTES_MAX)?;
     let mut records = Vec::new();
@@ -140,7 +139,7 @@ pub fn decode_records(header: &Header, batch: &Bytes, from: i64) -> Result<Vec<O
     Ok(records)
 }
 
-/// A record's time: its own, or that of the whole batch when the topic keeps append times.
+/// Returns a record's timestamp, which is the batch's if the topic uses `LogAppendTime`.
 pub(crate) fn record_timestamp(header: &Header, timestamp_delta: i64) -> i64 {
     if header.is_log_append_time() {
         header.max_timestamp

@@ -1,4 +1,4 @@
-//! Reads partitions one record at a time, for callers that keep little of what they read.
+//! Reads partitions one record at a time, for callers that keep few of the records.
 //!
 //! [`super::Consumer`] returns all records of a fetch, decompressed, which can take a hundred times
 //! the size of the response. A scan holds the response and one decompressed batch.
@@ -15,7 +15,7 @@ use std::time::Duration;
 use weir_core::batch::{self, Header};
 use weir_core::error::ErrorCode;
 
-/// The time to wait for records, and after an error that may pass.
+/// The time to wait for records, and after a retriable error.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {
@@ -58,7 +58,7 @@ impl Client {
         if has_to_pause {
             runtime::sleep(PAUSE).await;
         }
-        // Takes turns, so that a busy partition does not starve the others.
+        // Rotate the fetch order, so that a busy partition cannot starve the others.
         positions.rotate_left(positions.len().min(1));
         Ok(ControlFlow::Continue(()))
     }

@@ -7,10 +7,10 @@ use std::time::SystemTime;
 
 use crate::text;
 
-/// Longer than any token, and no trap when somebody names the wrong file.
+/// Larger than any token, but small enough to make a wrong path harmless.
 const BYTES_MAX: u64 = 64 << 10;
 
-/// A secret, or the file that it is read from each time it is needed: people exchange it there.
+/// A secret, or a file that is read on each use so that the secret can be rotated.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Secret {
     File(PathBuf),
@@ -30,8 +30,8 @@ impl Secret {
     /// Returns the secret without the line ends after it. An error names the file, never its
     /// contents.
     ///
-    /// A password may really start or end with a space, so that is kept. It is more often a slip
-    /// that no editor shows, so it is logged, once per file.
+    /// A password may really start or end with a space, so that is kept. It is more often an
+    /// invisible mistake, so it is logged, once per file.
     pub fn read(&self) -> Result<String, String> {
         static LOGGED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
         let secret = self.read_quietly()?;
@@ -81,7 +81,7 @@ impl Secret {
         }
     }
 
-    /// When its file was changed last.
+    /// Returns when the file was last modified.
     pub fn changed(&self) -> Option<SystemTime> {
         match self {
             Secret::File(path) => std::fs::metadata(path).and_then(|file| file.modified()).ok(),
