@@ -12,34 +12,32 @@ use flate2::write::GzEncoder;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use weir_core::batch::Codec;
 
-/// The most that one records section may have when decompressed, in bytes, for callers with no
-/// limit of their own. Text compresses tenfold, and few batches come near their 4 MiB: honest ones
-/// stay below.
+/// The default limit for a decompressed records section, in bytes. Text compresses tenfold and few
+/// batches come near their 4 MiB, so legitimate ones stay below it.
 pub const SECTION_BYTES_MAX: usize = 32 << 20;
 
-/// zstd's level for produced batches and the link: the default of the library and of Kafka. Higher
-/// ones search in ways that `cross/lib` leaves out.
+/// The zstd level for produced batches and the uplink, which is the default of the library and of
+/// Kafka. Higher levels need search strategies that `cross/lib` omits.
 const ZSTD_LEVEL: i32 = 3;
 
-/// The largest zstd window that is decoded: 8 MiB, which RFC 8878 asks every decoder to support.
-/// The window is allocated by what the frame claims; the library alone would take 128 MiB.
+/// The largest zstd window that is decoded: 8 MiB, which RFC 8878 recommends that decoders support.
+/// The frame's header determines the allocation, and the library's own limit is 128 MiB.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// What the Java library xerial-snappy writes in front of its blocks; librdkafka and Java expect
-/// it.
+/// The header that xerial-snappy writes before its blocks. librdkafka and Java clients expect it.
 const XERIAL_HEADER: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_MAGIC_BYTES: usize = 8;
 const XERIAL_BLOCK_BYTES: usize = 32 << 10;
 
-/// Snappy's longest copy is 64 bytes from 3, so a section cannot honestly claim more than that.
+/// Snappy expands 3 bytes to at most 64, so a block that claims a higher ratio is corrupt.
 const SNAPPY_RATIO_MAX: usize = 22;
 
-/// Why a records section could not be decompressed.
+/// An error from decompressing a records section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecompressError {
-    /// More than the limit comes out.
+    /// The output exceeds the limit.
     TooLarge { bytes_max: usize },
-    /// The bytes are not what the codec writes.
+    /// The input is not valid for the codec.
     Corrupt(Codec),
 }
 
@@ -56,7 +54,7 @@ impl fmt::Display for DecompressError {
 
 impl std::error::Error for DecompressError {}
 
-/// The records section as it was before compression, at most `bytes_max` of it.
+/// Decompresses a records section. Fails if the result exceeds `bytes_max`.
 pub fn decompress(
     codec: Codec,
     section: &[u8],
@@ -112,7 +110,7 @@ fn read_all(
     Ok(out)
 }
 
-/// Xerial's blocks when their magic stands in front, one raw block otherwise (librdkafka, Go
+/// Decodes xerial's framing if its magic is present, or else one raw block (librdkafka, Go
 /// clients).
 fn snappy(section: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
     let mut out = Vec::new();

@@ -54,17 +54,17 @@ pub(crate) const STORED_IN: &str = "mqtt.stored_in";
 /// Identifies a QoS 2 publish of a session that is stored.
 pub(crate) const EXCHANGE: &str = "mqtt.exchange";
 
-/// Of a retained message that is a copy of a record: which one's. So each gateway knows how far
-/// those are retained that another one copies.
+/// On a retained message that is a copy of a record: the position of that record. It tells each
+/// gateway how far another one has copied.
 pub(crate) const DOWNLINK_FROM: &str = "mqtt.downlink_from";
 
-/// Of a session's record: its epoch, that a gateway claims it, and to which one it is given.
+/// On a session record: its epoch, a gateway's claim to it, and the gateway that it is handed to.
 pub(crate) const SESSION_EPOCH: &str = "mqtt.session_epoch";
 pub(crate) const SESSION_CLAIMED: &str = "mqtt.session_claimed";
 pub(crate) const SESSION_GIVEN: &str = "mqtt.session_given";
 
-/// Of an empty record: the client is connected there, with a session that has no record. The value
-/// is its user.
+/// On an empty record: the client is connected to that gateway, with a session that is not stored.
+/// The value is its user name.
 pub(crate) const CLIENT_HERE: &str = "mqtt.client_here";
 
 /// Returns the name of the header that stores a user property.

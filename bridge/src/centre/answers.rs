@@ -29,7 +29,7 @@ use super::log::Log;
 use super::{FETCH_HELD, State, Topic};
 use crate::client::EARLIEST;
 
-/// Where an answer goes.
+/// The fields that are needed to encode a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reply {
     pub key: ApiKey,
@@ -72,12 +72,12 @@ impl State {
         }
     }
 
-    /// The script's answer, if it has one for this request.
+    /// Fails with the error code that is injected for this request, if any.
     pub(super) fn scripted(&self) -> Result<(), ErrorCode> {
         self.scripted.map_or(Ok(()), Err)
     }
 
-    /// The log of a partition that a node leads.
+    /// Returns a partition's log, or an error if the node is not its leader.
     pub(super) fn led(
         &mut self,
         node: i32,
@@ -154,7 +154,7 @@ impl State {
         }
     }
 
-    /// The coordinators are with the first node that runs.
+    /// The first running node, which is the controller and every coordinator.
     fn first_node(&self) -> i32 {
         let running = self.nodes.iter().find(|(_, node)| node.task.is_some());
         running.map_or(-1, |(id, _)| *id)

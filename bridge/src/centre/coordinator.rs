@@ -19,7 +19,7 @@ pub(super) struct Coordinator {
 pub(super) struct Producer {
     id: i64,
     epoch: i16,
-    /// Whether a transaction is open; else, how the last one ended.
+    /// Whether a transaction is open. If not, `committed` has the outcome of the last one.
     open: bool,
     committed: Option<bool>,
     pub partitions: BTreeSet<(String, i32)>,
@@ -28,7 +28,7 @@ pub(super) struct Producer {
     pub bytes: usize,
 }
 
-/// Who says to be the producer of a transactional id.
+/// The producer identity that a request presents.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim<'a> {
     pub transactional_id: &'a str,
@@ -37,7 +37,7 @@ pub(super) struct Claim<'a> {
 }
 
 impl State {
-    /// InitProducerId: fences, and ends what is open.
+    /// Handles InitProducerId: fences the previous producer and aborts its open transaction.
     pub(super) fn init_producer(&mut self, claim: Claim<'_>) -> Result<(i64, i16), ErrorCode> {
         let name = claim.transactional_id;
         match self.coordinator.producers.get(name) {
@@ -62,7 +62,7 @@ impl State {
         Ok((producer.id, producer.epoch))
     }
 
-    /// The producer of a request, its transaction opened.
+    /// Returns the producer of a request, after checking its id and epoch.
     pub(super) fn producer(&mut self, claim: Claim<'_>) -> Result<&mut Producer, ErrorCode> {
         let producer = self.coordinator.producers.get_mut(claim.transactional_id);
         let producer = producer.filter(|known| known.id == claim.producer_id);
@@ -73,7 +73,7 @@ impl State {
         Ok(producer)
     }
 
-    /// EndTxn. Once more after its answer was lost, it says the same again.
+    /// Handles EndTxn. A retry after a lost response gets the same result.
     pub(super) fn end_transaction(
         &mut self,
         claim: Claim<'_>,
@@ -109,7 +109,7 @@ impl State {
         Ok(next)
     }
 
-    /// `transaction.timeout.ms` is over: aborted, and the producer's epoch is no longer good.
+    /// Aborts a transaction and bumps the epoch, as `transaction.timeout.ms` does.
     pub(super) fn time_out(&mut self, transactional_id: &str) {
         self.finish(transactional_id, false);
         if let Some(producer) = self.coordinator.producers.get_mut(transactional_id) {

@@ -11,7 +11,7 @@ use crate::client::{OwnedRecord, decode_records};
 
 #[derive(Clone, Debug)]
 pub(super) struct Log {
-    /// -1 while there is none.
+    /// -1 if the partition has no leader.
     pub leader: i32,
     pub leader_epoch: i32,
     pub start: i64,
@@ -51,8 +51,8 @@ impl Log {
         self.batches.clear();
     }
 
-    /// Appends a batch and gives its base offset; one that is here already is not taken twice
-    /// (Kafka's `ProducerAppendInfo` and `ProducerStateEntry`, which keep five batches, here one).
+    /// Appends a batch unless it is a duplicate, and returns its base offset. Remembers one batch
+    /// per producer, where Kafka's `ProducerAppendInfo` and `ProducerStateEntry` remember five.
     pub fn append(&mut self, header: &Header, batch: &Bytes) -> Result<i64, ErrorCode> {
         let (first, last) = (header.base_sequence, header.last_sequence());
         if header.producer_id >= 0 {
@@ -104,7 +104,8 @@ impl Log {
         open.map_or(self.end, |stored| stored.header.base_offset.0)
     }
 
-    /// Whole batches from the one with an offset on, the first whatever its size.
+    /// Returns the batches from the one that contains `offset` on. The first may exceed
+    /// `bytes_max`.
     pub fn read(&self, offset: i64, bytes_max: usize) -> Vec<Bytes> {
         let mut bytes = 0;
         let stable = self.last_stable();

@@ -15,12 +15,12 @@ use super::State;
 use super::answers::Reply;
 use crate::auth::salted;
 
-/// Who may log in. Without anybody there are no logins.
+/// The accepted credentials. If there are none, no login is required.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Logins {
     /// Passwords by user.
     pub users: BTreeMap<String, String>,
-    /// Bearer tokens that are taken.
+    /// Valid bearer tokens.
     pub tokens: Vec<String>,
     /// `connections.max.reauth.ms`.
     pub session: Option<Duration>,
@@ -29,20 +29,20 @@ pub(crate) struct Logins {
 /// The login of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Login {
-    /// From the handshake to the last message.
+    /// Set from the handshake until the exchange completes.
     mechanism: Option<String>,
     exchange: Option<Exchange>,
-    /// Until when it is logged in.
+    /// The time at which the session expires.
     until: Option<Instant>,
 }
 
-/// How much longer a session lasts than the client is told: a busy machine is late.
+/// Extra session time beyond the announced lifetime, because a client on a busy machine is late.
 const LATE: Duration = Duration::from_secs(5);
 
 const MECHANISMS: &[&str] = &["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"];
 
 impl Login {
-    /// The answer, if the request belongs to a login. An error ends the connection.
+    /// Returns the response if the request is part of a login. An error closes the connection.
     pub fn answer(
         &mut self,
         state: &mut State,
@@ -119,7 +119,7 @@ impl Login {
     }
 }
 
-/// Whether a message of PLAIN or OAUTHBEARER names somebody who is known.
+/// Whether a PLAIN or OAUTHBEARER message has valid credentials.
 fn is_taken(logins: &Logins, message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message);
     let is_password =

@@ -34,34 +34,34 @@ use log::Log;
 pub(crate) use logins::Logins;
 use socket::Node;
 
-/// What goes wrong. The default is a good day.
+/// The faults to inject. The default has none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Script {
-    /// Topics that nobody may write: TOPIC_AUTHORIZATION_FAILED.
+    /// Topics that reject writes with TOPIC_AUTHORIZATION_FAILED.
     pub denied: BTreeSet<String>,
     /// Topics with too few replicas in sync: NOT_ENOUGH_REPLICAS.
     pub without_replicas: BTreeSet<String>,
-    /// Records whose value begins so are refused by name: INVALID_RECORD.
+    /// Records whose value has this prefix are rejected individually with INVALID_RECORD.
     pub invalid: Option<&'static str>,
-    /// Records with a later timestamp are refused by name: INVALID_TIMESTAMP.
+    /// Records with a later timestamp are rejected individually with INVALID_TIMESTAMP.
     pub timestamp_max: Option<i64>,
-    /// `max.message.bytes` of topics that have it: MESSAGE_TOO_LARGE.
+    /// `max.message.bytes` by topic. Larger batches get MESSAGE_TOO_LARGE.
     pub message_bytes_max: BTreeMap<String, usize>,
-    /// What the link carries to all nodes together.
+    /// The bandwidth of the link, which all nodes share.
     pub link_bytes_per_second: Option<u64>,
-    /// The quota's answer to each Produce, and how long the connection is silent after it.
+    /// The throttle time of each Produce response. The connection is not served during it.
     pub throttle: Option<Duration>,
     /// `transaction.max.timeout.ms`: INVALID_TRANSACTION_TIMEOUT above it.
     pub transaction_timeout_max: Option<Duration>,
-    /// A transaction that carries more has timed out by then: INVALID_PRODUCER_EPOCH.
+    /// A transaction times out when it exceeds this size: INVALID_PRODUCER_EPOCH.
     pub transaction_bytes_max: Option<usize>,
-    /// Offsets that one request may commit: INVALID_COMMIT_OFFSET_SIZE.
+    /// The most offsets in one commit. More get INVALID_COMMIT_OFFSET_SIZE.
     pub offsets_max: Option<usize>,
-    /// A node that is cut off from the others and says that it leads everything, which it does not.
+    /// A partitioned node that wrongly reports itself as the leader of all partitions.
     pub cut_off: Option<i32>,
-    /// The next answers of an API have these codes, whatever was asked; each once.
+    /// Error codes for the next responses of an API. Each is used once.
     pub errors: VecDeque<(ApiKey, ErrorCode)>,
-    /// The highest version that is advertised of an API, for a centre that is old.
+    /// The highest advertised version of each API, to simulate an old cluster.
     pub versions_max: BTreeMap<ApiKey, i16>,
     /// Whether new connections learn that `transaction.version` is 2 (KIP-890).
     pub transactions_v2: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Script {
     pub logins: Logins,
 }
 
-/// A cluster of some nodes. Ends when it is dropped.
+/// A simulated cluster. It stops when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Centre(Arc<Mutex<State>>);
 
@@ -81,22 +81,22 @@ struct State {
     topics: BTreeMap<String, Topic>,
     topics_made: u8,
     coordinator: Coordinator,
-    /// The script's code for the request that is answered.
+    /// The injected error code for the current request.
     scripted: Option<ErrorCode>,
     requests: BTreeMap<ApiKey, usize>,
     logins: usize,
     logins_refused: usize,
-    /// Bytes of record batches that came, taken or not.
+    /// Bytes of record batches received, including rejected ones.
     batch_bytes: usize,
-    /// Requests that came on a connection which the quota had silenced.
+    /// Requests that arrived on a throttled connection.
     unthrottled: usize,
-    /// When the link has carried all that was sent so far.
+    /// The time at which the link has transferred all earlier frames.
     link_free: Instant,
-    /// How long the answer is held back: a Fetch that finds nothing.
+    /// The delay of the current response, which is set for an empty Fetch.
     held: Duration,
 }
 
-/// Long enough that a reader who waits for records does not ask in a circle.
+/// Keeps a consumer that waits for records out of a busy loop.
 const FETCH_HELD: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
@@ -106,12 +106,12 @@ struct Topic {
 }
 
 impl Centre {
-    /// Nodes 1 to `nodes`; partitions are led in turns.
+    /// Starts nodes 1 to `nodes`. Partition leaders are assigned round-robin.
     pub fn start(nodes: i32) -> Centre {
         Centre::named("centre", nodes)
     }
 
-    /// The same with a cluster id: two of them are source and target of a route.
+    /// Like [`Centre::start`], with a cluster id, so that a mirror's source and target can differ.
     pub fn named(cluster_id: &str, nodes: i32) -> Centre {
         let state = State {
             cluster_id: cluster_id.into(),
@@ -136,7 +136,7 @@ impl Centre {
         centre
     }
 
-    /// Another cluster with the same id and the same records: a copied card.
+    /// Starts another cluster with the same id and records, like a gateway with a cloned card.
     pub fn copy(&self) -> Centre {
         let (cluster_id, topics) = {
             let state = self.lock();
@@ -147,7 +147,7 @@ impl Centre {
         copy
     }
 
-    /// Changes the script; what is under way is not touched.
+    /// Changes the injected faults for later requests.
     pub fn script(&self, change: impl FnOnce(&mut Script)) {
         change(&mut self.lock().script);
     }
@@ -156,7 +156,7 @@ impl Centre {
         self.lock().nodes.values().map(|node| node.address.to_string()).collect()
     }
 
-    /// A client with short time-outs.
+    /// Returns a client with short timeouts.
     pub fn client(&self) -> Client {
         self.client_within(Duration::from_secs(2))
     }
@@ -169,19 +169,19 @@ impl Centre {
         })
     }
 
-    /// A topic with an id of its own; one of that name is replaced, with all that it had.
+    /// Creates an empty topic with a new id, replacing any topic of that name.
     pub fn create(&self, name: &str, partitions: usize) {
         self.lock().create(name, partitions);
     }
 
-    /// Kills a node: connections break, and none is taken. What it leads stays led by it until the
-    /// test elects another leader.
+    /// Kills a node: its connections close and new ones fail. It remains the leader of its
+    /// partitions until the test elects another.
     pub fn stop_node(&self, node: i32) {
         let stopped = self.lock().nodes.get_mut(&node).and_then(|node| node.task.take());
         drop(stopped);
     }
 
-    /// Starts a node, or starts it again at its address.
+    /// Starts a node, or restarts it at its previous address.
     pub fn start_node(&self, node: i32) {
         let address = self.lock().nodes.get(&node).map(|node| node.address);
         let started = socket::listen(node, address, Arc::downgrade(&self.0));
@@ -195,7 +195,8 @@ impl Centre {
         topic.partitions[partition].elect(leader);
     }
 
-    /// `transactional.id.expiration.ms` and `producer.id.expiration.ms` are over for all producers.
+    /// Expires all producers, as `transactional.id.expiration.ms` and `producer.id.expiration.ms`
+    /// do.
     pub fn forget_producers(&self) {
         let mut state = self.lock();
         state.coordinator.producers.clear();
@@ -204,32 +205,32 @@ impl Centre {
         }
     }
 
-    /// `offsets.retention.minutes` is over for all groups.
+    /// Expires all committed offsets, as `offsets.retention.minutes` does.
     pub fn forget_positions(&self) {
         self.lock().coordinator.offsets.clear();
     }
 
-    /// Retention takes all records of a topic.
+    /// Deletes all records of a topic, as retention does.
     pub fn trim(&self, topic: &str) {
         let mut state = self.lock();
         let topic = state.topics.get_mut(topic).expect("the test made the topic");
         topic.partitions.iter_mut().for_each(Log::trim);
     }
 
-    /// `retention.ms` is over for all records.
+    /// Deletes the records of all topics, as `retention.ms` does.
     pub fn forget_records(&self) {
         for topic in self.lock().topics.values_mut() {
             topic.partitions.iter_mut().for_each(Log::trim);
         }
     }
 
-    /// What a reader of committed records finds.
+    /// Returns the committed records of a partition.
     pub fn records(&self, topic: &str, partition: usize) -> Vec<OwnedRecord> {
         let state = self.lock();
         state.topics.get(topic).map_or(Vec::new(), |topic| topic.partitions[partition].committed())
     }
 
-    /// The values of these records, as text.
+    /// Returns the values of the committed records, as text.
     pub fn values(&self, topic: &str, partition: usize) -> Vec<String> {
         let text = |record: OwnedRecord| {
             String::from_utf8_lossy(&record.value.unwrap_or_default()).into_owned()
@@ -243,23 +244,23 @@ impl Centre {
         self.lock().coordinator.offsets.get(&key).map(|(offset, _)| *offset)
     }
 
-    /// Requests of an API so far.
+    /// The number of requests received for an API.
     pub fn requests(&self, key: ApiKey) -> usize {
         self.lock().requests.get(&key).copied().unwrap_or(0)
     }
 
-    /// Logins that were taken, and those that were refused.
+    /// The numbers of successful and failed logins.
     pub fn logins(&self) -> (usize, usize) {
         let state = self.lock();
         (state.logins, state.logins_refused)
     }
 
-    /// Bytes of record batches that came over the link, taken or not.
+    /// Bytes of record batches received, including rejected ones.
     pub fn batch_bytes(&self) -> usize {
         self.lock().batch_bytes
     }
 
-    /// Requests that came although the quota had silenced their connection.
+    /// The number of requests that arrived on a throttled connection.
     pub fn unthrottled(&self) -> usize {
         self.lock().unthrottled
     }

@@ -16,7 +16,7 @@ use super::{State, lock};
 #[derive(Debug)]
 pub(super) struct Node {
     pub address: SocketAddr,
-    /// `None` while it is stopped. Its connections end with it.
+    /// `None` while the node is stopped. Dropping the task closes its connections.
     pub task: Option<smol::Task<()>>,
 }
 
@@ -78,8 +78,8 @@ async fn serve(node: i32, mut stream: TcpStream, state: Weak<Mutex<State>>) -> s
 }
 
 impl State {
-    /// How long a frame takes: what was sent before it goes first, whether anybody still waits for
-    /// it or not.
+    /// Returns a frame's transfer time. It queues behind all earlier frames, even those whose
+    /// sender has given up.
     fn link_time(&mut self, bytes: usize) -> Duration {
         let Some(rate) = self.script.link_bytes_per_second else { return Duration::ZERO };
         let now = Instant::now();
@@ -89,8 +89,8 @@ impl State {
     }
 }
 
-/// Answers a frame; the second value is for how long the connection is silent afterwards. An error
-/// ends the connection.
+/// Returns the response to a frame and the connection's throttle time. An error closes the
+/// connection.
 fn answer(
     node: i32,
     frame: &Bytes,

@@ -24,7 +24,7 @@ use super::State;
 use super::coordinator::Claim;
 use crate::client::decode_records;
 
-/// Why a batch is refused, and which records of it are to blame.
+/// The error code for a rejected batch, and the indexes of the offending records.
 type Refused = (ErrorCode, Vec<i32>);
 
 impl State {
@@ -83,8 +83,8 @@ impl State {
         log.append(&header, &batch).map_err(all)
     }
 
-    /// A transaction may write what was added to it, and only as long as it has not timed out. From
-    /// version 12 on, the request itself adds the partition.
+    /// Checks that the partition is in the transaction, and that the transaction has not timed out.
+    /// From version 12 on, the request itself adds the partition.
     fn count_batch(
         &mut self,
         transactional_id: &str,
@@ -100,7 +100,7 @@ impl State {
             producer_id: header.producer_id,
             producer_epoch: header.producer_epoch,
         });
-        // To a Produce, whoever was fenced has an old epoch.
+        // Produce reports a fenced producer as INVALID_PRODUCER_EPOCH.
         let producer = producer.map_err(|_| ErrorCode::INVALID_PRODUCER_EPOCH)?;
         if version >= 12 {
             producer.open();
@@ -166,7 +166,7 @@ impl State {
         InitProducerIdResponse { error_code, producer_id, producer_epoch, ..Default::default() }
     }
 
-    /// One partition that is refused keeps all others out, too, as in Kafka's `KafkaApis`.
+    /// If one partition is rejected, none is added, as in Kafka's `KafkaApis`.
     pub(super) fn add_partitions(
         &mut self,
         request: AddPartitionsToTxnRequest,
@@ -308,7 +308,7 @@ impl State {
         OffsetCommitResponse { topics: topics.collect(), ..Default::default() }
     }
 
-    /// Partitions without an offset are left out, as for a request of all.
+    /// Omits partitions without an offset, as Kafka does when all partitions are requested.
     pub(super) fn committed(&self, request: OffsetFetchRequest) -> OffsetFetchResponse {
         let asked = |topic: &str, partition: i32| {
             request.topics.as_ref().is_none_or(|topics| {

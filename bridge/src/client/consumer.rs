@@ -76,7 +76,7 @@ struct Group {
     divided: Option<(BTreeMap<String, i32>, Instant)>,
 }
 
-/// How often the group leader checks for new partitions.
+/// The interval at which the group leader checks for new partitions.
 const TOPICS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Consumer {

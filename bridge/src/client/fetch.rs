@@ -39,7 +39,7 @@ pub struct FetchFrom {
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
-    /// How long a broker waits for `min_bytes` to become available.
+    /// The longest time that a broker waits for `min_bytes` to become available.
     pub max_wait: Duration,
     pub min_bytes: i32,
     /// Size limits for a response and for each partition in it. The first batch may exceed them.

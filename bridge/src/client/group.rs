@@ -49,7 +49,7 @@ impl Membership {
     }
 }
 
-/// How long a group waits for its members.
+/// The timeouts that a member requests when it joins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupTimeouts {
     pub session: Duration,

@@ -1,4 +1,4 @@
-//! How the client handles each Kafka error code: one table, by the kind of request.
+//! The client's reaction to each Kafka error code, in one table by kind of request.
 //!
 //! The rows follow the Java client of Apache Kafka 4.3.1: `Sender` and `TransactionManager` for
 //! producers, `FetchCollector` and `OffsetFetcherUtils` for fetches, `AbstractCoordinator` and

@@ -106,7 +106,7 @@ pub struct Settings {
     pub connect_timeout: Duration,
     /// The time allowed for a response, in addition to any wait that the request specifies.
     pub request_timeout: Duration,
-    /// How long retriable errors are retried before they are returned.
+    /// The time for which retriable errors are retried before they are returned.
     pub retry_for: Duration,
     /// A connection that has been idle for longer is reopened.
     pub idle_max: Duration,
@@ -117,7 +117,7 @@ pub struct Settings {
     /// Keeps using the bootstrap address of a single-broker cluster instead of the advertised one,
     /// which may not resolve even on the broker's own machine.
     pub stays_with_lone_broker: bool,
-    /// How long cached metadata is used unless a broker contradicts it.
+    /// The maximum age of cached metadata. A broker's error can invalidate it earlier.
     pub metadata_age_max: Duration,
     /// Counts and paces all TCP connections, including those for OAuth tokens.
     pub meter: Option<Meter>,

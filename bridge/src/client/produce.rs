@@ -41,7 +41,7 @@ pub struct ToPartition {
 /// Time limits for producing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProduceTimes {
-    /// How long to retry batches after retriable errors.
+    /// The time for which batches are retried after retriable errors.
     pub repeat_for: Duration,
     /// The time that the link needs to transfer the batches, which extends the request timeout.
     pub carry: Duration,

@@ -16,11 +16,11 @@ use crate::runtime::tcp::Dialer;
 use crate::runtime::tunnel::ProxyRefusal;
 use crate::tls::client::{advice, server_name};
 
-/// Clones share the connection: one writes, another one reads.
+/// Clones share the connection, so that reading and writing can run concurrently.
 #[derive(Clone, Debug)]
 pub enum Stream {
     Plain(Socket),
-    /// Locked for one step at a time, which never waits.
+    /// Locked only for a single poll, which never blocks.
     Tls(Arc<Mutex<TlsStream<Socket>>>),
 }
 
@@ -36,7 +36,7 @@ impl Stream {
         dialer.connect(address, timeout, |error| unreachable(address, error), secure).await
     }
 
-    /// Performs the TLS handshake, if there is to be one.
+    /// Performs the TLS handshake if `tls` is set.
     pub(super) async fn secure(
         socket: Socket,
         address: &str,
@@ -91,7 +91,7 @@ pub(super) fn refused(address: &str, error: &io::Error) -> Option<Error> {
 }
 
 fn lock(stream: &Mutex<TlsStream<Socket>>) -> MutexGuard<'_, TlsStream<Socket>> {
-    // A session that was left half way fails by itself.
+    // A TLS session that a panic has interrupted fails on its own.
     stream.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -27,8 +27,7 @@ async fn transaction(client: &Client) -> Transaction {
     Transaction::start(client.clone(), &id).await.unwrap()
 }
 
-/// Every row of the table, with an answer that has its code once: what may pass is repeated, and
-/// all else comes back with its code.
+/// Injects each code of the table once. Retriable codes are retried, and the others are returned.
 #[test]
 fn the_client_does_what_the_table_of_codes_says() {
     let centre = Centre::start(1);
@@ -74,7 +73,7 @@ fn after_a_leaders_death_its_successor_is_found_at_once() {
         assert_eq!(client.fetch(&from, FetchLimits::default()).await.unwrap().len(), 1);
         centre.stop_node(2);
         centre.elect("t", 1, 3);
-        // One fetch finds that nobody is there, and the next one its successor.
+        // The first fetch fails, and the second finds the new leader.
         let _ = client.fetch(&from, FetchLimits::default()).await;
         let fetched = client.fetch(&from, FetchLimits::default()).await.unwrap();
         assert_eq!((fetched[0].error_code, fetched[0].high_watermark), (ErrorCode::NONE, 1));
@@ -147,7 +146,7 @@ fn a_transaction_names_what_is_refused_and_takes_the_rest() {
 fn positions_are_committed_in_requests_that_a_coordinator_takes() {
     let centre = Centre::start(1);
     centre.create("t", 1);
-    // What a real one takes: a megabyte of records in one batch.
+    // A real coordinator accepts a megabyte of records in one batch.
     centre.script(|script| script.offsets_max = Some(2_500));
     let offsets: Vec<CommittedOffset> = (0..6_000)
         .map(|partition| CommittedOffset {
@@ -171,7 +170,7 @@ fn positions_are_committed_in_requests_that_a_coordinator_takes() {
     assert_eq!(centre.position("exactly-once", "t", 5_999), Some(7));
 }
 
-/// A producer that comes back after a week: nobody knows it, its positions or its records.
+/// A producer returns after a week, when its id, offsets and records have all expired.
 #[test]
 fn a_cluster_that_forgot_a_producer_says_so_and_takes_it_anew() {
     let centre = Centre::start(1);

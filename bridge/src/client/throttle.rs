@@ -24,7 +24,7 @@ use weir_core::wire::txn::{
     AddOffsetsToTxnResponse, AddPartitionsToTxnResponse, EndTxnResponse, TxnOffsetCommitResponse,
 };
 
-/// What an answer says, if it is one of those that are asked for often.
+/// Returns the throttle time of a response, or zero for the types that are rarely used.
 pub(super) fn throttle_time(response: &dyn Any) -> Duration {
     macro_rules! of {
         ($($answer:ty),* $(,)?) => {

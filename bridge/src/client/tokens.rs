@@ -28,7 +28,7 @@ pub(super) struct TokenError {
     pub is_transient: bool,
 }
 
-/// Clones share the cache. It stays locked during a request, which others thus wait for.
+/// Clones share the cache. It stays locked during a token request, so other callers wait for it.
 #[derive(Clone, Default)]
 pub(super) struct Tokens(Arc<smol::lock::Mutex<Cache>>);
 
@@ -36,7 +36,7 @@ pub(super) struct Tokens(Arc<smol::lock::Mutex<Cache>>);
 struct Cache {
     token: Option<Token>,
     outage: Option<Outage>,
-    /// The way of authenticating to the provider that worked last, as an index.
+    /// The index of the authentication method that the provider last accepted.
     method: usize,
 }
 
@@ -76,7 +76,7 @@ impl Tokens {
         cache.update(issued, asked, runtime::now())
     }
 
-    /// Whether the provider was unavailable when it was last asked.
+    /// Whether the provider was unavailable at the last request.
     pub async fn has_outage(&self) -> bool {
         self.0.lock().await.outage.is_some()
     }
@@ -96,7 +96,7 @@ impl Tokens {
 }
 
 impl Cache {
-    /// Returns `None` if the provider has to be asked.
+    /// Returns `None` if a new token must be requested.
     fn known(&self, now: Instant) -> Option<Result<String, TokenError>> {
         if let Some(token) = self.token.as_ref().filter(|token| now < token.renew_at) {
             return Some(Ok(token.text.clone()));

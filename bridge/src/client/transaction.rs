@@ -48,16 +48,15 @@ use super::{Broker, Client, RETRY_PAUSE_MAX};
 use crate::runtime;
 use producer::{Producer, Protocol};
 
-/// The name under which the coordinator knows the producer across restarts, and how long it lets
-/// one of its transactions stay open.
+/// The name that identifies a producer across restarts, and its transaction timeout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionalId {
     pub id: String,
-    /// Halved as often as the cluster finds it too long (`transaction.max.timeout.ms`).
+    /// Halved until it is within the cluster's `transaction.max.timeout.ms`.
     pub timeout: Duration,
 }
 
-/// A fenced and initialised producer.
+/// An initialised producer that has fenced its predecessors.
 pub struct Transaction {
     client: Client,
     id: TransactionalId,
@@ -65,7 +64,7 @@ pub struct Transaction {
     producer: Mutex<Producer>,
 }
 
-/// Why one partition was refused, while others were taken.
+/// An error that affects only one partition of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionError {
     pub topic: String,
@@ -73,18 +72,18 @@ pub struct PartitionError {
     pub error: Error,
 }
 
-/// A topic that was just created is unknown to some brokers for a moment: so long it is asked for
-/// again.
+/// The time for which an unknown topic is retried, because a new one takes a moment to reach all
+/// brokers.
 const SETTLES_WITHIN: Duration = Duration::from_secs(2);
 
-/// The shortest transaction time-out that is tried.
+/// The transaction timeout is not halved below this.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// From this version on InitProducerId tells whether another producer took the id over (KIP-360).
+/// The first version of InitProducerId that reports whether the producer was fenced (KIP-360).
 const FENCING_VERSION: i16 = 3;
 
 impl Client {
-    /// A producer id for an idempotent producer, or a transactional one when an id is given.
+    /// Requests a producer id, for an idempotent producer or, given an id, a transactional one.
     pub async fn init_producer_id(
         &self,
         transactional: Option<&TransactionalId>,
@@ -92,7 +91,7 @@ impl Client {
         self.next_producer_epoch(transactional, (-1, -1)).await
     }
 
-    /// The same for a producer that has an id and an epoch already; refused if it was fenced.
+    /// Requests the epoch after the given one. Fails if the producer was fenced.
     async fn next_producer_epoch(
         &self,
         transactional: Option<&TransactionalId>,
@@ -118,7 +117,7 @@ impl Client {
 }
 
 impl Transaction {
-    /// Fences every older producer of this transactional id and ends what it left open.
+    /// Fences all older producers with this transactional id, and ends their open transaction.
     pub async fn start(client: Client, transactional: &TransactionalId) -> Result<Transaction> {
         let mut id = transactional.clone();
         let response = loop {
@@ -139,9 +138,9 @@ impl Transaction {
         Ok(transaction)
     }
 
-    /// Aborts what is open and goes on with the next epoch: a batch that is still on its way, or
-    /// whose answer was lost, can then never be taken for a new one. Fails if another producer has
-    /// taken the id over; returns whether the cluster could tell.
+    /// Aborts any open transaction and moves to the next epoch, so that a batch that is still in
+    /// flight, or whose response was lost, cannot be mistaken for a new one. Fails if the producer
+    /// was fenced. Returns whether the cluster is able to detect that.
     pub async fn renew(&mut self) -> Result<bool> {
         let before = self.producer().identity();
         self.end(false).await?;
@@ -166,9 +165,9 @@ impl Transaction {
         self.producer().stamp(topic, partition, records_count)
     }
 
-    /// Takes the last stamp for a partition back: its batch was refused for what it holds, so it
-    /// was not appended, and the next batch takes its place (as Kafka's `TransactionManager`
-    /// adjusts the sequences of failed batches).
+    /// Rewinds a partition's sequence after the broker has rejected the last batch for its content,
+    /// so that the next batch reuses it. Kafka's `TransactionManager` adjusts the sequences of
+    /// failed batches in the same way.
     pub fn take_back(&mut self, topic: &str, partition: i32, records_count: i32) {
         self.producer().stamp(topic, partition, -records_count);
     }
@@ -190,7 +189,7 @@ impl Transaction {
         offsets.and(partitions)
     }
 
-    /// The same for a transaction that commits no offsets.
+    /// Like [`Transaction::add`], for a transaction that commits no offsets.
     pub(crate) async fn add_without_offsets(
         &self,
         mut partitions: Vec<(String, i32)>,
@@ -199,8 +198,8 @@ impl Transaction {
         self.add_partitions(&partitions).await
     }
 
-    /// A coordinator that refuses one partition adds none of the request: the others are sent once
-    /// more.
+    /// Adds partitions, and returns the rejected ones. If the coordinator rejects one, it adds
+    /// none, so the others are sent again.
     pub(crate) async fn add_partitions(
         &self,
         partitions: &[(String, i32)],
@@ -227,7 +226,7 @@ impl Transaction {
         Ok(refused)
     }
 
-    /// The partitions for which the request was refused; an error concerns the whole transaction.
+    /// Returns the rejected partitions. An `Err` affects the entire transaction.
     async fn add_partitions_once(
         &self,
         partitions: &[(String, i32)],
@@ -260,8 +259,8 @@ impl Transaction {
             .await
     }
 
-    /// Tells what concerns one partition from what concerns the transaction. `right` is the
-    /// operation on the topic that Kafka's ACLs have to allow.
+    /// Returns a partition's error as `Ok(Some(..))`, and the transaction's as `Err`. `right` is
+    /// the ACL operation that the request needs on the topic.
     fn refused(
         &self,
         code: ErrorCode,
@@ -269,7 +268,7 @@ impl Transaction {
         topic: &str,
         partition: i32,
     ) -> Result<Option<PartitionError>> {
-        // The others of a request of which one partition was refused.
+        // OPERATION_NOT_ATTEMPTED means that another partition of the request was rejected.
         if !code.is_error() || code == ErrorCode::OPERATION_NOT_ATTEMPTED {
             return Ok(None);
         }
@@ -306,8 +305,8 @@ impl Transaction {
             .await
     }
 
-    /// Appends stamped batches, one for each partition. Repeating them is safe: leaders know their
-    /// sequences.
+    /// Appends one stamped batch to each partition. Retries are safe, because leaders deduplicate
+    /// by sequence.
     pub async fn produce(
         &self,
         batches: &[ToPartition],
@@ -327,8 +326,8 @@ impl Transaction {
         results
     }
 
-    /// Commits offsets of a group with the transaction, in as many requests as it takes. The
-    /// partitions that the cluster refuses come back.
+    /// Commits a group's offsets with the transaction, in several requests if necessary. Returns
+    /// the rejected partitions.
     pub async fn commit_offsets(
         &self,
         group: &str,

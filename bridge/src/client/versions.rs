@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use weir_core::wire::api_versions::ApiVersionsResponse;
 use weir_core::wire::{ApiKey, CLIENT};
 
-/// The highest version that is used of an API.
+/// The highest version of each API that is normally used.
 const VERSION_MAX: &[(ApiKey, i16)] = &[
     (ApiKey::Produce, 11),
     (ApiKey::Fetch, 12),
@@ -30,8 +30,7 @@ const VERSION_MAX: &[(ApiKey, i16)] = &[
 const TRANSACTIONS_V2: &[(ApiKey, i16)] =
     &[(ApiKey::Produce, 12), (ApiKey::TxnOffsetCommit, 5), (ApiKey::EndTxn, 5)];
 
-/// The versions in use on one connection: the usual one of an API, and the newest that both sides
-/// know.
+/// The usual version and the newest common version of each API on one connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Versions {
     apis: BTreeMap<ApiKey, (i16, i16)>,
