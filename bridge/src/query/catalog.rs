@@ -10,8 +10,8 @@
 //! A query is planned anew from its SQL at every start, and its state depends on the order of the
 //! slots in that plan. A change to that order is a change of this format.
 //!
-//! Why positions are not the offsets of a consumer group: those expire after seven days, cannot
-//! hold a partition's time, and would cost two more requests in every transaction.
+//! Why positions are not a consumer group's offsets: offsets expire after seven days, cannot hold a
+//! partition's time, and would cost two more requests in every transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub type Entries<T> = Arc<BTreeMap<String, Option<Arc<T>>>>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Definition {
     pub version: u32,
-    /// How the topic is read. For a query, that is the topic of its results.
+    /// The topic and its format. For a query, this is the topic of its results.
     pub source: Source,
     pub sql: String,
     pub owner: Owner,
@@ -72,7 +72,7 @@ pub struct Query {
     pub attempt: u32,
 }
 
-/// Where a query starts reading.
+/// The positions at which a query starts reading.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Start {
     pub inputs: Vec<InputPositions>,

@@ -59,7 +59,7 @@ use crate::schema::{Registry, STACK_BYTES};
 use shared::Shared;
 use store::Reach;
 
-/// How often a gateway without a query thread checks whether another one has created a query.
+/// The interval at which a gateway without a query thread checks for queries created elsewhere.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

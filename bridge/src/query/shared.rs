@@ -1,4 +1,4 @@
-//! What the statements, the query thread and the status have in common on one gateway.
+//! The state that statements, the query thread and status reports share on one gateway.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use crate::client::{self, Bootstrap, Client};
 use crate::runtime::lock;
 use crate::schema::Registry;
 
-/// How long a request is repeated. It covers a change of leader.
+/// The time for which a request is retried. It covers a change of leader.
 const RETRY_FOR: Duration = Duration::from_secs(5);
 
-/// How long after the start the topics of MQTT rules may still be missing.
+/// The time after startup during which the topics of MQTT rules may still be missing.
 const STARTING_FOR: Duration = Duration::from_secs(2);
 
 type Signal = (Sender<()>, Receiver<()>);

@@ -21,7 +21,7 @@ use crate::runtime::{lock, sleep, wall_ms};
 /// The timeout of a change's transaction, after which readers no longer wait for it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a read waits for a transaction to end, or for followers.
+/// The time that a read waits for a transaction to end, or for followers.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Entries of the state can be larger than ordinary records.

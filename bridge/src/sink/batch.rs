@@ -17,7 +17,7 @@ use crate::runtime;
 use crate::schema::LookupError;
 use crate::schema::format::Schema;
 
-/// How long an idle fetch waits. A new topic is included in the next one.
+/// The time that an idle fetch waits. A new topic is included in the next one.
 const IDLE_WAIT: Duration = Duration::from_millis(500);
 
 /// The records of a batch may take this many times the size of its body.
@@ -25,7 +25,7 @@ const RECORD_BYTES_FACTOR: usize = 4;
 /// An estimate of the memory that an item takes besides its record and text.
 const ITEM_BYTES: usize = 100;
 
-/// How far before the end of a partition the newest record is looked for.
+/// The number of offsets at the end of a partition that are searched for the newest record.
 const TAIL_OFFSETS: i64 = 4;
 const SCHEMAS_MAX: usize = 16;
 

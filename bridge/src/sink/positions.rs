@@ -135,7 +135,7 @@ impl Positions {
         is_reset
     }
 
-    /// Commits new and reset positions, and with `is_due` also those that have advanced.
+    /// Commits new and reset positions. With `is_due`, also commits positions that have advanced.
     pub async fn commit(&self, client: &Client, settings: &Settings, is_due: bool) -> Result<()> {
         let refreshes =
             self.refreshed_at.get().is_none_or(|at| runtime::elapsed(at) >= REFRESH_INTERVAL);

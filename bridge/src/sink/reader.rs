@@ -145,8 +145,8 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    /// Returns the offset from which the log has other records than those that the sink has read,
-    /// as after a restore (KIP-320).
+    /// Returns the offset at which the log diverges from the records that the sink has read, as
+    /// after a restore (KIP-320).
     async fn fork(&self, partition: &Partition) -> Result<Option<i64>> {
         let Position { offset, epoch } = partition.read.get();
         if epoch < 0 {

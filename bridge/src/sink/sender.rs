@@ -54,7 +54,7 @@ pub(super) struct Sender<'a> {
     rejections: Vec<Rejection>,
     reached: Vec<(Rc<Partition>, Position)>,
     window: Window,
-    /// How many more records may be rejected without evidence.
+    /// The number of further records that may be rejected without evidence.
     allowance: u64,
     has_delivered: bool,
     failures: u32,

@@ -12,7 +12,7 @@ pub struct SinkStatus {
     pub state: SinkState,
     /// Why the last request failed, while the sink is retrying.
     pub error: Option<String>,
-    /// How long requests have been failing.
+    /// The time for which requests have been failing.
     pub failing_seconds: Option<u64>,
     /// Records that have not been delivered yet.
     pub lag: u64,

@@ -23,7 +23,7 @@ const START_INTERVAL: Duration = Duration::from_millis(200);
 /// Each commit is a flush. A crash repeats the records that were sent since the last one.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a stop waits for responses, and then for the last commit.
+/// The times that a shutdown waits for responses, and then for the last commit.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 const COMMIT_GRACE: Duration = Duration::from_secs(3);
 

@@ -1,4 +1,4 @@
-//! Resolves the names of columns to slots, and collects what has to be read from each source.
+//! Resolves column names to slots, and collects the columns to read from each source.
 
 use super::Input;
 use crate::query::error::{Error, Position, Result, suggestion};

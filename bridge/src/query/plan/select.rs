@@ -16,7 +16,7 @@ use crate::query::value::{Type, Value};
 
 type Aliases<'s> = &'s [(String, &'s Expression)];
 
-/// `sources` defines those that the statement names, in its order. `format` is that of the output.
+/// `sources` defines the statement's inputs, in order. `format` is the output's format.
 pub fn plan(select: &Select, sources: Vec<Source>, mode: Mode, format: Format) -> Result<Plan> {
     check_clauses(select, mode)?;
     let mut binder = Binder::new(Scope::new(&select.sources, sources)?);

@@ -36,7 +36,7 @@ struct Mark {
 pub enum Verdict {
     Plausible,
     InTheFuture,
-    /// The query's time is in the future, and has to be set back to that of the record.
+    /// The query's time is in the future, and must be set back to the record's.
     SetBack,
 }
 
@@ -70,8 +70,8 @@ impl Clock {
                 .map(|(it, offset)| it.is_idle() && it.position().offset == *offset)
                 .collect();
             was_idle = !are_idle.contains(&false);
-            // Time stays one period behind, so that it cannot overtake a record that is on its way.
-            // It does not catch up after a stall, since that may have delayed records, too.
+            // Time stays one period behind, so that it cannot overtake a record in flight. It does
+            // not catch up after a stall, since that may have delayed records, too.
             let passed = (now - mark.at).min(2 * IDLE_AFTER).as_millis() as i64;
             let time = mark.time + if self.runs && was_idle && mark.was_idle { passed } else { 0 };
             for (cursor, _) in inputs.streams().zip(are_idle).filter(|(_, is_idle)| *is_idle) {

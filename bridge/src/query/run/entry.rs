@@ -27,7 +27,7 @@ use crate::query::shared::Shared;
 use crate::query::status::{QueryState, QueryStatus};
 use crate::runtime::wall_ms;
 
-/// How long a query that could not be started or could not write waits before it tries again.
+/// The delay before a query that failed to start or to write is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The reason why a query does not run. It outlives the session in which it arose.

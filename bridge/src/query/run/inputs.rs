@@ -17,7 +17,7 @@ use crate::query::plan::{Mode, Plan};
 use crate::query::sql::ast::Since;
 use crate::runtime::{sleep, wall_ms};
 
-/// How often a query looks for new partitions.
+/// The interval at which a query checks for new partitions.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The bytes that are fetched for all partitions of an input together, and for each at least.

@@ -18,7 +18,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const RECORD_OVERHEAD: usize = 32;
 const HEADER_OVERHEAD: usize = 10;
 
-/// How long a batch is repeated. It covers a change of leader.
+/// The time for which a batch is retried. It covers a change of leader.
 const REPEAT_FOR: Duration = Duration::from_secs(4);
 
 /// Allows for the time until a record reaches the leader, and for the leader's clock.
@@ -33,7 +33,7 @@ pub struct Outbox {
     bytes: usize,
     batch_bytes_max: usize,
     is_compacted: bool,
-    /// How far a timestamp may be before and after the wall clock.
+    /// The largest distances of a timestamp before and after the wall clock.
     tolerance: (i64, i64),
     accepted_times: RangeInclusive<i64>,
 }

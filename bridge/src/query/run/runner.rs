@@ -17,7 +17,7 @@ use crate::query::shared::Shared;
 use crate::query::store::{Reach, is_fenced};
 use crate::runtime::sleep;
 
-/// How often a gateway that stands by checks whether it should take over.
+/// A gateway that stands by checks once a second whether it should take over.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a failed session. It doubles while sessions keep failing.
@@ -27,7 +27,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Failures that are closer together than this count as repeated.
 const REPEATED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long the last commit may take when the gateway stops.
+/// The timeout of the last commit when the gateway stops.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 struct Runner<'s> {
@@ -122,7 +122,7 @@ impl Runner<'_> {
             End::Failed(failure) => Err(failure),
         };
         // A new session cures most faults, such as a deleted topic. If it has not, the queries of
-        // that topic wait, so that the others can go on.
+        // that topic wait, so that the others can continue.
         if let Err(Failure { topic: Some(topic), error }) = &outcome
             && let Some((at, Some(before), _)) = &self.failed
             && before == topic

@@ -20,15 +20,15 @@ use crate::text;
 
 const KNOWN_MAX: usize = 128;
 
-/// How long it is remembered that an id has no schema.
+/// The time for which an id without a schema is cached.
 const MISS_LIFETIME: Duration = Duration::from_secs(30);
 
-/// How long a query waits for a registry that is unavailable. Any binary value can look like an id,
-/// so it then goes on, and does not wait again for [`WAIT_PAUSE`].
+/// The longest wait for an unavailable registry. Any binary value can look like an id, so the query
+/// then continues, and does not wait again for [`WAIT_PAUSE`].
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const WAIT_PAUSE: Duration = Duration::from_secs(600);
 
-/// How long a lookup may keep the other queries waiting at a time.
+/// The longest time for which a lookup blocks the other queries.
 const TURN: Duration = Duration::from_millis(100);
 
 type Found = Result<Arc<Schema>, Miss>;

@@ -29,16 +29,16 @@ use crate::runtime::{sleep_until, wall_ms};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a query that has no results may go without saving its position.
+/// The interval at which a query without results saves its position.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The least time between two rounds that have both reached the end of their inputs.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the definitions, the site and the lag of stopped queries are checked.
+/// The interval between checks of the definitions, the site and the lag of stopped queries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long consumers can be held up by a transaction that no other gateway takes over.
+/// The longest time that a transaction blocks consumers if no other gateway takes over.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Session<'s> {
@@ -188,7 +188,7 @@ impl<'s> Session<'s> {
         if has_sent { Err(End::Abort) } else { Ok(()) }
     }
 
-    /// Applies new definitions, and ends the session if it should not go on.
+    /// Applies new definitions, and ends the session if it should not continue.
     async fn follow_catalog(&mut self) -> Result<(), End> {
         self.checked_at = Instant::now();
         let definitions = self.shared.definitions().read(&self.client, Reach::Visible).await?;

@@ -22,7 +22,7 @@ use crate::query::value::Value;
 use crate::runtime::wall_ms;
 use crate::schema::Registry;
 
-/// How long a query works before the others get a turn.
+/// The time slice of a query.
 const TURN: Duration = Duration::from_millis(10);
 
 /// The time is checked after this many bytes of records. Each counts as at least the second.
@@ -64,11 +64,11 @@ struct Processor {
     wall_ms: i64,
 }
 
-/// What became of a record.
+/// The outcome of processing a record.
 enum Taken {
     /// It has this time, unless it does not count.
     Read(Option<i64>),
-    /// Its schema has to be looked up first.
+    /// Its schema must be looked up first.
     Pending,
     /// All windows were closed, and time starts over.
     SetBack(i64),
@@ -150,7 +150,7 @@ impl Task {
     }
 
     /// Works for one turn, and returns whether there is more to do right away. It stops as soon as
-    /// the state exceeds `state_bytes_max`, which the caller has to check.
+    /// the state exceeds `state_bytes_max`, which the caller must check.
     pub fn work(&mut self, output: &mut dyn Output, state_bytes_max: usize) -> bool {
         let (start, mut cost, mut has_moved) = (Instant::now(), 0, self.inputs.has_moved());
         self.processor.state_bytes_max = state_bytes_max;
@@ -181,7 +181,7 @@ impl Task {
             && self.processor.plan.mode == Mode::Bounded
     }
 
-    /// Reads the next record of a partition, and returns its size. `None` if it has to wait.
+    /// Reads the next record of a partition, and returns its size, or `None` if it must wait.
     fn read(&mut self, index: usize, output: &mut dyn Output) -> Option<usize> {
         let (cursor, processor) = (self.inputs.cursor(index), &mut self.processor);
         let (position, mut bytes) = (cursor.position(), 0);
@@ -242,7 +242,7 @@ impl Task {
         false
     }
 
-    /// Lets the partitions that are at their end follow a backlog in the others at once.
+    /// Lets partitions that are at their end immediately follow a backlog in the others.
     fn release_idle_partitions(&mut self) {
         let busy = self.inputs.streams().filter(|cursor| !cursor.is_idle());
         let Some(time) = busy.map(|cursor| cursor.position().time).min() else { return };

@@ -17,7 +17,7 @@ use crate::query::status::QueryState;
 use crate::query::store::{Changes, Reach};
 use crate::runtime::sleep;
 
-/// How long `PAUSE` waits for the last commit of its queries, before it fences them instead.
+/// The time that `PAUSE` waits for the last commit of its queries before it fences them.
 const PAUSE_WITHIN: Duration = Duration::from_secs(5);
 
 impl Context {

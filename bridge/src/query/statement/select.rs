@@ -39,7 +39,7 @@ const SORTED_OVERHEAD: usize = 128;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a partition may be unavailable before a `SELECT` that does not follow fails.
+/// A `SELECT` that does not follow fails if a partition is unavailable for this long.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 pub struct Select {

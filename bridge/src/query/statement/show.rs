@@ -13,7 +13,7 @@ use crate::query::sql::ast::{Aliased, Expression, Item, Listing, Name, Select, S
 use crate::query::status::{QueryState, QueryStatus};
 use crate::query::value::{Type, Value};
 
-/// How many records of each partition `DESCRIBE` looks at.
+/// The number of records that `DESCRIBE` samples in each partition.
 const SAMPLE: i64 = 50;
 
 const TEXT: Type = Type::String;
@@ -167,7 +167,7 @@ impl Context {
         Ok(steps(&plan))
     }
 
-    /// Only those who may manage a definition learn the name of its owner.
+    /// Only users who may manage a definition see the name of its owner.
     fn origin(&self, definition: &Definition) -> String {
         let sql = definition.sql.lines().map(str::trim).collect::<Vec<_>>().join(" ");
         match definition.is_managed_by(&self.access) {

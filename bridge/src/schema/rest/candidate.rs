@@ -48,14 +48,14 @@ impl<'a> Call<'a> {
         let mut same = candidate.same_text(self.state, subject, with_deleted);
         same.sort_by_key(|version| version.is_deleted);
         let wanted = &candidate.definition;
-        // Serializers send no metadata, and still have to find versions that inherited some.
+        // Serializers send no metadata, but must still find versions that inherited some.
         let found = (same.iter().find(|version| contract::is_same(wanted, &version.definition)))
             .or_else(|| same.iter().find(|version| contract::fits(wanted, &version.definition)));
         self.reply_with_version(subject, found.ok_or_else(error::schema_not_found)?)
     }
 
-    /// The version with exactly the text of a request. Clients can go on using a schema that
-    /// another registry accepted, even if our parser does not.
+    /// Finds the version with exactly the text of a request. Clients can keep using a schema that
+    /// another registry accepted, even if our parser rejects it.
     pub(super) fn find_verbatim(&self, subject: &str, sent: &Submission) -> Option<&'a Version> {
         let kind = parse_type(sent.schema_type.as_deref()).ok()?;
         let is_plain = sent.metadata.is_none() && sent.rule_set.is_none() && sent.id <= Some(0);

@@ -1,7 +1,8 @@
 //! Validates, merges and compares the metadata and the rule sets of schemas.
 //!
-//! A new version has the metadata of its request, or else that of the latest version. That is laid
-//! over the configured default, and the configured override goes on top. Rule sets work alike. See
+//! A new version has the metadata of its request, or else that of the latest version. This
+//! overrides the configured default, and the configured override takes precedence over both. Rule
+//! sets work the same way. See
 //! <https://docs.confluent.io/platform/current/schema-registry/fundamentals/data-contracts.html>.
 
 use std::collections::BTreeSet;

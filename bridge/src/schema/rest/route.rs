@@ -76,7 +76,7 @@ impl Route {
         Err(if ["GET", "POST"].into_iter().any(is_served) {
             Response::error(405, "HTTP 405 Method Not Allowed")
         } else {
-            // Serializers probe `/associations`, and go on only after a plain 404.
+            // Serializers probe `/associations`, and continue only after a plain 404.
             Response::error(404, "HTTP 404 Not Found")
         })
     }

@@ -43,7 +43,7 @@ pub struct Config {
     pub validate_rules: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility_level: Option<Level>,
-    /// A metadata property. Only versions that agree on it have to be compatible.
+    /// A metadata property. Compatibility is checked only between versions that agree on it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility_group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

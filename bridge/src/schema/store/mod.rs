@@ -30,13 +30,13 @@ use writer::Writer;
 
 pub const TOPIC: &str = crate::reserved::SCHEMAS;
 
-/// How long a request that this gateway can answer from its own copy waits for newer records.
+/// The wait for newer records, for a request that this gateway can serve from its own copy.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a failure, such requests do not wait at all for this long.
 const REFRESH_PAUSE: Duration = Duration::from_secs(5);
-/// How long other reads wait. It covers a change of leader.
+/// The timeout of other reads. It covers a change of leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a write may take, including its wait for other writes. Clients give up after 30 s.
+/// The timeout of a write, including its wait for other writes. Clients give up after 30 s.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The timeout of one Kafka request, after which it is repeated, perhaps at a new leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

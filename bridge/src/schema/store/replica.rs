@@ -18,11 +18,11 @@ use crate::runtime;
 use crate::schema::lock;
 use crate::schema::state::State;
 
-/// How long the follower's fetch waits for records.
+/// The time that the follower's fetch waits for records.
 const POLL_WAIT: Duration = Duration::from_secs(5);
-/// How often the follower checks whether the topic has been created.
+/// The interval at which the follower checks whether the topic has been created.
 const ABSENT_WAIT: Duration = Duration::from_millis(500);
-/// How long a fetch waits for records that are written but not committed yet.
+/// The time that a fetch waits for records that are written but not committed yet.
 const COMMIT_WAIT: Duration = Duration::from_millis(100);
 /// A copy that was cut off for longer is loaded again, since compaction may have removed tombstones
 /// that it has not seen. They are kept for a day by default.
@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub generation: u64,
 }
 
-/// How far to catch up.
+/// The offset to catch up to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// To the end of the log or to an open transaction, whichever comes first.

@@ -237,7 +237,7 @@ impl Relay<'_> {
             self.read(find).await
         };
         if let Some((number, _)) = find(false).await? {
-            // If the centre has deleted the version, the schema has to be registered again.
+            // If the centre has deleted the version, the schema must be registered again.
             self.revalidate(&Check::Version(subject.into(), Some(number))).await;
         }
         let forward = async {

@@ -35,7 +35,7 @@ use crate::tls::client::ClientTls;
 /// The most client requests that are forwarded at the same time.
 const LANES: usize = 8;
 
-/// How to reach the central registry.
+/// The connection settings for the central registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub url: Url,

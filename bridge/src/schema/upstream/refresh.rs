@@ -19,7 +19,7 @@ use crate::schema::{Unrestricted, lock};
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The longest pause after a check that has failed.
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// How often the subjects of MQTT rules are examined for a check that is due.
+/// The interval at which the subjects of MQTT rules are examined for a check that is due.
 const TICK: Duration = Duration::from_secs(1);
 const QUEUED_MAX: usize = 256;
 const REMEMBERED_MAX: usize = 4_096;
@@ -127,8 +127,8 @@ impl Upstream {
         state.latest_version(subject).is_some_and(|version| state.is_from_upstream(version.id))
     }
 
-    /// Whether the first attempt to fetch the subject of an MQTT rule is still going on. Starts it
-    /// if necessary.
+    /// Whether the first attempt to fetch the subject of an MQTT rule is still in progress. Starts
+    /// it if necessary.
     pub fn is_fetching(&self, subject: &str) -> bool {
         let check = Check::Version(subject.into(), None);
         self.checks.poll(&check);

@@ -165,7 +165,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// Namespaces are ignored, except that an alias has to match the writer's full name.
+    /// Namespaces are ignored, except that an alias must match the writer's full name.
     fn names_match(&mut self, reader: &Type, writer: &Type) -> bool {
         let Some(name) = &reader.name else { return true };
         self.steps += name.aliases.len();

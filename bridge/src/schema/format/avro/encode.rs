@@ -287,7 +287,7 @@ impl Encoder<'_> {
     }
 }
 
-/// How well a union's branch suits a value, from 0 (best), or `None` if it cannot hold it.
+/// Ranks a union's branch for a value, from 0 (best). Returns `None` if it cannot hold the value.
 fn rank(branch: &Type, json: &Json<'_>, is_default: bool) -> Option<u8> {
     let rank = match (json, &branch.kind, branch.logical.filter(|_| !is_default)) {
         (Json::Null, Kind::Null, _)

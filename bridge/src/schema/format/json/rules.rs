@@ -99,7 +99,7 @@ fn reader_alternatives(check: &mut Check<'_, '_>, members: &[Id]) {
     }
 }
 
-/// A value meets all of the writer's constraints, so one of them has to imply the reader's.
+/// A value meets all of the writer's constraints, so one of them must imply the reader's.
 fn writer_constraints(check: &mut Check<'_, '_>, members: &[Id]) {
     let id = check.pair().reader;
     let reader = check.reader(id);

@@ -4,7 +4,7 @@
 //! only its printed forms and a table of the types that its messages use.
 //!
 //! Why records are encoded and decoded here and not by `prost-reflect`: its descriptor pool holds
-//! each imported file several times over, its errors do not name the field, and it follows nested
+//! several copies of each imported file, its errors do not name the field, and it follows nested
 //! `Any` values without a depth limit.
 
 mod builtin;
