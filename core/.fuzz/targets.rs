@@ -6,9 +6,9 @@
 #![allow(dead_code, reason = "each target uses one of them")]
 
 use bytes::Bytes;
-use weir_core::batch::{self, Codec, HEADER_BYTES, Header, Producers};
-use weir_core::bytes::Reader;
-use weir_core::wire::{AnyRequest, AnyResponse, ApiKey, Writer, decode_request_header};
+use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header, Producers};
+use weir_protocol::bytes::Reader;
+use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey, Writer, decode_request_header};
 
 /// A request frame without its size. Says whether it was a request.
 pub fn request(bytes: &[u8]) -> bool {

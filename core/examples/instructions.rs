@@ -4,14 +4,14 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::Builder;
-use weir_core::log::{FLUSH_WINDOW, Io, IoResult, Start};
 use weir_core::node::{Input, Node, Output, Release, Settings};
-use weir_core::types::{ConnId, NodeId, Time, WallTime};
-use weir_core::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use weir_core::wire::metadata::{MetadataRequest, MetadataRequestTopic};
-use weir_core::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use weir_core::wire::{self, Request};
+use weir_log::{FLUSH_WINDOW, Io, IoResult, Start};
+use weir_protocol::batch::Builder;
+use weir_protocol::types::{ConnId, NodeId, Time, WallTime};
+use weir_protocol::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weir_protocol::wire::metadata::{MetadataRequest, MetadataRequestTopic};
+use weir_protocol::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use weir_protocol::wire::{self, Request};
 
 const SLOT_BYTES: u32 = 1 << 20;
 const SLOTS: u32 = 64;

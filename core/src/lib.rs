@@ -2,9 +2,9 @@
 //!
 //! The crate is `no_std`, so the compiler keeps clocks, files, sockets, threads and random numbers
 //! out of it. Time and the random seed are arguments; disk and network operations are requested
-//! through [`node::Output`] and complete through [`node::Input`]. Modules are listed in data-flow
-//! order, and each imports only from lower layers: vocabulary < `wire`, `batch`, `auth` < `log`,
-//! `peer`, `coordinator` < `quorum`, `metadata`, `group`, `share`, `txn` < `replica` < `node`.
+//! through [`node::Output`] and complete through [`node::Input`]. Each module imports only from lower
+//! layers: `peer`, `coordinator` < `quorum`, `metadata`, `group`, `share`, `txn` < `replica` <
+//! `node`.
 
 #![no_std]
 
@@ -13,25 +13,12 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod auth;
-pub mod batch;
-pub mod bytes;
-mod checksum;
-pub mod client_ids;
 pub mod coordinator;
-pub mod error;
 pub mod group;
-pub mod holds;
-pub mod limits;
-pub mod log;
 pub mod metadata;
 pub mod node;
 pub mod peer;
 pub mod quorum;
 pub mod replica;
-pub mod restore;
-pub mod rng;
 pub mod share;
 pub mod txn;
-pub mod types;
-pub mod wire;

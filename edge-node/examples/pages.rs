@@ -8,9 +8,6 @@
 #[allow(dead_code)]
 #[path = "../src/cli/args/mod.rs"]
 mod args;
-#[allow(dead_code)]
-#[path = "../src/text/mod.rs"]
-mod text;
 
 use clap::CommandFactory;
 use clap_complete::Shell;

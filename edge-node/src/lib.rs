@@ -6,7 +6,6 @@
 // These macros panic when the output cannot be written. Use `cli::output` instead.
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-mod admin;
 mod cli;
 mod config;
 mod driver;
@@ -18,7 +17,6 @@ mod noise;
 mod serve;
 mod status;
 mod storage;
-mod text;
 mod tls;
 
 use std::process::ExitCode;

@@ -27,12 +27,12 @@ use std::fs::File;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_bridge::LocalNode;
-use weir_core::auth::Local;
-use weir_core::auth::scram::Nonces;
-use weir_core::log::{ScrubPlan, Upkeep};
+use weir_client::LocalNode;
 use weir_core::node::{Release, Settings};
-use weir_core::types::{Nanos, NodeId};
+use weir_log::{ScrubPlan, Upkeep};
+use weir_protocol::auth::Local;
+use weir_protocol::auth::scram::Nonces;
+use weir_protocol::types::{Nanos, NodeId};
 
 /// The time allowed for writing pending responses after the node has stopped.
 const LAST_WORDS: Duration = Duration::from_secs(1);

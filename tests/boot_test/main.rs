@@ -10,7 +10,7 @@ mod options;
 use options::Options;
 use std::process::ExitCode;
 use std::time::Duration;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::board::{Boot, Guest, Ledgers, Pulled, publish_while, take};
 
 /// Time limit for booting in QEMU, on two cores that are shared with other work.

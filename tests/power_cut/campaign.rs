@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::{cut::Harm, root};
 
 /// Room for the log of the checks, the journal, and what ext4 keeps back.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use weir_bridge::client::{self, Acks, Client, OwnedRecord};
-use weir_core::error::ErrorCode;
+use weir_client::{Acks, Client, OwnedRecord};
+use weir_protocol::error::ErrorCode;
 use weir_tests::numbered::{batch, try_records};
 use weir_tests::{Gateway, release_binary, tools};
 
@@ -207,7 +207,7 @@ impl Expected<'_> {
 /// Everything that the gateway serves.
 fn found(client: &Client) -> Result<Found, Breach> {
     smol::block_on(async {
-        let failed = |error: client::Error| Breach::Failed(error.to_string());
+        let failed = |error: weir_client::Error| Breach::Failed(error.to_string());
         let mut found = Found::new();
         for topic in client.cluster(None).await.map_err(failed)?.topics {
             if ![NUMBERED, SENSORS, CHURN, AFTER].contains(&topic.name.as_str()) {
@@ -241,7 +241,7 @@ pub async fn read(
     client: &Client,
     topic: &str,
     partition: i32,
-) -> client::Result<Vec<OwnedRecord>> {
+) -> weir_client::Result<Vec<OwnedRecord>> {
     let mut tries = 0..3;
     loop {
         match try_records(client, topic, partition).await {
@@ -255,8 +255,8 @@ pub async fn read(
 
 /// A topic with a few records.
 async fn append(client: &Client) -> Result<(), Breach> {
-    let failed = |error: client::Error| Breach::Failed(error.to_string());
-    let topic = client::NewTopic {
+    let failed = |error: weir_client::Error| Breach::Failed(error.to_string());
+    let topic = weir_client::NewTopic {
         name: AFTER.into(),
         partitions: 1,
         replication_factor: -1,

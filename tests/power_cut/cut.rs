@@ -2,7 +2,7 @@
 //! of the writes after it.
 
 use crate::disk::{Event, Pages};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::cut::{Harm, damage};
 
 /// Goes through a recording from its beginning to its end, and gives images on the way.

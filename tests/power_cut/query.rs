@@ -4,7 +4,7 @@
 use crate::check::{Breach, Found, read};
 use crate::load::{SENSORS, client};
 use std::time::Duration;
-use weir_bridge::client::Client;
+use weir_client::Client;
 use weir_tests::{Gateway, wait_for, wait_within};
 
 const TOPIC: &str = "pairs";

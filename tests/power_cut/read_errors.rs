@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use weir_bridge::client::{
-    self, Acks, Batch, Batches, Client, EARLIEST, FetchFrom, FetchLimits, LATEST, decode_records,
+use weir_client::{
+    Acks, Batch, Batches, Client, EARLIEST, FetchFrom, FetchLimits, LATEST, decode_records,
 };
-use weir_core::error::ErrorCode;
+use weir_protocol::error::ErrorCode;
 use weir_tests::Gateway;
 use weir_tests::numbered::{batch, create, numbers};
 
@@ -71,7 +71,7 @@ fn try_medium(medium: Medium) -> Result<String, Breach> {
         .into())
 }
 
-fn failed(error: client::Error) -> Breach {
+fn failed(error: weir_client::Error) -> Breach {
     Breach::Failed(error.to_string())
 }
 
@@ -81,7 +81,7 @@ fn numbers_of(partition: i32, batch: u32) -> Range<u32> {
     first..first + BATCH_RECORDS
 }
 
-async fn fill(client: &Client) -> client::Result<()> {
+async fn fill(client: &Client) -> weir_client::Result<()> {
     create(client, NUMBERED, PARTITIONS).await;
     create(client, AFTER, 1).await;
     for number in 0..BATCHES {
@@ -207,7 +207,7 @@ impl World<'_> {
 async fn read(
     client: &Client,
     partition: i32,
-) -> client::Result<(Vec<u32>, Vec<(u32, ErrorCode)>)> {
+) -> weir_client::Result<(Vec<u32>, Vec<(u32, ErrorCode)>)> {
     let at = async |which| {
         let found = client.list_offsets(&[(NUMBERED.into(), partition, which)]).await;
         found.map(|found| found[0].offset)

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use std::ops::AddAssign;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 pub const SECTOR: usize = 512;
 

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{
+use weir_client::{
     Acks, Batch, Batches, Bootstrap, Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits,
     LATEST, NewTopic, OwnedRecord, Settings, decode_records,
 };
-use weir_core::batch::{Builder, Codec, ProducerStamp, seal};
-use weir_core::error::ErrorCode;
-use weir_core::rng::Rng;
+use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
 
 /// A patient client of a broker under test.
 pub fn client(bootstrap: &str) -> Client {
@@ -35,7 +35,8 @@ pub async fn create_with(client: &Client, name: &str, partitions: i32, configs: 
     };
     match client.create_topic(&topic).await {
         // An attempt that timed out may have succeeded.
-        Err(error) if error.code() == Some(weir_core::error::ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+        Err(error)
+            if error.code() == Some(weir_protocol::error::ErrorCode::TOPIC_ALREADY_EXISTS) => {}
         created => created.unwrap(),
     }
 }
@@ -66,7 +67,7 @@ pub fn stamped_batch(numbers: Range<u32>, large: bool, stamp: Option<ProducerSta
     }
     let codec = if large { Codec::Lz4 } else { Codec::None };
     let (header, section) = builder.into_section();
-    let section = weir_bridge::compress::compress(codec, &section).unwrap();
+    let section = weir_client::compress::compress(codec, &section).unwrap();
     seal(header, codec, &section, stamp).into()
 }
 

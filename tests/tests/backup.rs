@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use weir_bridge::client::{Acks, LATEST};
+use weir_client::{Acks, LATEST};
 use weir_tests::numbered::{batch, client, create_with, numbers, produce, records};
 use weir_tests::tools::{Output, run};
 use weir_tests::{Gateway, folder, release_binary, wait_for};

@@ -3,12 +3,14 @@
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
-use weir_bridge::client::{
+use weir_client::{
     Acks, Bootstrap, Broker, Client, CommittedOffset, ProduceTimes, Settings, ToPartition,
     Transaction, TransactionalId,
 };
-use weir_core::batch::Builder;
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::{Gateway, wait_for};
 
 /// A gateway with the topic `t`, and a client of it.

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use weir_bridge::client::{
+use weir_client::compress;
+use weir_client::{
     Acks, Batch, Batches, Bootstrap, Client, CommittedOffset, Consumer, ConsumerSettings, EARLIEST,
     ErrorKind, FetchFrom, FetchLimits, LATEST, NewTopic, ProduceTimes, Settings, ToPartition,
     Transaction, TransactionalId, decode_records,
 };
-use weir_bridge::compress;
-use weir_core::batch::{Builder, Codec, ProducerStamp, seal};
-use weir_core::error::ErrorCode;
+use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
+use weir_protocol::error::ErrorCode;
 use weir_tests::Kafka;
 
 fn client_of(kafka: &Kafka) -> Client {

@@ -8,8 +8,8 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
-use weir_core::wire::encode_request;
-use weir_core::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weir_protocol::wire::encode_request;
+use weir_protocol::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use weir_tests::tools::{command, run, run_for, run_with_input, signal};
 use weir_tests::{Gateway, release_binary, wait_for};
 

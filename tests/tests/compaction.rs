@@ -5,9 +5,9 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weir_bridge::client::{Batch, Batches, Client, FetchFrom, FetchLimits, decode_records};
-use weir_core::batch::{Codec, Header};
-use weir_core::rng::Rng;
+use weir_client::{Batch, Batches, Client, FetchFrom, FetchLimits, decode_records};
+use weir_protocol::batch::{Codec, Header};
+use weir_protocol::rng::Rng;
 use weir_tests::kafka::{ask, script, tool};
 use weir_tests::tools::{command, run, run_with_input};
 use weir_tests::{Broker, Gateway, kafka, long, numbered, wait_for};

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
-use weir_bridge::client::Acks;
-use weir_core::batch::Builder;
+use weir_client::Acks;
+use weir_protocol::batch::Builder;
 use weir_tests::kafka::{ask, console_producer, tool};
 use weir_tests::tools::{Output, command, run_with_input};
 use weir_tests::{Broker, Gateway, numbered, wait_for};

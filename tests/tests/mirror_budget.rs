@@ -4,9 +4,9 @@
 
 use serde_json::Value;
 use std::time::Duration;
-use weir_bridge::client::Acks;
-use weir_core::batch::Builder;
-use weir_core::rng::Rng;
+use weir_client::Acks;
+use weir_protocol::batch::Builder;
+use weir_protocol::rng::Rng;
 use weir_tests::numbered::{client, create, try_records};
 use weir_tests::tools::{command, run};
 use weir_tests::{Gateway, wait_for};

@@ -5,9 +5,11 @@
 
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{Acks, Broker, Client, OwnedRecord};
-use weir_core::batch::Builder;
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_client::{Acks, Broker, Client, OwnedRecord};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::mqtt::{Mqtt, PUBACK, packet};
 use weir_tests::numbered::{client, create, create_with, numbers, produce, try_records};
 use weir_tests::proxy::Proxy;
@@ -244,7 +246,7 @@ impl Cluster {
         let mut builder = Builder::new();
         builder.push(timestamp, Some(b"pump"), Some(value.as_bytes()), &headers);
         let producer = smol::block_on(self.client.init_producer_id(None)).unwrap();
-        let batch = builder.build(Some(weir_core::batch::ProducerStamp {
+        let batch = builder.build(Some(weir_protocol::batch::ProducerStamp {
             producer_id: producer.producer_id,
             producer_epoch: producer.producer_epoch,
             base_sequence: 0,

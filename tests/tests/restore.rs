@@ -9,10 +9,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use weir_bridge::client::{Acks, Broker, OwnedRecord};
-use weir_bridge::mirror::GAP;
-use weir_core::wire::producers::InitProducerIdRequest;
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_client::{Acks, Broker, OwnedRecord};
+use weir_mirror::GAP;
+use weir_protocol::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::numbered::{batch, client, create, numbers, try_records};
 use weir_tests::tools::run;
 use weir_tests::{Gateway, wait_for};

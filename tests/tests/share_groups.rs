@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::kafka::{ask, console_producer, script};
 use weir_tests::tools::Background;
 use weir_tests::{Broker, Site, wait_for, wait_within};

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::ledger::{self, Client};
 use weir_tests::network::End;
 use weir_tests::{Site, cache, kafka, long, say, skipped, tools, wait_for};

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::mqtt::{Mqtt, PUBACK};
 use weir_tests::tools::{Background, command, run, run_with_input};
 use weir_tests::{Site, long, wait_for};

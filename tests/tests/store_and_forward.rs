@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
-use weir_bridge::client::{Acks, Client, EARLIEST};
+use weir_client::{Acks, Client, EARLIEST};
 use weir_tests::network::End;
 use weir_tests::numbered::{arrived, batch, client, create_with, produce};
 use weir_tests::tools::signal;

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::kafka::{ask, console_producer, script, tool};
 use weir_tests::ledger::Client;
 use weir_tests::tools::{Background, command, python, run, run_for, run_with_input};

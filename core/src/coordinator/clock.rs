@@ -1,6 +1,6 @@
 //! The wall clock that coordinators use for record timestamps.
 
-use crate::types::{Time, WallTime};
+use weir_protocol::types::{Time, WallTime};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {

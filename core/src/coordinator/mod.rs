@@ -24,14 +24,14 @@ mod outbox;
 pub use clock::Clock;
 pub use outbox::{AppendToken, InFlight, Outbox, Output, Record, Ticket, refused_append};
 
-use crate::batch::{self, Header, ProducerStamp};
-use crate::bytes::Malformed;
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, Offset, Time, WallTime};
-use crate::wire::AnyResponse;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::batch::{self, Header, ProducerStamp};
+use weir_protocol::bytes::Malformed;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, Offset, Time, WallTime};
+use weir_protocol::wire::AnyResponse;
 
 /// The outcome of a transaction, from its marker in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

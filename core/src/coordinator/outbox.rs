@@ -1,14 +1,14 @@
 //! The outputs of a coordinator's state machine: responses, batches to append, and actions to run
 //! once a batch is durable.
 
-use crate::batch::ProducerStamp;
-use crate::error::ErrorCode;
-use crate::limits::GROUP_APPEND_BYTES_MAX;
-use crate::types::Time;
-use crate::wire::AnyResponse;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_APPEND_BYTES_MAX;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
 
 /// Identifies a request whose response is sent later. The node assigns the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

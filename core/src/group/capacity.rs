@@ -11,12 +11,12 @@ use super::Groups;
 use super::offsets::Committed;
 use super::outbox::Then;
 use super::state::Group;
-use crate::error::ErrorCode;
-use crate::limit_reached;
-use crate::limits::{GROUP_MEMBER_BYTES_MAX, GROUP_OFFSETS_MAX};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limit_reached;
+use weir_protocol::limits::{GROUP_MEMBER_BYTES_MAX, GROUP_OFFSETS_MAX};
 
 /// Memory for one committed offset without its metadata, in a tree whose nodes are half full.
 const OFFSET_BYTES: usize = 130;
@@ -252,7 +252,7 @@ pub(super) fn log_large_group(id: &str) {
     limit_reached!(
         "group {id:.100} cannot rebalance: its members and assignments exceed the limit of {} \
          bytes. Split it into several groups",
-        crate::limits::GROUP_RECORD_BYTES_MAX
+        weir_protocol::limits::GROUP_RECORD_BYTES_MAX
     );
 }
 

@@ -3,14 +3,14 @@
 use super::outbox::{Context, Then};
 use super::state::{Group, InitialDelay, Member, State, join_error};
 use super::{Caller, Ticket, records};
-use crate::error::ErrorCode;
-use crate::limits::GROUP_MEMBERS_MAX;
-use crate::wire::AnyResponse;
-use crate::wire::group::{JoinGroupRequest, JoinGroupResponse};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_MEMBERS_MAX;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::group::{JoinGroupRequest, JoinGroupResponse};
 
 /// The time after which a new member that still waits for the rebalance is removed. It sends no
 /// heartbeats, and its client may have died (`CLASSIC_GROUP_NEW_MEMBER_JOIN_TIMEOUT_MS` in Kafka).

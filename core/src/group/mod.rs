@@ -38,13 +38,7 @@ mod tools;
 mod topics;
 mod transactions;
 
-use crate::bytes::Malformed;
 use crate::coordinator::{self, AppendToken, Clock, Ended, Machine, Output, Record, Ticket};
-use crate::error::ErrorCode;
-use crate::limits::Memory;
-use crate::rng::Rng;
-use crate::types::{Time, WallTime};
-use crate::wire::AnyResponse;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -53,6 +47,12 @@ use outbox::{Context, Outbox, Then};
 use records::Fact;
 use share::ShareGroups;
 use state::{Group, join_error};
+use weir_protocol::bytes::Malformed;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::Memory;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Time, WallTime};
+use weir_protocol::wire::AnyResponse;
 
 pub use capacity::Usage;
 pub use configs::{GroupConfigs, ShareConfigs, StreamsConfigs};

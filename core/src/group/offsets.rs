@@ -5,16 +5,16 @@ use super::outbox::Context;
 use super::records::{self, Fact};
 use super::state::{Group, State};
 use super::{KnownTopic, Record, Topics};
-use crate::bytes::Reader;
-use crate::error::ErrorCode;
-use crate::limits::OFFSET_METADATA_MAX;
-use crate::types::TopicId;
-use crate::wire::Message;
-use crate::wire::consumer_protocol::ConsumerProtocolSubscription;
-use crate::wire::offsets::*;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::bytes::Reader;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::OFFSET_METADATA_MAX;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::Message;
+use weir_protocol::wire::consumer_protocol::ConsumerProtocolSubscription;
+use weir_protocol::wire::offsets::*;
 
 /// OffsetCommit and OffsetFetch from this version on name topics by id.
 pub(super) const TOPIC_IDS_FROM: i16 = 10;
@@ -269,7 +269,7 @@ fn check_partition<'a>(
     }
     let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
     if metadata.chars().map(char::len_utf16).sum::<usize>() > OFFSET_METADATA_MAX {
-        crate::limit_reached!(
+        weir_protocol::limit_reached!(
             "an offset commit is rejected: its metadata exceeds the limit of \
              {OFFSET_METADATA_MAX} characters"
         );

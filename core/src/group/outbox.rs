@@ -3,15 +3,15 @@
 use super::state::{join_error, sync_error};
 use super::{Settings, Ticket};
 use crate::coordinator;
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::consumer_group::ConsumerGroupHeartbeatResponse;
-use crate::wire::streams_group::StreamsGroupHeartbeatResponse;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatResponse;
+use weir_protocol::wire::streams_group::StreamsGroupHeartbeatResponse;
 
 pub(super) type Outbox = coordinator::Outbox<Then>;
 

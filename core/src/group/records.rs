@@ -3,18 +3,18 @@
 use super::consumer;
 use super::offsets::Committed;
 use super::state::{Group, Member, State};
-use crate::bytes::Result;
 use crate::coordinator::Record;
-use crate::types::TopicId;
-use crate::wire::consumer_offsets::{
-    ConsumerGroupKey, GroupMetadataKey, GroupMetadataValue, Key, MemberMetadata, OffsetCommitKey,
-    OffsetCommitValue, ShareGroupMetadataValue, ShareStateKey, ShareStateValue, decode_value,
-    encode_value,
-};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::bytes::Result;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::consumer_offsets::{
+    ConsumerGroupKey, GroupMetadataKey, GroupMetadataValue, Key, MemberMetadata, OffsetCommitKey,
+    OffsetCommitValue, ShareGroupMetadataValue, ShareStateKey, ShareStateValue, decode_value,
+    encode_value,
+};
 
 /// The versions that Kafka 4.3.1 writes. An offset with its own expiry time needs version 1, and
 /// one without a topic id has the version that older brokers read.

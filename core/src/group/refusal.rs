@@ -3,13 +3,13 @@
 use super::state::{join_error, sync_error};
 use super::tools::GROUPS_FROM;
 use super::{outbox, share, transactions};
-use crate::error::ErrorCode;
-use crate::wire::consumer_group::ConsumerGroupHeartbeatResponse;
-use crate::wire::group::*;
-use crate::wire::offsets::*;
-use crate::wire::streams_group::StreamsGroupHeartbeatResponse;
-use crate::wire::{AnyRequest, AnyResponse};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatResponse;
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::offsets::*;
+use weir_protocol::wire::streams_group::StreamsGroupHeartbeatResponse;
+use weir_protocol::wire::{AnyRequest, AnyResponse};
 
 /// The error response to a group request. `None` for any other request.
 pub fn refusal(api_version: i16, request: AnyRequest, code: ErrorCode) -> Option<AnyResponse> {

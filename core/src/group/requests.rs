@@ -6,14 +6,14 @@ use super::offsets::{GROUP_ID_NOT_FOUND_FROM, decide_commit};
 use super::outbox::Then;
 use super::state::{Group, Member, State, join_error, sync_error};
 use super::{Caller, Groups, Record, Ticket, Topics, join};
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::group::*;
-use crate::wire::offsets::*;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::offsets::*;
 
 /// LeaveGroup from this version on has several members, each with its own error.
 const LEAVE_SEVERAL_FROM: i16 = 3;

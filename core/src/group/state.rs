@@ -4,15 +4,15 @@ use super::consumer::ConsumerGroup;
 use super::offsets::Committed;
 use super::outbox::Context;
 use super::{Settings, Ticket};
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::group::{JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::group::{JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 
 /// The state of a classic group.
 ///

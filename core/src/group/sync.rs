@@ -3,15 +3,17 @@
 use super::outbox::{Context, Then};
 use super::state::{Group, State, sync_error};
 use super::{Ticket, records};
-use crate::error::ErrorCode;
-use crate::limits::GROUP_RECORD_BYTES_MAX;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::group::{HeartbeatRequest, MemberIdentity, SyncGroupRequest, SyncGroupResponse};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_RECORD_BYTES_MAX;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::group::{
+    HeartbeatRequest, MemberIdentity, SyncGroupRequest, SyncGroupResponse,
+};
 
 impl Group {
     pub fn sync(&mut self, cx: &mut Context<'_>, request: SyncGroupRequest, ticket: Ticket) {

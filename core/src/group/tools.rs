@@ -3,14 +3,14 @@
 use super::offsets::{Committed, TOPIC_IDS_FROM};
 use super::state::{Group, Member, State};
 use super::{Groups, Topics, offsets, share, streams};
-use crate::error::ErrorCode;
-use crate::types::TopicId;
-use crate::wire::group::*;
-use crate::wire::offsets::*;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::offsets::*;
 
 /// Types of groups, by Kafka's names.
 const CLASSIC: &str = "Classic";

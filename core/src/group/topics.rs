@@ -1,7 +1,7 @@
 //! The group coordinator's view of topics and group configs.
 
 use super::{GroupConfigs, ShareConfigs, StreamsConfigs};
-use crate::types::TopicId;
+use weir_protocol::types::TopicId;
 
 /// A topic that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,16 +16,16 @@ use super::outbox::{self, Then};
 use super::records;
 use super::state::Group;
 use super::{Groups, Topics};
-use crate::batch::ProducerStamp;
 use crate::coordinator::{Ended, Ticket};
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::consumer_offsets::OffsetCommitKey;
-use crate::wire::offsets::*;
-use crate::wire::txn::*;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::consumer_offsets::OffsetCommitKey;
+use weir_protocol::wire::offsets::*;
+use weir_protocol::wire::txn::*;
 
 /// The version of OffsetCommit that names topics as TxnOffsetCommit does.
 const BY_NAME: i16 = 8;

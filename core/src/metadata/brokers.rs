@@ -2,10 +2,10 @@
 
 use super::configs::{Configs, TLS_HOST, TLS_PORT};
 use super::{Image, PartitionState, Record};
-use crate::types::{BrokerEpoch, NodeId, PartitionNumber};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber};
 
 /// Three replicas survive the loss of two gateways, or of one while another is under maintenance.
 const REPLICATION_FACTOR_DEFAULT: usize = 3;

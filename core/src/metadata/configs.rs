@@ -7,13 +7,13 @@
 //! would rely on it. Earlier releases accepted such values, and `weir.toml` may contain one; in
 //! that case the gateway's own limit applies and is shown.
 
-use crate::batch::Codec;
-use crate::limits;
-use crate::log::{Cleanup, Compaction, Retention};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_log::{Cleanup, Compaction, Retention};
+use weir_protocol::batch::Codec;
+use weir_protocol::limits;
 
 /// Explicitly set configs, by name.
 pub type Configs = BTreeMap<String, String>;

@@ -4,10 +4,10 @@
 use super::configs::Configs;
 use super::plan::{Change, ConfigOperation};
 use super::{Image, Plan, Record, Refusal};
-use crate::error::ErrorCode;
-use crate::limits::{GROUP_CONFIGS_MAX, TOPIC_NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::{GROUP_CONFIGS_MAX, TOPIC_NAME_BYTES_MAX};
 
 pub const SESSION_TIMEOUT: &str = "consumer.session.timeout.ms";
 pub const HEARTBEAT_INTERVAL: &str = "consumer.heartbeat.interval.ms";

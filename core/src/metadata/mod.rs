@@ -26,14 +26,14 @@ pub use plan::{
 pub use record::{LEVEL_FIRST, Record};
 pub use restore::{RestorePoint, epoch_by_clock};
 
-use crate::auth::Access;
-use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use configs::{Configs, Policy};
 use quotas::Quotas;
+use weir_protocol::auth::Access;
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 
 /// The topic of committed offsets, which clients may read but not change.
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";

@@ -1,12 +1,12 @@
 //! The state of a partition that the controller decides: replicas, leader, in-sync set, epochs.
 
-use crate::types::NodeId;
 use alloc::vec;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use weir_protocol::types::NodeId;
 
 /// One partition's replication, as KRaft's `PartitionRegistration`. Each list has at most
-/// [`REPLICAS_MAX`](crate::limits::REPLICAS_MAX) nodes and none twice.
+/// [`REPLICAS_MAX`](weir_protocol::limits::REPLICAS_MAX) nodes and none twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
     /// The first one is the preferred leader.

@@ -7,14 +7,14 @@
 //! partitions move to different gateways.
 
 use super::{Image, PartitionState, Refusal};
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::rng::Rng;
-use crate::types::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::NodeId;
 
 /// A gateway that may hold partitions.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@
 //! | client id; any client id | connections of that client id |
 
 use super::Record;
-use crate::types::Time;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
+use weir_protocol::types::Time;
 
 /// The type of one component of an [`Entity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -6,12 +6,12 @@
 
 use super::PartitionState;
 use super::quotas::{Entity, QuotaKey};
-use crate::auth::Acl;
-use crate::auth::scram::{Credential, Mechanism};
-use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use weir_protocol::auth::Acl;
+use weir_protocol::auth::scram::{Credential, Mechanism};
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {

@@ -9,11 +9,11 @@
 //! that cannot be raised while a gateway of the site is still missing.
 
 use super::{Image, Record};
-use crate::restore::{RESTORE_POINT, restore_epochs};
-use crate::types::{NodeId, WallTime};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::restore::{RESTORE_POINT, restore_epochs};
+use weir_protocol::types::{NodeId, WallTime};
 
 /// The jump in leader epochs at a restore: as far as [`epoch_by_clock`] moves in 48 days, in case
 /// the restored gateway's clock is slow. The epoch range allows about 500 jumps.

@@ -1,11 +1,11 @@
 //! Tests of the metadata image and of plans.
 
 use super::*;
-use crate::auth::scram::{Credential, Mechanism};
-use crate::auth::tests::{acl, credential};
-use crate::error::ErrorCode;
-use crate::rng::Rng;
-use crate::types::NodeId;
+use weir_protocol::auth::scram::{Credential, Mechanism};
+use weir_protocol::auth::testing::{acl, credential};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::NodeId;
 
 const NODE: NodeId = NodeId(1);
 
@@ -79,7 +79,7 @@ fn records_of_level_4_are_read_as_they_were_written_first() {
     };
     let (user, mechanism) = (String::from("ann"), Mechanism::Sha512);
     let mut acl = acl("deny ann alter_configs mqtt_topic a/#");
-    acl.pattern = crate::auth::PatternType::Prefixed;
+    acl.pattern = weir_protocol::auth::PatternType::Prefixed;
     let gone = Record::Credential { user: user.clone(), mechanism, credential: None };
     let written: [(Record, &[u8]); 3] = [
         (

@@ -6,29 +6,31 @@
 use super::Node;
 use super::connections::Caller;
 use super::identity::Asking;
-use crate::auth::Operation;
-use crate::error::ErrorCode;
-use crate::wire::acls::{
+use alloc::string::String;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::acls::{
     AclCreationResult, CreateAclsResponse, DeleteAclsFilterResult, DeleteAclsResponse,
     DescribeAclsResponse,
 };
-use crate::wire::configs::ListConfigResourcesResponse;
-use crate::wire::log_dirs::{
+use weir_protocol::wire::configs::ListConfigResourcesResponse;
+use weir_protocol::wire::log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribeLogDirsResponse,
 };
-use crate::wire::quorum::{AddRaftVoterResponse, DescribeQuorumResponse, RemoveRaftVoterResponse};
-use crate::wire::quotas::{
+use weir_protocol::wire::quorum::{
+    AddRaftVoterResponse, DescribeQuorumResponse, RemoveRaftVoterResponse,
+};
+use weir_protocol::wire::quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult, AlteredQuotasResult,
     DescribeClientQuotasResponse, DescribeUserScramCredentialsResponse,
 };
-use crate::wire::replicas::{
+use weir_protocol::wire::replicas::{
     AlterPartitionReassignmentsResponse, ElectLeadersResponse, ListPartitionReassignmentsResponse,
     UnregisterBrokerResponse,
 };
-use crate::wire::{AnyRequest, Frame, Message};
-use alloc::string::String;
+use weir_protocol::wire::{AnyRequest, Frame, Message};
 
 const CODE: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 

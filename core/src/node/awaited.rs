@@ -2,9 +2,9 @@
 //! WriteTxnMarkers.
 
 use super::connections::Caller;
-use crate::types::PartitionNumber;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::PartitionNumber;
 
 /// A set of delayed requests. `R` is the response, prepared as if every part will succeed. `P` is
 /// one part: the condition that a request waits for in one partition.

@@ -1,7 +1,7 @@
 //! Identifies the request that a response belongs to, and sends the response.
 
-use crate::types::ConnId;
-use crate::wire::{self, ApiKey, Frame, Message};
+use weir_protocol::types::ConnId;
+use weir_protocol::wire::{self, ApiKey, Frame, Message};
 
 /// The destination and encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

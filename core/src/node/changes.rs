@@ -2,30 +2,32 @@
 //! time.
 
 use super::connections::Caller;
-use crate::error::ErrorCode;
 use crate::metadata::controller::{Heartbeat, IsrChange, Registration, Standing};
 use crate::metadata::{Record, Refusal};
 use crate::quorum::Position;
-use crate::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
-use crate::wire::acls::{CreateAclsRequest, DeleteAclsRequest};
-use crate::wire::configs::{AlterConfigsRequest, IncrementalAlterConfigsRequest};
-use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
-use crate::wire::features::UpdateFeaturesRequest;
-use crate::wire::group::FindCoordinatorRequest;
-use crate::wire::metadata::MetadataRequest;
-use crate::wire::quotas::{AlterClientQuotasRequest, AlterUserScramCredentialsRequest};
-use crate::wire::replicas::{
-    AlterPartitionReassignmentsRequest, ElectLeadersRequest, UnregisterBrokerRequest,
-};
-use crate::wire::streams_group::StreamsGroupHeartbeatRequest;
-use crate::wire::topics::{CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest};
-use crate::wire::{AnyRequest, Frame, Message};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use serde::{Deserialize, Serialize};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, TopicId};
+use weir_protocol::wire::acls::{CreateAclsRequest, DeleteAclsRequest};
+use weir_protocol::wire::configs::{AlterConfigsRequest, IncrementalAlterConfigsRequest};
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatRequest;
+use weir_protocol::wire::features::UpdateFeaturesRequest;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::metadata::MetadataRequest;
+use weir_protocol::wire::quotas::{AlterClientQuotasRequest, AlterUserScramCredentialsRequest};
+use weir_protocol::wire::replicas::{
+    AlterPartitionReassignmentsRequest, ElectLeadersRequest, UnregisterBrokerRequest,
+};
+use weir_protocol::wire::streams_group::StreamsGroupHeartbeatRequest;
+use weir_protocol::wire::topics::{
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
+};
+use weir_protocol::wire::{AnyRequest, Frame, Message};
 
 /// A request that changes the metadata.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The node's view of the wall clock.
 
-use crate::types::{Nanos, Time, WallTime};
+use weir_protocol::types::{Nanos, Time, WallTime};
 
 /// The most recent wall clock reading, and the monotonic time at which it was taken.
 #[derive(Clone, Copy, Debug, Default)]

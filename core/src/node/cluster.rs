@@ -6,24 +6,25 @@ use super::changes::{After, Ask};
 use super::connections::{Caller, Connection};
 use super::identity::Asking;
 use super::site::TRANSACTIONS_LEVEL;
-use crate::auth::{CLUSTER, Operation, Principal, ResourceType};
-use crate::error::ErrorCode;
 use crate::metadata::{
     Broker, CONSUMER_OFFSETS, TRANSACTION_STATE, Topic, check_name, is_internal,
 };
-use crate::types::{NodeId, Time, TopicId};
-use crate::wire::api_versions::{self, ApiVersionsRequest};
-use crate::wire::cluster::{
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use weir_protocol::auth::{CLUSTER, Operation, Principal, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Time, TopicId};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::ApiKey::FindCoordinator;
+use weir_protocol::wire::api_versions::{self, ApiVersionsRequest};
+use weir_protocol::wire::cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
-use crate::wire::group::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use crate::wire::metadata::{
+use weir_protocol::wire::group::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use weir_protocol::wire::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::wire::{ApiKey, ApiKey::FindCoordinator};
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 /// All operations that Kafka defines on a topic and on the cluster, as bit sets indexed by
 /// `AclOperation` code. Kafka reports these when it has no authorizer.

@@ -10,23 +10,23 @@ use super::changes::{Then, said};
 use super::connections::Caller;
 use super::identity::Asking;
 use super::site::{GROUPS_LEVEL, TOOLS_LEVEL};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::configs::{self, Configs, DEFINITIONS, Definition};
 use crate::metadata::controller::Controller;
 use crate::metadata::{
     Change, ConfigOperation, Image, Plan, Record, Refusal, Topic, WAS_COMPACTED,
 };
-use crate::wire::ApiKey;
-use crate::wire::configs::{
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
 
 /// Resource types (`ConfigResource.Type`).
 pub(super) const TOPIC: i8 = 2;

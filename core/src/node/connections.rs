@@ -8,12 +8,12 @@ pub(super) use super::caller::{Answered, Caller};
 use super::Output;
 use super::identity::{Asking, Identity};
 use super::logins::Login;
-use crate::auth::{Principal, Rights};
-use crate::client_ids::MQTT_CLIENT_ID;
-use crate::types::ConnId;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
+use weir_protocol::auth::{Principal, Rights};
+use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_protocol::types::ConnId;
 
 /// Marks the id of a virtual connection that carries the client requests forwarded by a peer. The
 /// controller has one per peer.

@@ -7,11 +7,11 @@
 use super::changes::{Ask, Asker, Change, InFlight, Then, Told};
 use super::site::TRANSACTIONS_LEVEL;
 use super::{Node, producer_ids};
-use crate::limits;
 use crate::metadata::{CONSUMER_OFFSETS, NewTopic, Plan, Record, TRANSACTION_STATE};
 use crate::quorum::Position;
-use crate::types::Time;
 use alloc::vec::Vec;
+use weir_protocol::limits;
+use weir_protocol::types::Time;
 
 impl Node {
     pub(super) fn change(&mut self, now: Time, change: Change) {

@@ -15,17 +15,17 @@
 use super::Node;
 use super::awaited::Awaited;
 use super::connections::Caller;
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::is_internal;
-use crate::types::{Offset, PartitionNumber, Time};
-use crate::wire::ApiKey;
-use crate::wire::topics::{
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::topics::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 };
-use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 /// DeleteRecords requests that are waiting for their deletions to become durable.
 #[derive(Debug, Default)]

@@ -4,22 +4,22 @@ use super::Node;
 use super::cluster::TOPIC_OPERATIONS;
 use super::cluster::numbers;
 use super::connections::Caller;
-use crate::auth::{Operation, ResourceType};
-use crate::error::ErrorCode;
 use crate::metadata::{Topic, check_name, is_internal};
-use crate::types::PartitionNumber;
-use crate::wire::ApiKey;
-use crate::wire::log_dirs::{
+use alloc::string::String;
+use alloc::vec::Vec;
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::PartitionNumber;
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribableLogDirTopic, DescribeLogDirsPartition,
     DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use crate::wire::topics::{
+use weir_protocol::wire::topics::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
-use alloc::string::String;
-use alloc::vec::Vec;
 
 /// The maximum number of partitions in one response: Kafka's `max.request.partition.size.limit`.
 const PARTITIONS_PER_ANSWER: i32 = 2000;

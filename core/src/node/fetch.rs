@@ -22,21 +22,21 @@ use super::identity::Asking;
 use super::lazy::Ends;
 use super::replication::Replicas;
 use super::session::{Kind, Sessions, Told, TopicKey, Wanted};
-use crate::auth::Operation;
-use crate::batch::Header;
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::log::{Answer, Batches, FetchError, FetchSpec, Log, PartitionView, Ticket};
 use crate::metadata::Image;
-use crate::types::{ConnId, NodeId, Offset, PartitionNumber, Time};
-use crate::wire::ApiKey;
-use crate::wire::fetch::{AbortedTransaction, FetchRequest, FetchResponse};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use answer::push_partition;
 use read::{code_of, read_one, with_aborted};
 use room::Room;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Log, PartitionView, Ticket};
+use weir_protocol::auth::Operation;
+use weir_protocol::batch::Header;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::types::{ConnId, NodeId, Offset, PartitionNumber, Time};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::fetch::{AbortedTransaction, FetchRequest, FetchResponse};
 
 /// The maximum wait of a fetch that names only unknown topics. Without a wait, clients whose topic
 /// was deleted (franz-go 1.22) retry several thousand times a second. If the fetch also names known

@@ -13,13 +13,13 @@
 
 use super::Node;
 use super::coordinators::EnrolmentFor;
-use crate::error::ErrorCode;
 use crate::metadata::TRANSACTION_STATE;
-use crate::types::{NodeId, Offset, PartitionNumber, Time};
-use crate::wire::txn::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
+use weir_protocol::wire::txn::*;
 
 const LOOK_EVERY_MS: u64 = 60_000;
 

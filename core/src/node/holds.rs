@@ -5,13 +5,13 @@
 //! not cover is held in full until the next one: it may be new, or the gateway has just started.
 
 use super::Node;
-use crate::holds::Outlook;
-use crate::holds::{Holds, RouteHolds};
-use crate::log::{Hold, Log, Rank};
 use crate::metadata::Topic;
-use crate::types::{Offset, is_reserved};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use weir_log::{Hold, Log, Rank};
+use weir_protocol::holds::Outlook;
+use weir_protocol::holds::{Holds, RouteHolds};
+use weir_protocol::types::{Offset, is_reserved};
 
 /// Sets the holds on a topic's partitions.
 pub(super) fn apply(report: &Holds, topic: &Topic, log: &mut Log) {

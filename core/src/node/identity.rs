@@ -1,10 +1,10 @@
 //! A client's identity, and the authorization checks based on it.
 
-use crate::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
-use crate::error::ErrorCode;
 use crate::metadata::{Image, Topic};
-use crate::types::TopicId;
 use alloc::string::String;
+use weir_protocol::auth::{CLUSTER, Client, Operation, Principal, ResourceType, Rights};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
 
 #[derive(Clone, Debug)]
 pub(super) struct Identity {

@@ -18,12 +18,12 @@
 use super::Node;
 use super::connections::Caller;
 use super::replication::Replicas;
-use crate::client_ids::{MIRROR_CLIENT_ID, SINK_CLIENT_ID};
-use crate::log::Log;
-use crate::types::{ConnId, Nanos, Offset, PartitionNumber, Time};
-use crate::wire::AnyRequest;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use weir_log::Log;
+use weir_protocol::client_ids::{MIRROR_CLIENT_ID, SINK_CLIENT_ID};
+use weir_protocol::types::{ConnId, Nanos, Offset, PartitionNumber, Time};
+use weir_protocol::wire::AnyRequest;
 
 /// The default for `flash.flush_interval`.
 pub const FLUSH_INTERVAL: Nanos = Nanos(2_000_000_000);

@@ -3,20 +3,20 @@
 
 use super::Node;
 use super::connections::Caller;
-use crate::auth::Operation;
-use crate::error::ErrorCode;
-use crate::log::{Answer, FetchError, Ticket, TimestampHit};
-use crate::types::{LeaderEpoch, Offset, PartitionNumber};
-use crate::wire::ApiKey;
-use crate::wire::list_offsets::{
+use alloc::collections::{BTreeMap, BTreeSet};
+use weir_log::{Answer, FetchError, Ticket, TimestampHit};
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
 };
-use crate::wire::offsets::{
+use weir_protocol::wire::offsets::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 };
-use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Special timestamps that request a position in the log (`ListOffsetsRequest` in Kafka).
 const LATEST: i64 = -1;

@@ -19,19 +19,19 @@
 use super::caller::{Answered, Caller};
 use super::identity::{Identity, Standing};
 use super::{Node, Output};
-use crate::auth::scram::{self, Exchange, Failed, Nonces};
-use crate::auth::{Failures, Principal, is_loopback};
-use crate::error::ErrorCode;
-use crate::limits::BEFORE_LOGIN_BYTES_MAX;
-use crate::types::{ConnId, Nanos, Time};
-use crate::wire::ApiKey;
-use crate::wire::sasl::{
-    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
-};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::auth::scram::{self, Exchange, Failed, Nonces};
+use weir_protocol::auth::{Failures, Principal, is_loopback};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
+use weir_protocol::types::{ConnId, Nanos, Time};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::sasl::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
 
 /// The minimum interval between warnings about unauthenticated clients.
 const SAY_EVERY: Nanos = Nanos(60_000_000_000);

@@ -13,19 +13,19 @@ use super::Node;
 use super::awaited::Awaited;
 use super::connections::Caller;
 use super::produce::refused_by_log;
-use crate::auth::Operation;
-use crate::batch::{Header, Marker, ProducerStamp, marker_batch};
 use crate::coordinator::Ended;
-use crate::error::ErrorCode;
-use crate::log::Append;
-use crate::types::{Offset, PartitionNumber, Time};
-use crate::wire::ApiKey;
-use crate::wire::txn::{
+use alloc::vec::Vec;
+use bytes::Bytes;
+use weir_log::Append;
+use weir_protocol::auth::Operation;
+use weir_protocol::batch::{Header, Marker, ProducerStamp, marker_batch};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::txn::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
-use alloc::vec::Vec;
-use bytes::Bytes;
 
 /// Requests that are waiting for all in-sync replicas to store their markers.
 pub(super) type Markers = Awaited<WriteTxnMarkersResponse, Marked>;

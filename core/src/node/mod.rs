@@ -53,15 +53,9 @@ pub use status::{
     Status, TopicStatus,
 };
 
-use crate::auth::{Local, Principal, Rights};
-use crate::holds::Holds;
-use crate::log::{Event, Io, IoResult, Log, OpenError};
 use crate::metadata::{self, Image};
 use crate::peer;
 use crate::peer::handshake::Hello;
-use crate::rng::Rng;
-use crate::types::{ConnId, Nanos, NodeId, OpId, PartitionNumber, Time, WallTime};
-use crate::wire::{ApiKey, Frame, Message};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -71,6 +65,12 @@ use bytes::Bytes;
 use clock::Clock;
 use connections::{Answered, Caller};
 use identity::Identity;
+use weir_log::{Event, Io, IoResult, Log, OpenError};
+use weir_protocol::auth::{Local, Principal, Rights};
+use weir_protocol::holds::Holds;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{ConnId, Nanos, NodeId, OpId, PartitionNumber, Time, WallTime};
+use weir_protocol::wire::{ApiKey, Frame, Message};
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -241,7 +241,7 @@ pub struct Node {
 impl Node {
     pub fn new(now: Time, settings: Settings) -> Node {
         let mut log = Log::open_with(
-            crate::log::Settings {
+            weir_log::Settings {
                 start: settings.start,
                 medium_bytes: settings.medium_bytes,
                 node: settings.node,

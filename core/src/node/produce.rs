@@ -25,24 +25,24 @@ use super::identity::Asking;
 use super::lazy::LAZY_BYTES_MAX;
 use super::replication::Replicas;
 use super::{Clock, Node};
-use crate::auth::{Operation, ResourceType};
-use crate::batch::{self, BatchError, Codec, Header, Sequence};
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::log::{Append, AppendError, Log};
 use crate::metadata::{Image, Topic, is_internal};
-use crate::types::MQTT_DELIVERY;
-use crate::types::{Offset, PartitionNumber, Time, TopicId};
-use crate::wire::produce::{
-    BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceResponse,
-};
-use crate::wire::{ApiKey, Records};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use enrolling::check_enrolled;
+use weir_log::{Append, AppendError, Log};
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::batch::{self, BatchError, Codec, Header, Sequence};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::types::MQTT_DELIVERY;
+use weir_protocol::types::{Offset, PartitionNumber, Time, TopicId};
+use weir_protocol::wire::produce::{
+    BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceResponse,
+};
+use weir_protocol::wire::{ApiKey, Records};
 
 /// The result of appending a batch, which may not be durable yet.
 struct Appended {

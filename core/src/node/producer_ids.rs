@@ -4,18 +4,18 @@
 use super::Node;
 use super::changes::{After, Ask};
 use super::connections::Caller;
-use crate::auth::{Operation, ResourceType};
-use crate::error::ErrorCode;
-use crate::rng::Rng;
-use crate::types::Time;
-use crate::wire::producers::{
+use alloc::collections::VecDeque;
+use core::ops::Range;
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Time;
+use weir_protocol::wire::producers::{
     DescribeProducersRequest, DescribeProducersResponse, InitProducerIdRequest,
     InitProducerIdResponse, PartitionResponse, ProducerState, TopicResponse,
 };
-use crate::wire::txn::EndTxnRequest;
-use crate::wire::{AnyRequest, ApiKey};
-use alloc::collections::VecDeque;
-use core::ops::Range;
+use weir_protocol::wire::txn::EndTxnRequest;
+use weir_protocol::wire::{AnyRequest, ApiKey};
 
 /// Producer ids in a block, as in Kafka. A restart skips the rest of it.
 const BLOCK: i64 = 1000;

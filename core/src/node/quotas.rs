@@ -15,11 +15,11 @@
 //! Kafka, a client that has not logged in is `ANONYMOUS`.
 
 use super::{Node, Output};
-use crate::limits::QUOTA_PAYERS_MAX;
 use crate::metadata::quotas::{Payer, QuotaKey, Usage, WINDOW_SECONDS};
-use crate::types::{ConnId, Nanos, Time};
-use crate::wire::ApiKey;
 use alloc::collections::{BTreeMap, BTreeSet};
+use weir_protocol::limits::QUOTA_PAYERS_MAX;
+use weir_protocol::types::{ConnId, Nanos, Time};
+use weir_protocol::wire::ApiKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Meters {
@@ -36,7 +36,7 @@ impl Meters {
 
     fn add(&mut self, now: Time, (rate, payer): (f64, Payer), amount: f64) -> u64 {
         if !self.used.contains_key(&payer) && self.used.len() >= QUOTA_PAYERS_MAX {
-            crate::limit_reached!(
+            weir_protocol::limit_reached!(
                 "the limit of {QUOTA_PAYERS_MAX} clients with an active quota has been reached: \
                  usage is reset for the least active clients"
             );

@@ -10,9 +10,9 @@ use super::connections::{Answered, Caller, is_of_peer};
 use super::identity::Identity;
 use super::site::{ACCESS_LEVEL, GROUPS_LEVEL, TOOLS_LEVEL, is_for_controller};
 use super::{Node, Phase};
-use crate::types::{ConnId, Time};
-use crate::wire::{self, AnyRequest, ApiKey, RequestHeader};
 use bytes::Bytes;
+use weir_protocol::types::{ConnId, Time};
+use weir_protocol::wire::{self, AnyRequest, ApiKey, RequestHeader};
 
 impl Node {
     /// Handles a request frame. `whose` is the client's identity if a peer has forwarded the

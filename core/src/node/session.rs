@@ -10,14 +10,14 @@
 //! or log start offset. Partitions that had records go to the end of the session's order, so that
 //! busy ones do not starve the others.
 
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::rng::Rng;
-use crate::types::{Nanos, Time, TopicId};
-use crate::wire::fetch::{FetchPartition, FetchRequest};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, Time, TopicId};
+use weir_protocol::wire::fetch::{FetchPartition, FetchRequest};
 
 /// A session that has been idle for this long can be evicted for a new one, as in Kafka.
 const IDLE: Nanos = Nanos(120_000_000_000);
@@ -156,7 +156,7 @@ impl Sessions {
             match idlest.filter(|(_, session)| session.used + IDLE <= now).map(|(id, _)| *id) {
                 Some(id) => self.remove(id),
                 None => {
-                    crate::limit_reached!(
+                    weir_protocol::limit_reached!(
                         "this gateway has reached its limit of {} fetch sessions or {} partitions \
                          in sessions: additional consumers must send full fetch requests, which \
                          are less efficient",

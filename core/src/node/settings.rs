@@ -1,16 +1,16 @@
 //! The settings that a node is started with.
 
 use super::{History, Release};
-use crate::auth::Local;
-use crate::auth::scram::Nonces;
-use crate::limits::ReplicaLimits;
-use crate::log::{FlushCap, Start, Upkeep};
 use crate::metadata::TopicDefaults;
-use crate::types::{Nanos, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use weir_log::{FlushCap, Start, Upkeep};
+use weir_protocol::auth::Local;
+use weir_protocol::auth::scram::Nonces;
+use weir_protocol::limits::ReplicaLimits;
+use weir_protocol::types::{Nanos, NodeId};
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -92,7 +92,7 @@ pub struct Unguarded {
     /// A power cut may keep records of a transaction and lose the coordinator's record before them.
     pub disorders_transactions: bool,
     /// The faults injected into the log.
-    pub log: crate::log::Faults,
+    pub log: weir_log::Faults,
 }
 
 impl Settings {

@@ -13,11 +13,11 @@
 
 use super::holds;
 use super::{Node, Output, Phase, site};
-use crate::log::{Answer, Batches, FetchError, FetchSpec, Policy, RetentionClass, Ticket};
 use crate::metadata;
-use crate::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Policy, RetentionClass, Ticket};
+use weir_protocol::types::{MQTT_DELIVERY, Offset, PartitionNumber, Time, TopicId};
 
 /// The size of one read during replay.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -135,7 +135,7 @@ impl Node {
             Ok(batches) => {
                 let mut next = reading.end;
                 for bytes in &batches {
-                    let Ok(header) = crate::batch::Header::parse(bytes) else { continue };
+                    let Ok(header) = weir_protocol::batch::Header::parse(bytes) else { continue };
                     next = header.last_offset().plus(1);
                     self.site.found.take(partition, bytes);
                 }

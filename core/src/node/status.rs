@@ -4,14 +4,14 @@
 //! be maintained.
 
 use super::Node;
-use crate::error::ErrorCode;
 use crate::metadata::{PartitionState, Topic};
-use crate::types::is_reserved;
-use crate::wire::ApiKey;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::is_reserved;
+use weir_protocol::wire::ApiKey;
 
 /// A snapshot of everything that the console, metrics and command line show.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct Status {
     /// replicas that were reset and fetched again.
     pub repairs: u64,
     pub refills: u64,
-    pub log: crate::log::Stats,
+    pub log: weir_log::Stats,
 }
 
 /// The phase of a node's lifecycle.
@@ -181,11 +181,11 @@ impl Counts {
 
 impl Node {
     /// Returns the flash log, for example to copy it.
-    pub fn log(&self) -> &crate::log::Log {
+    pub fn log(&self) -> &weir_log::Log {
         &self.log
     }
 
-    pub fn id(&self) -> crate::types::NodeId {
+    pub fn id(&self) -> weir_protocol::types::NodeId {
         self.settings.node
     }
 
@@ -228,7 +228,7 @@ impl Node {
     }
 
     fn topic_status(&self, topic: &Topic) -> TopicStatus {
-        let partition = |number: &crate::types::PartitionNumber| {
+        let partition = |number: &weir_protocol::types::PartitionNumber| {
             let view = self.log.partition(*number);
             view.map_or(PartitionStatus { number: number.0, ..Default::default() }, |view| {
                 PartitionStatus {

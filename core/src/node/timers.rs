@@ -1,7 +1,7 @@
 //! The node's timers and periodic work.
 
 use super::{Node, Phase};
-use crate::types::{Nanos, Time};
+use weir_protocol::types::{Nanos, Time};
 
 /// The interval between retention checks. Kafka uses five minutes, but a gateway's disk is small.
 pub(super) const EXPIRE_EVERY: Nanos = Nanos(10_000_000_000);

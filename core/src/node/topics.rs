@@ -9,19 +9,19 @@ use super::configs::topic_config;
 use super::connections::Caller;
 use super::identity::Asking;
 use super::{Node, Settings};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::configs::{Configs, DEFINITIONS};
 use crate::metadata::{Image, NewTopic, PartitionOf, Plan, Record, Refusal, Topic};
-use crate::types::{Offset, PartitionNumber, Time, TopicId};
-use crate::wire::topics::{
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Offset, PartitionNumber, Time, TopicId};
+use weir_protocol::wire::topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
     CreatePartitionsResponse, CreatePartitionsTopicResult, CreateTopicsRequest,
     CreateTopicsResponse, DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest,
     DeleteTopicsResponse,
 };
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
 /// The result of a decision: the records to commit, and the action to take afterwards.
 type Decision = (Vec<Record>, Then);
@@ -203,7 +203,7 @@ pub(super) fn create_partitions(
     let mut seen: Vec<&str> = Vec::new();
     for asked in &request.topics {
         let replicas =
-            |one: &crate::wire::topics::CreatePartitionsAssignment| one.broker_ids.clone();
+            |one: &weir_protocol::wire::topics::CreatePartitionsAssignment| one.broker_ids.clone();
         let assignments: Option<Vec<Vec<i32>>> =
             asked.assignments.as_ref().map(|all| all.iter().map(replicas).collect());
         let planned = match image.topic(&asked.name) {

@@ -29,8 +29,6 @@
 //! the welcome, such a connection carries Kafka frames in both directions.
 
 use super::{Kind, TLS_VERSION, VERSION, VERSION_MIN, frame};
-use crate::types::NodeId;
-use crate::wire::Frame;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -38,6 +36,8 @@ use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::Frame;
 
 /// The minimum length of a secret: 16 random bytes cannot be guessed.
 pub const SECRET_BYTES_MIN: usize = 16;
@@ -416,7 +416,7 @@ fn listed(voters: &[(NodeId, String)]) -> String {
 }
 
 fn hex(id: &[u8; 16]) -> String {
-    crate::types::TopicId(*id).to_string()
+    weir_protocol::types::TopicId(*id).to_string()
 }
 
 /// Makes text from an unauthenticated peer safe to log: one line of limited length.

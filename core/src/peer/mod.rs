@@ -28,12 +28,12 @@
 
 pub mod handshake;
 
-use crate::bytes::Malformed;
-use crate::checksum;
-use crate::limits::FRAME_BYTES_MAX;
-use crate::wire::Frame;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
+use weir_protocol::bytes::Malformed;
+use weir_protocol::checksum;
+use weir_protocol::limits::FRAME_BYTES_MAX;
+use weir_protocol::wire::Frame;
 
 /// The newest and the oldest supported version of this protocol.
 pub const VERSION: u16 = 10;

@@ -2,12 +2,12 @@
 
 use super::handshake::{Handshake, Hello, Purpose, Step};
 use super::{BadFrame, HANDSHAKE_BYTES_MAX, Kind, Message, VERSION, frame, frame_len, open};
-use crate::rng::{Rng, seeds};
-use crate::types::NodeId;
-use crate::wire::Frame;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::rng::{Rng, seeds};
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::Frame;
 
 const SECRET: &[u8] = b"thirty-two bytes of good secret!";
 

@@ -9,9 +9,9 @@ use super::Quorum;
 use super::message::{config, id};
 use super::replication::Source;
 use super::types::{Member, Members, Position, Refused};
-use crate::limits::{OBSERVERS_MAX, VOTERS_MAX};
-use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
+use weir_protocol::limits::{OBSERVERS_MAX, VOTERS_MAX};
+use weir_protocol::types::{NodeId, Time};
 
 impl Quorum {
     /// Adds an observer, which receives the log but does not vote.

@@ -4,9 +4,9 @@ use super::message::{Body, Mark, id};
 use super::replication::Source;
 use super::types::Position;
 use super::{Output, Quorum};
-use crate::types::{NodeId, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, Time};
 
 /// The number of pre-vote rounds after which a voter checks that it is still a member.
 const ASKS_TO_FOLLOW_EVERY: u32 = 8;

@@ -18,11 +18,11 @@
 
 use super::message::Hello;
 use super::types::{ClusterId, Directory, Formation, Member};
-use crate::rng::Rng;
-use crate::types::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::NodeId;
 
 #[derive(Clone, Debug)]
 pub(super) struct Forming {

@@ -5,15 +5,15 @@
 //! the new one.
 
 use super::types::{ClusterId, Content, Directory, Entry, Formation, Member, Members, Position};
-use crate::limits::{
-    QUORUM_CHUNK_BYTES_MAX, QUORUM_ENTRIES_BYTES_MAX, QUORUM_ENTRIES_MAX, QUORUM_PAYLOAD_BYTES_MAX,
-    QUORUM_SNAPSHOT_BYTES_MAX, VOTERS_MAX,
-};
-use crate::types::NodeId;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use noraft::{LogEntries, LogEntry, LogIndex, LogPosition, Term};
 use serde::{Deserialize, Serialize};
+use weir_protocol::limits::{
+    QUORUM_CHUNK_BYTES_MAX, QUORUM_ENTRIES_BYTES_MAX, QUORUM_ENTRIES_MAX, QUORUM_PAYLOAD_BYTES_MAX,
+    QUORUM_SNAPSHOT_BYTES_MAX, VOTERS_MAX,
+};
+use weir_protocol::types::NodeId;
 
 /// The first half of an id: the cluster's in vote requests, the receiver's store's in messages from
 /// a leader, and the sender's store's in responses. Half an id is enough to distinguish stores, and

@@ -45,8 +45,6 @@ mod status;
 mod tests;
 mod types;
 
-use crate::rng::Rng;
-use crate::types::{NodeId, Time};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -56,6 +54,8 @@ use journal::Journal;
 use message::{Body, Mark, config, follow, id, outline};
 use replication::{Asked, Follower, Held, Source};
 use snapshots::{Receiving, Sending};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{NodeId, Time};
 
 pub use forming::Obstacle;
 pub use message::Message;
@@ -353,7 +353,7 @@ impl Quorum {
         let member = members.all().any(|known| *known == applicant);
         if member {
             self.applicants.remove(&from);
-        } else if self.applicants.len() < crate::limits::OBSERVERS_MAX {
+        } else if self.applicants.len() < weir_protocol::limits::OBSERVERS_MAX {
             self.applicants.insert(from, hello.directory);
         }
         self.send(from, self.me.directory.into(), Body::Formed { formation, member });

@@ -4,15 +4,15 @@
 use super::message::{Body, Mark, config, id, node, outline};
 use super::types::{Content, Entry, Error, Members, Persist, Position, Refused, Token};
 use super::{Message, Output, Quorum};
-use crate::limits::{
-    QUORUM_ENTRIES_BYTES_MAX, QUORUM_ENTRIES_MAX, QUORUM_OUTBOX_MAX, QUORUM_PAYLOAD_BYTES_MAX,
-    QUORUM_UNCOMMITTED_BYTES_MAX,
-};
-use crate::types::{NodeId, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use noraft::{LogEntries, LogEntry, LogIndex, Term};
+use weir_protocol::limits::{
+    QUORUM_ENTRIES_BYTES_MAX, QUORUM_ENTRIES_MAX, QUORUM_OUTBOX_MAX, QUORUM_PAYLOAD_BYTES_MAX,
+    QUORUM_UNCOMMITTED_BYTES_MAX,
+};
+use weir_protocol::types::{NodeId, Time};
 
 /// The contents of the entries that the current `noraft` call appends.
 pub(super) enum Source<'a> {

@@ -7,10 +7,10 @@ use super::message::{Body, Chunk, config};
 use super::replication::{Follower, Source};
 use super::types::{Persist, Position, Snapshot};
 use super::{Output, Quorum};
-use crate::limits::{QUORUM_CHUNK_BYTES_MAX, QUORUM_SNAPSHOT_BYTES_MAX};
-use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::limits::{QUORUM_CHUNK_BYTES_MAX, QUORUM_SNAPSHOT_BYTES_MAX};
+use weir_protocol::types::{NodeId, Time};
 
 /// A snapshot transfer to a follower.
 #[derive(Debug)]

@@ -4,8 +4,8 @@ use super::Quorum;
 use super::forming::Obstacle;
 use super::message::id;
 use super::types::{ClusterId, Directory, Error, Member, Members};
-use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, Time};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {

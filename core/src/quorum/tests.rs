@@ -210,7 +210,7 @@ fn the_last_voter_is_elected_after_a_leader_was_interrupted_in_giving_up_its_vot
 
 #[test]
 fn late_replies_rewind_a_snapshot_transfer_only_once_per_heartbeat() {
-    const CHUNK: u64 = crate::limits::QUORUM_CHUNK_BYTES_MAX as u64;
+    const CHUNK: u64 = weir_protocol::limits::QUORUM_CHUNK_BYTES_MAX as u64;
     let mut voters = two_of_three_voters(1);
     let (leader, ms) = elect(&mut voters, 1, 1).unwrap();
     let (leader, now) = (voters.get_mut(&leader).unwrap(), Time(0).plus_ms(ms));

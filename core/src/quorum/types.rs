@@ -4,12 +4,12 @@
 //! Every persisted type is a serde type whose postcard encoding is written to flash and sent to
 //! peers. Fields and variants are only ever added at the end.
 
-use crate::limits::{OBSERVERS_MAX, VOTERS_MAX};
-use crate::types::NodeId;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
+use weir_protocol::limits::{OBSERVERS_MAX, VOTERS_MAX};
+use weir_protocol::types::NodeId;
 
 /// The id of one store: KIP-858's directory id. A wiped store has another one.
 #[derive(Serialize, Deserialize, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,8 +2,8 @@
 //! its durable end offset.
 
 use super::{Answer, Content, Fetch, LogState, Starts};
-use crate::types::{LeaderEpoch, Nanos, Offset, Time};
 use alloc::vec::Vec;
+use weir_protocol::types::{LeaderEpoch, Nanos, Offset, Time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerSettings {

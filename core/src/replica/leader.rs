@@ -3,10 +3,10 @@
 
 use super::remote::Remote;
 use super::{AlterPartition, Answer, Content, Fetch, IsrMember, LogState};
-use crate::error::ErrorCode;
 use crate::metadata::PartitionState;
-use crate::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderSettings {

@@ -1,12 +1,12 @@
 //! Repairs the damaged ranges of one replica from other replicas, one part at a time.
 
 use super::RangeFetch;
-use crate::batch::{self, BatchError, Header};
-use crate::limits::MESSAGE_BYTES_MAX;
-use crate::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::batch::{self, BatchError, Header};
+use weir_protocol::limits::MESSAGE_BYTES_MAX;
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 
 /// An unanswered request is retried after this time.
 const TIMEOUT: Nanos = Nanos(10_000_000_000);
@@ -263,7 +263,7 @@ pub fn check_range(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::batch::Builder;
+    use weir_protocol::batch::Builder;
 
     const EPOCH: LeaderEpoch = LeaderEpoch(4);
     const LEADER: NodeId = NodeId(1);

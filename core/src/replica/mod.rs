@@ -43,10 +43,10 @@ pub use follower::{Follower, FollowerSettings, Step};
 pub use leader::{Decided, FollowerStatus, Leader, LeaderSettings, Verdict};
 pub use mender::{Mender, Next, Unfit, check_range};
 
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
 /// The offsets of a partition's log on one gateway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

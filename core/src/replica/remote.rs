@@ -1,7 +1,7 @@
 //! The leader's view of one follower.
 
 use super::{Fetch, LogState, Starts};
-use crate::types::{Nanos, NodeId, Offset, Time};
+use weir_protocol::types::{Nanos, NodeId, Offset, Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Remote {

@@ -5,8 +5,8 @@ mod joining;
 
 use super::*;
 use crate::metadata::PartitionState;
-use crate::types::{Nanos, Time};
 use alloc::vec;
+use weir_protocol::types::{Nanos, Time};
 
 const ME: NodeId = NodeId(1);
 const NOW: Time = Time(1_000_000_000_000);

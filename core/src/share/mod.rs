@@ -25,9 +25,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::types::{Nanos, Offset, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::{Nanos, Offset, Time};
 
 /// A member that acquires records, by a number that the caller assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

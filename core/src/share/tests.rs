@@ -7,10 +7,10 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::rng::Rng;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec;
+use weir_protocol::rng::Rng;
 
 const LIMITS: Limits = Limits { open_max: 60, deliveries_max: 5, lock: Nanos(30_000_000_000) };
 const ALL: Want = Want { records: 500, whole_batches: true };

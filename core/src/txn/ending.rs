@@ -3,9 +3,9 @@
 use super::state::{self, Partitions, Protocol, State, Transaction};
 use super::{Then, Transactions};
 use crate::coordinator::AppendToken;
-use crate::types::Time;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::types::Time;
 
 /// The delay before retrying markers that a leader did not write. An election takes a second or
 /// two.

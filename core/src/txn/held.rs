@@ -4,11 +4,11 @@
 use super::requests::uninitialised;
 use super::{Enrolment, Transactions};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::producers::InitProducerIdRequest;
 use alloc::boxed::Box;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::producers::InitProducerIdRequest;
 
 /// The maximum time that a request is held while the previous transaction's markers are written.
 /// That takes one flush, whereas clients retry after 20 to 100 ms.

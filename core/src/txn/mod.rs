@@ -55,19 +55,19 @@ mod state;
 mod tests;
 mod tools;
 
-use crate::bytes::Malformed;
 use crate::coordinator::{
     AppendToken, Clock, Ended, Machine, Outbox, Output, Record, Ticket, refused_append,
 };
-use crate::error::ErrorCode;
-use crate::limits::TRANSACTIONAL_IDS_MAX;
-use crate::types::{Time, WallTime};
-use crate::wire::AnyResponse;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use held::Held;
 use state::{Progress, Transaction};
+use weir_protocol::bytes::Malformed;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::TRANSACTIONAL_IDS_MAX;
+use weir_protocol::types::{Time, WallTime};
+use weir_protocol::wire::AnyResponse;
 
 pub use ending::Markers;
 pub use requests::{Enrolment, refusal};

@@ -4,15 +4,15 @@ use super::held::Asked;
 use super::state::{NO_PRODUCER, Partitions, Protocol, State, Transaction};
 use super::{Then, Transactions};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
-use crate::limits::TRANSACTION_PARTITIONS_MAX;
-use crate::types::Time;
-use crate::wire::producers::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::txn::*;
-use crate::wire::{AnyRequest, AnyResponse};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::TRANSACTION_PARTITIONS_MAX;
+use weir_protocol::types::Time;
+use weir_protocol::wire::producers::{InitProducerIdRequest, InitProducerIdResponse};
+use weir_protocol::wire::txn::*;
+use weir_protocol::wire::{AnyRequest, AnyResponse};
 
 /// Partitions to add to a producer's transaction.
 #[derive(Clone, Debug, PartialEq)]
@@ -117,7 +117,7 @@ impl Transactions {
             return self.outbox.answer(ticket, enrolment.response);
         }
         if self.partitions_count + added > TRANSACTION_PARTITIONS_MAX {
-            crate::limit_reached!(
+            weir_protocol::limit_reached!(
                 "open transactions have reached their limit of {TRANSACTION_PARTITIONS_MAX} \
                  partitions: producers wait until other transactions end"
             );

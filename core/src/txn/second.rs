@@ -10,10 +10,10 @@ use super::requests::fail;
 use super::state::{NO_PRODUCER, Protocol, State, Transaction};
 use super::{Enrolment, Then, Transactions};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::txn::{AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::txn::{AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse};
 
 impl Transactions {
     /// Whether [`Transactions::end_and_bump`] needs a new producer id for this id.

@@ -1,16 +1,16 @@
 //! The state of one transactional id, and its record in `__transaction_state`.
 
-use crate::bytes::{Malformed, Result};
 use crate::coordinator::{AppendToken, Record};
-use crate::types::Time;
-use crate::wire::consumer_offsets::{decode_value, encode_value};
-use crate::wire::transaction_state::{
-    PartitionsSchema, TransactionLogValue, decode_key, encode_key,
-};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::bytes::{Malformed, Result};
+use weir_protocol::types::Time;
+use weir_protocol::wire::consumer_offsets::{decode_value, encode_value};
+use weir_protocol::wire::transaction_state::{
+    PartitionsSchema, TransactionLogValue, decode_key, encode_key,
+};
 
 /// The transaction protocol that a producer uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use super::Transactions;
 use super::state::{State, Transaction};
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::txn::*;
 use alloc::string::String;
 use alloc::vec::Vec;
 use regex_lite::{Regex, RegexBuilder};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::txn::*;
 
 /// Kafka's transaction states that Weir never uses.
 const OTHER_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];

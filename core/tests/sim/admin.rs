@@ -4,9 +4,9 @@ use crate::checks::{AckedIsDurable, Bounded, Verdict};
 use crate::client::{Call, Context, Target, read};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use weir_core::error::ErrorCode;
-use weir_core::types::Nanos;
-use weir_core::wire::topics::{
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest,
 };

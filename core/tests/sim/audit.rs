@@ -5,8 +5,8 @@ use crate::checks::{Verdict, Violation};
 use crate::history::{Audit, Found};
 use crate::log_run::LogRun;
 use crate::plan::Bug;
-use weir_core::log::{Answer, Batches, FetchError, FetchSpec, Ticket};
-use weir_core::types::{Offset, PartitionNumber};
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_protocol::types::{Offset, PartitionNumber};
 
 type Read = Result<Batches, FetchError>;
 

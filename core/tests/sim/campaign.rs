@@ -13,7 +13,7 @@ use crate::{large_batches, life, log_tests, node_tests, replica};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// The number of seeds in a campaign without a limit.
 const RUNS: u64 = 20;

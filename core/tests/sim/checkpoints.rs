@@ -4,13 +4,13 @@ use crate::checks::{CommittedStays, DamageIsNamed, OrderKept, Violation};
 use crate::runner::{Tally, must_find, seeds};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::{Builder, Header, ProducerStamp};
-use weir_core::log::inspect::{Item, walk};
-use weir_core::log::{
+use weir_log::inspect::{Item, walk};
+use weir_log::{
     Append, FLUSH_WINDOW, Fault, Faults, Io, IoResult, Log, Policy, RetentionClass, Settings, Start,
 };
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
+use weir_protocol::batch::{Builder, Header, ProducerStamp};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 
 const SLOT_BYTES: u32 = 64 << 10;
 const SLOTS: u32 = 40;

@@ -7,8 +7,8 @@ use crate::harm::Harm;
 use crate::history::{Audit, BatchId, History};
 use crate::log_run::Partition;
 use std::collections::{BTreeMap, BTreeSet};
-use weir_core::log::IndexStats;
-use weir_core::types::PartitionNumber;
+use weir_log::IndexStats;
+use weir_protocol::types::PartitionNumber;
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]

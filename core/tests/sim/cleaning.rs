@@ -7,8 +7,8 @@ use crate::faults::Faults;
 use crate::log_run::LogRun;
 use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, say_line, seeds};
-use weir_core::log::{Cleanup, Policy, Retention, RetentionClass};
-use weir_core::rng::Rng;
+use weir_log::{Cleanup, Policy, Retention, RetentionClass};
+use weir_protocol::rng::Rng;
 
 /// A plan under which slots run short: several partitions in each lane, half of which expire.
 fn short_of_slots(plan: &mut Plan) {

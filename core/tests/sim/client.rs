@@ -10,11 +10,11 @@ use crate::transactor::{self, Ledger, Transactor};
 use crate::vandal::Vandal;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use weir_core::batch::ProducerStamp;
-use weir_core::error::ErrorCode;
-use weir_core::rng::Rng;
-use weir_core::types::{ConnId, Nanos, NodeId, Time};
-use weir_core::wire::{self, ApiKey, Frame, Request};
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{ConnId, Nanos, NodeId, Time};
+use weir_protocol::wire::{self, ApiKey, Frame, Request};
 
 /// A topic's name and a partition's index.
 pub type Target = (String, i32);

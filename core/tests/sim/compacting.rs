@@ -10,13 +10,13 @@ use crate::plan::Bug;
 use crate::runner::{Tally, must_find, seeds};
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use weir_core::batch::{self, Builder, Codec, HEADER_BYTES, Header};
-use weir_core::log::{
+use weir_log::{
     Answer, Append, AppendError, Batches, Cleanup, Compaction, Event, FLUSH_WINDOW, FetchError,
     FetchSpec, IoResult, Log, Policy, Retention, Settings, Start, Ticket,
 };
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, NodeId, OpId, PartitionNumber, Time, WallTime};
+use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, NodeId, OpId, PartitionNumber, Time, WallTime};
 
 const PARTITION: PartitionNumber = PartitionNumber(1);
 

@@ -15,20 +15,20 @@ use crate::client::{Call, Context, Target, read, unframed};
 use crate::fetching::{Floor, UNKNOWN, fetch_request, start_request, take_fetched, take_start};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::error::ErrorCode;
-use weir_core::types::{Nanos, Time};
-use weir_core::wire::fetch::FetchRequest;
-use weir_core::wire::group::{
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Nanos, Time};
+use weir_protocol::wire::fetch::FetchRequest;
+use weir_protocol::wire::group::{
     FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol,
     JoinGroupResponse, SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse,
 };
-use weir_core::wire::list_offsets::ListOffsetsRequest;
-use weir_core::wire::offsets::{
+use weir_protocol::wire::list_offsets::ListOffsetsRequest;
+use weir_protocol::wire::offsets::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
     OffsetFetchRequest, OffsetFetchRequestTopic,
 };
-use weir_core::wire::{self, ApiKey, Message};
+use weir_protocol::wire::{self, ApiKey, Message};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {

@@ -12,12 +12,12 @@ use crate::plan::{Bug, Plan};
 use crate::runner::{must_find, seeds};
 use crate::transactor::{Step, Transactor, alone};
 use bytes::Bytes;
-use weir_core::error::ErrorCode;
-use weir_core::types::Nanos;
-use weir_core::wire::group::FindCoordinatorRequest;
-use weir_core::wire::producers::InitProducerIdRequest;
-use weir_core::wire::txn::{EndTxnRequest, EndTxnResponse};
-use weir_core::wire::{self, ApiKey, Message as _};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::txn::{EndTxnRequest, EndTxnResponse};
+use weir_protocol::wire::{self, ApiKey, Message as _};
 
 const FIND_VERSION: i16 = 3;
 const INIT_VERSION: i16 = 4;

@@ -6,8 +6,8 @@ use crate::faults::Faults;
 use crate::log_run::{Event, LogRun};
 use crate::plan::Plan;
 use crate::runner::{Tally, seeds};
-use weir_core::log::RetentionClass;
-use weir_core::rng::Rng;
+use weir_log::RetentionClass;
+use weir_protocol::rng::Rng;
 
 const STARTS: u32 = 60;
 

@@ -24,8 +24,8 @@ use crate::runner::Tally;
 use crate::scrub::scrub;
 use crate::world::World;
 use std::collections::BTreeMap;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, PartitionNumber};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, PartitionNumber};
 
 /// The number of sectors of a large write that are torn individually.
 pub const SAMPLE: u64 = 24;

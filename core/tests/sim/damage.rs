@@ -8,7 +8,7 @@ use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, seeds};
 use crate::scrub::scrub;
 use std::collections::BTreeMap;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// A log without faults that has worked for a while and keeps everything.
 pub fn at_work(seed: u64, bug: Bug) -> Result<LogRun, Violation> {

@@ -12,10 +12,10 @@ use crate::trace::Trace;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use weir_core::batch::{self, Codec, HEADER_BYTES};
-use weir_core::log::{Io, IoResult};
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, OpId};
+use weir_log::{Io, IoResult};
+use weir_protocol::batch::{self, Codec, HEADER_BYTES};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, OpId};
 
 /// The disk's counters, over all boots of a run.
 #[derive(Clone, Copy, Debug, Default)]

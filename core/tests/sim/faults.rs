@@ -23,7 +23,7 @@
 //! write has destroyed a slot's footer, damage loses the whole group. A slot whose first write was
 //! misdirected looks unused and is lost entirely.
 
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// The rates of disk faults, per thousand operations.
 #[derive(Clone, Copy, Debug, Default)]

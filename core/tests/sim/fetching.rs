@@ -4,13 +4,13 @@ use crate::checks::{AckedIsDurable, Bounded, CommittedStays, Verdict, Violation}
 use crate::client::{Leaders, Shared, Target};
 use crate::history::{Found, History};
 use std::collections::BTreeMap;
-use weir_core::batch;
-use weir_core::error::ErrorCode;
-use weir_core::rng::Rng;
-use weir_core::wire::fetch::{
+use weir_protocol::batch;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::wire::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
 };
-use weir_core::wire::list_offsets::{
+use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
 

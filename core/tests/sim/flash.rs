@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 pub const SECTOR: u64 = 512;
 /// The unit that a flash chip programs.

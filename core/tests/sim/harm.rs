@@ -5,7 +5,7 @@
 //! for the fields.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use weir_core::types::PartitionNumber;
+use weir_protocol::types::PartitionNumber;
 
 const BLOCK: usize = 4096;
 const GROUP_MAGIC: &[u8] = b"WGRP";

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use weir_core::batch::{self, Builder, HEADER_BYTES, Header, ProducerStamp};
-use weir_core::log::Retention;
-use weir_core::rng::Rng;
-use weir_core::types::Time;
+use weir_log::Retention;
+use weir_protocol::batch::{self, Builder, HEADER_BYTES, Header, ProducerStamp};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Time;
 
 /// Bytes of a batch that a broker may change: base offset, length and leader epoch.
 const STAMPED_BYTES: usize = 16;

@@ -7,7 +7,7 @@ use crate::log_run::LogRun;
 use crate::plan::Plan;
 use crate::runner::{Tally, seeds};
 use std::cell::Cell;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 const SEEDS: u64 = 20;
 

@@ -18,11 +18,11 @@ use crate::thrift::KindToFlash;
 use crate::truncating::Undone;
 use crate::world::World;
 use std::collections::{BTreeMap, VecDeque};
-use weir_core::log::{
+use weir_log::{
     Batches, Damage, Event as LogEvent, FLUSH_WINDOW, FetchError, FetchSpec, Log, OpenError,
     Policy, Settings, Start, Ticket,
 };
-use weir_core::types::{Nanos, NodeId, Offset, OpId, PartitionNumber, Time};
+use weir_protocol::types::{Nanos, NodeId, Offset, OpId, PartitionNumber, Time};
 
 /// A recovery that takes longer counts as hung, even on a disk that stalls.
 const START_TIME_MAX: Nanos = Nanos(600_000_000_000);

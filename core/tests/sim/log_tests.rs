@@ -5,7 +5,7 @@ use crate::log_run::LogRun;
 use crate::plan::Plan;
 use crate::runner::{Tally, seeds};
 use crate::{crash_points, plan};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// One random run of a log.
 pub fn random(seed: u64, change: impl Fn(&mut plan::Plan)) -> Result<Tally, Violation> {

@@ -1,6 +1,6 @@
 //! The deterministic simulation that verifies Weir's guarantees. Every run is derived from a seed.
 //!
-//! Level 1 drives a [`weir_core::log::Log`] on its own: `log_run` randomly and `crash_points`
+//! Level 1 drives a [`weir_log::Log`] on its own: `log_run` randomly and `crash_points`
 //! exhaustively. Level 2, `node_run`, drives a complete [`weir_core::node::Node`] with a
 //! `population` of clients, or with the users of `life`, which exercise every API. Separately,
 //! `quorum` simulates the members of a metadata quorum, `replica` the leader and followers of one

@@ -2,7 +2,7 @@
 //!
 //! The simulator injects most of them at the core's boundary. For example, a response sent before
 //! the flush is modelled as a disk that reports `Done` too early. Internal guards that are not
-//! visible at the boundary are disabled with a [`Fault`](weir_core::log::Fault).
+//! visible at the boundary are disabled with a [`Fault`](weir_log::Fault).
 
 use crate::faults::Faults;
 use crate::plan::{Bug, Plan};

@@ -8,10 +8,10 @@ use crate::life::{Moment, read_all};
 use crate::node_run::NodeRun;
 use crate::population;
 use bytes::Bytes;
-use weir_core::error::ErrorCode;
-use weir_core::rng::Rng;
-use weir_core::wire::metadata::MetadataRequest;
-use weir_core::wire::{Request, encode_request};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::wire::metadata::MetadataRequest;
+use weir_protocol::wire::{Request, encode_request};
 
 /// The number of consecutive retriable errors that counts as a broker failure.
 const RETRIES_MAX: u32 = 20_000;

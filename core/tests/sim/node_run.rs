@@ -15,9 +15,9 @@ use crate::world::World;
 use crate::{consumer, coordinated, population, transactor};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::log::{OpenError, Start};
 use weir_core::node::{Input, Node, Output};
-use weir_core::types::{ConnId, Nanos, OpId, Time};
+use weir_log::{OpenError, Start};
+use weir_protocol::types::{ConnId, Nanos, OpId, Time};
 
 const START_TIME_MAX: Nanos = Nanos(600_000_000_000);
 

@@ -4,7 +4,7 @@ use crate::checks::Violation;
 use crate::node_run::NodeRun;
 use crate::plan::Plan;
 use crate::runner::{Tally, seeds};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));

@@ -2,10 +2,10 @@
 
 use crate::faults::Faults;
 use crate::work::IN_FLIGHT_MAX;
-use weir_core::log::{FLUSH_WINDOW, Fault, Faults as LogFaults, FlushCap, Start};
 use weir_core::node;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, NodeId, Time, WallTime};
+use weir_log::{FLUSH_WINDOW, Fault, Faults as LogFaults, FlushCap, Start};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 
 #[derive(Clone, Debug)]
 pub struct Plan {

@@ -9,7 +9,7 @@ use crate::plan::Plan;
 use crate::producer::Producer;
 use crate::transactor::{LEDGER, Transactor};
 use crate::vandal::Vandal;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// The permanent topics, with their partition counts.
 pub const TOPICS: [(&str, i32); 2] = [("line", 1), ("plant", 3)];

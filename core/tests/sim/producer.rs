@@ -4,12 +4,12 @@ use crate::checks::{AckedIsDurable, OrderKept, Verdict};
 use crate::client::{Call, Context, Target, read};
 use crate::history::{self, BatchId};
 use bytes::Bytes;
-use weir_core::error::ErrorCode;
-use weir_core::types::Nanos;
-use weir_core::wire::produce::{
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
 };
-use weir_core::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::producers::InitProducerIdRequest;
 
 const VERSION: i16 = 9;
 /// Kafka's `max.in.flight.requests.per.connection` for idempotent producers.

@@ -5,8 +5,8 @@ use crate::checks::Verdict;
 use crate::history::{Placed, Sent};
 use crate::log_run::LogRun;
 use bytes::Bytes;
-use weir_core::log::Replacement;
-use weir_core::types::{Offset, PartitionNumber};
+use weir_log::Replacement;
+use weir_protocol::types::{Offset, PartitionNumber};
 
 /// A part of a partition that is being replaced.
 pub struct Replacing {

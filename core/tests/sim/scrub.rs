@@ -6,9 +6,9 @@ use crate::damage::at_work;
 use crate::log_run::LogRun;
 use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, seeds};
-use weir_core::log::ScrubPlan;
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
+use weir_log::ScrubPlan;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
 
 /// After the scrub has read everything, no reader is the first to meet damage.
 struct RotIsFound;

@@ -4,7 +4,7 @@ use crate::checks::{Verdict, Violation};
 use crate::flash::BLOCK;
 use crate::log_run::LogRun;
 use crate::plan::{Bug, Plan};
-use weir_core::log::{Io, MOVE_BYTES_MAX, Stats};
+use weir_log::{Io, MOVE_BYTES_MAX, Stats};
 
 /// A commit has one group per lane, however many partitions it covers. A commit with a checkpoint
 /// writes all pending data, so it may end a slot in each lane, and may have more groups if they

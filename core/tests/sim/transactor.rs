@@ -13,17 +13,17 @@ use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, seeds};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use weir_core::batch::{self, Builder, HEADER_BYTES, ProducerStamp};
-use weir_core::error::ErrorCode;
-use weir_core::types::{Nanos, Time};
-use weir_core::wire::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use weir_core::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use weir_core::wire::txn::{
+use weir_protocol::batch::{self, Builder, HEADER_BYTES, ProducerStamp};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Nanos, Time};
+use weir_protocol::wire::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use weir_protocol::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use weir_protocol::wire::txn::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
     WritableTxnMarkerTopic, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 };
-use weir_core::wire::{self, ApiKey, Message as _};
+use weir_protocol::wire::{self, ApiKey, Message as _};
 
 /// The transactors' topic, which has one partition.
 pub const LEDGER: &str = "ledger";

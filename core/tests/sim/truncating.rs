@@ -7,10 +7,10 @@ use crate::log_run::{LogRun, Partition};
 use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find, seeds};
 use std::collections::{BTreeMap, BTreeSet};
-use weir_core::limits::PRODUCER_BATCHES_CHECKED;
-use weir_core::log::{Cleanup, Log, Policy, Retention, RetentionClass};
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, Offset, PartitionNumber};
+use weir_log::{Cleanup, Log, Policy, Retention, RetentionClass};
+use weir_protocol::limits::PRODUCER_BATCHES_CHECKED;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 
 /// The batches removed by a truncation that is not durable yet.
 #[derive(Clone, Debug)]

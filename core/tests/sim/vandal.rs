@@ -2,8 +2,10 @@
 
 use crate::client::Context;
 use bytes::Bytes;
-use weir_core::types::Nanos;
-use weir_core::wire::{SUPPORTED, encode_request, fetch::FetchRequest, metadata::MetadataRequest};
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::fetch::FetchRequest;
+use weir_protocol::wire::metadata::MetadataRequest;
+use weir_protocol::wire::{SUPPORTED, encode_request};
 
 #[derive(Default)]
 pub struct Vandal {}

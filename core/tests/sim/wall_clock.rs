@@ -2,7 +2,7 @@
 //! missing timestamps. None of this may cause records to expire.
 
 use crate::log_run::LogRun;
-use weir_core::types::WallTime;
+use weir_protocol::types::WallTime;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;

@@ -5,14 +5,14 @@ use crate::history::{BatchId, Placed, Producer, Sent};
 use crate::log_run::{LogRun, Partition};
 use crate::plan::{Bug, Plan};
 use std::collections::VecDeque;
-use weir_core::batch::{Header, Sequence};
-use weir_core::limits::PRODUCER_BATCHES_CHECKED;
-use weir_core::log::{
+use weir_log::{
     Answer, Append, AppendError, Cleanup, FetchSpec, Policy, Retention, RetentionClass,
     TimestampHit,
 };
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, Offset, PartitionNumber, Time};
+use weir_protocol::batch::{Header, Sequence};
+use weir_protocol::limits::PRODUCER_BATCHES_CHECKED;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 
 /// The number of unacknowledged batches per partition at which clients wait.
 pub const IN_FLIGHT_MAX: usize = 24;

@@ -6,8 +6,8 @@
 use crate::trace::Trace;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, Time};
 
 /// A clock, an event heap and a seeded generator.
 pub struct World<E> {

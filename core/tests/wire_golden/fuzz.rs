@@ -4,8 +4,8 @@
 mod targets;
 
 use super::golden;
-use weir_core::batch::{Builder, ProducerStamp};
-use weir_core::rng::Rng;
+use weir_protocol::batch::{Builder, ProducerStamp};
+use weir_protocol::rng::Rng;
 
 const RUNS: usize = 20_000;
 

@@ -8,9 +8,9 @@ mod counting;
 mod fuzz;
 
 use bytes::Bytes;
-use weir_core::bytes::Reader;
-use weir_core::rng::Rng;
-use weir_core::wire::consumer_offsets::{
+use weir_protocol::bytes::Reader;
+use weir_protocol::rng::Rng;
+use weir_protocol::wire::consumer_offsets::{
     self, ConsumerGroupCurrentMemberAssignmentValue, ConsumerGroupMemberMetadataValue,
     ConsumerGroupMetadataValue, ConsumerGroupPart, ConsumerGroupRegularExpressionValue,
     ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue,
@@ -18,11 +18,11 @@ use weir_core::wire::consumer_offsets::{
     StreamsGroupMemberMetadataValue, StreamsGroupMetadataValue,
     StreamsGroupTargetAssignmentMemberValue, Value,
 };
-use weir_core::wire::decode_request_header;
-use weir_core::wire::streams_group::Topology;
-use weir_core::wire::transaction_state::{self, TransactionLogValue};
-use weir_core::wire::unserved::UNSERVED;
-use weir_core::wire::{AnyRequest, AnyResponse, ApiKey, CLIENT, SUPPORTED, Writer};
+use weir_protocol::wire::decode_request_header;
+use weir_protocol::wire::streams_group::Topology;
+use weir_protocol::wire::transaction_state::{self, TransactionLogValue};
+use weir_protocol::wire::unserved::UNSERVED;
+use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey, CLIENT, SUPPORTED, Writer};
 
 struct Golden {
     key: ApiKey,

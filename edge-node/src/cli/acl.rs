@@ -4,10 +4,10 @@ use super::args::KafkaTarget;
 use super::args::access::{Acl as Command, Resources};
 use super::output::{Table, lines, print, print_folded, print_json, tell_folded};
 use super::{Failure, Outcome};
-use crate::admin::acls::{
+use weir_admin::acls::{
     self, Acls, Check, Removed, Row, Selection, kind, permission, principal, summary, user,
 };
-use weir_core::auth::{Acl, Operation, PLACEHOLDER, Permission, ResourceType};
+use weir_protocol::auth::{Acl, Operation, PLACEHOLDER, Permission, ResourceType};
 
 pub fn command(command: Command) -> Outcome {
     match command {

@@ -3,7 +3,7 @@
 use super::args::HttpTarget;
 use super::output::{Table, plain, print, print_json};
 use super::{Failure, Outcome};
-use weir_bridge::mirror::{Right, rights};
+use weir_mirror::{Right, rights};
 
 pub fn acls(name: &str, principal: Option<&str>, target: &HttpTarget) -> Outcome {
     let routes = super::status::fetch(target)?.mirror.routes;

@@ -10,13 +10,13 @@ use super::{Failure, Outcome};
 use crate::http::PIECE_BYTES;
 use crate::storage::backup::{Backup, Manifest, Use};
 use crate::storage::has_room;
-use crate::text::counted;
-use crate::text::units::format_bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use weir_admin::text::counted;
+use weir_admin::text::units::format_bytes;
 
 /// The maximum number of rounds. Each one has less to copy, unless the gateway overwrites its
 /// entire log faster than it can be copied.

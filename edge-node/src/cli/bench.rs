@@ -4,9 +4,6 @@
 use super::Outcome;
 use super::args::{Bench, BenchArgs};
 use super::output::{print, print_json, tell};
-use crate::admin;
-use crate::admin::topics::{self, NewTopic};
-use crate::text::units::{format_bytes, format_count};
 use bytes::Bytes;
 use serde_json::json;
 use smol::{LocalExecutor, Timer};
@@ -14,11 +11,13 @@ use std::cell::{Cell, RefCell};
 use std::io::IsTerminal;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{
+use weir_admin::text::units::{format_bytes, format_count};
+use weir_admin::topics::{self, NewTopic};
+use weir_client::{
     Acks, Batch, Batches, Client, EARLIEST, Error as ClientError, FetchFrom, FetchLimits, LATEST,
 };
-use weir_core::batch::Builder;
-use weir_core::types::Offset;
+use weir_protocol::batch::Builder;
+use weir_protocol::types::Offset;
 
 const PARTITIONS: i32 = 4;
 
@@ -113,7 +112,11 @@ impl Progress {
     }
 }
 
-async fn partitions(client: &Client, args: &BenchArgs, create: bool) -> admin::Result<Vec<i32>> {
+async fn partitions(
+    client: &Client,
+    args: &BenchArgs,
+    create: bool,
+) -> weir_admin::Result<Vec<i32>> {
     if create {
         let name = args.topic.clone();
         let topic = NewTopic { name, partitions: Some(PARTITIONS), ..NewTopic::default() };

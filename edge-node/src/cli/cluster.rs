@@ -5,11 +5,11 @@ use super::args::cluster::{Cluster, Quorum};
 use super::connect::block_on;
 use super::output::{Table, lines, print, print_folded, print_json, tell};
 use super::{Failure, Outcome};
-use crate::admin::partitions::{self, Election, PartitionResult};
-use crate::admin::{cluster, quorum};
-use crate::text::counted;
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
+use weir_admin::partitions::{self, Election, PartitionResult};
+use weir_admin::text::counted;
+use weir_admin::{cluster, quorum};
 
 pub fn command(command: Cluster) -> Outcome {
     match command {

@@ -3,8 +3,8 @@
 use super::args::ServeArgs;
 use super::output::print;
 use super::{Outcome, configured};
-use crate::text::units::format_age;
-use weir_bridge::mirror::site_rights_warning;
+use weir_admin::text::units::format_age;
+use weir_mirror::site_rights_warning;
 
 pub fn command(args: ServeArgs) -> Outcome {
     let config = configured(args)?;

@@ -3,13 +3,12 @@
 
 use super::Failure;
 use super::args::KafkaTarget;
-use crate::admin;
 use crate::config::{Address, Style};
 use crate::gateway::signals::stop_signals;
 use std::pin::{Pin, pin};
 use std::time::Duration;
-use weir_bridge::client::{Bootstrap, Client, Error, ErrorKind, Settings};
-use weir_core::error::ErrorCode;
+use weir_client::{Bootstrap, Client, Error, ErrorKind, Settings};
+use weir_protocol::error::ErrorCode;
 
 /// The schemes of Kafka listeners that use TLS.
 const SECURE: [&str; 3] = ["ssl", "sasl_ssl", "tls"];
@@ -69,14 +68,17 @@ impl KafkaTarget {
     }
 
     /// Runs an operation until it completes or the user interrupts it.
-    pub fn run<T>(&self, operation: impl Future<Output = admin::Result<T>>) -> Result<T, Failure> {
+    pub fn run<T>(
+        &self,
+        operation: impl Future<Output = weir_admin::Result<T>>,
+    ) -> Result<T, Failure> {
         run(async { operation.await.map_err(|error| self.failure(error)) })
     }
 
     /// Converts an error, adding advice in terms of the command's options.
-    pub fn failure(&self, error: impl Into<admin::Error>) -> Failure {
+    pub fn failure(&self, error: impl Into<weir_admin::Error>) -> Failure {
         let error = error.into();
-        let admin::Error::Kafka(kafka) = &error else { return error.into() };
+        let weir_admin::Error::Kafka(kafka) = &error else { return error.into() };
         if kafka.kind == ErrorKind::Login {
             let message = with_options(&kafka.context);
             return Failure::Failed(match self.login.user() {
@@ -189,7 +191,7 @@ mod tests {
     use super::*;
     use rustls::Error::{AlertReceived, InvalidCertificate};
     use rustls::{AlertDescription, CertificateError};
-    use weir_bridge::tls::client::{ClientTls, advice};
+    use weir_net::tls::client::{ClientTls, advice};
 
     #[test]
     fn tls_errors_name_options_instead_of_mirror_keys() {

@@ -4,8 +4,8 @@ use super::args::{Connector as Command, HttpTarget};
 use super::http::{LIMITS, parse};
 use super::output::{Table, plain, print, print_folded, print_json};
 use super::{Failure, Outcome};
-use crate::admin::connectors::{Config, Connector, REQUEST_TIMEOUT};
-use weir_bridge::http::{FORM, Limits, Method, Request, escaped};
+use weir_admin::connectors::{Config, Connector, REQUEST_TIMEOUT};
+use weir_net::http::{FORM, Limits, Method, Request, escaped};
 
 pub fn command(command: &Command) -> Outcome {
     match command {

@@ -5,16 +5,16 @@ use super::args::records::Format;
 use super::connect::block_on;
 use super::output::{print_bytes, tell_folded};
 use super::{Failure, Outcome};
-use crate::admin::records::{
-    Encoder, Export, ExportFormat, Fields, Filter, Offsets, Reader, Record, Span, offsets_at,
-    offsets_before, partitions_of,
-};
-use crate::admin::{self, topics};
-use crate::text::lossy;
 use rustix::fs::{FileType, fstat};
 use std::io::IsTerminal;
 use std::time::Duration;
-use weir_bridge::client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
+use weir_admin::records::{
+    Encoder, Export, ExportFormat, Fields, Filter, Offsets, Reader, Record, Span, offsets_at,
+    offsets_before, partitions_of,
+};
+use weir_admin::text::lossy;
+use weir_admin::topics;
+use weir_client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
 
 /// The memory for putting the records of all partitions in time order.
 const EXPORT_BYTES_MAX: usize = 16 << 20;
@@ -138,7 +138,7 @@ async fn export(
             let starts = offsets_before(client, &ends, SAMPLE_RECORDS).await?;
             export.add_sample(Span::between(starts, &ends));
         }
-        admin::Result::Ok(export.with_limit(printer.left))
+        weir_admin::Result::Ok(export.with_limit(printer.left))
     };
     let failure = |error| args.target.failure(error);
     let mut export = prepare.await.map_err(failure)?;
@@ -219,7 +219,7 @@ async fn read(
 }
 
 /// Commits the consumer's positions, except where records were left over.
-async fn commit(consumer: &mut Consumer, left_over: &Offsets) -> weir_bridge::client::Result<()> {
+async fn commit(consumer: &mut Consumer, left_over: &Offsets) -> weir_client::Result<()> {
     if !left_over.is_empty() {
         let printed = consumer.positions().iter().map(|at| {
             let offset = left_over.get(&(at.topic.clone(), at.partition));
@@ -253,22 +253,22 @@ fn put_raw(out: &mut Vec<u8>, bytes: &[u8], is_terminal: bool) {
 }
 
 /// Returns the partitions to read.
-async fn partitions(client: &Client, args: &ConsumeArgs) -> admin::Result<Vec<(String, i32)>> {
+async fn partitions(client: &Client, args: &ConsumeArgs) -> weir_admin::Result<Vec<(String, i32)>> {
     let partitions = partitions_of(client, &args.topics, args.partition).await?;
     if partitions.is_empty() {
-        return Err(admin::Error::Failed("there is no such partition".into()));
+        return Err(weir_admin::Error::Failed("there is no such partition".into()));
     }
     Ok(partitions)
 }
 
 /// Returns the offsets at which to stop: the current ends, or the first records after `--until`.
-async fn ends(client: &Client, args: &ConsumeArgs) -> admin::Result<Offsets> {
+async fn ends(client: &Client, args: &ConsumeArgs) -> weir_admin::Result<Offsets> {
     let time = args.until.map_or(LATEST, |until| until.0);
     offsets_at(client, &partitions(client, args).await?, time).await
 }
 
 /// Returns the offsets at which a consumer without a group starts.
-async fn start(client: &Client, args: &ConsumeArgs) -> admin::Result<Offsets> {
+async fn start(client: &Client, args: &ConsumeArgs) -> weir_admin::Result<Offsets> {
     let partitions = partitions(client, args).await?;
     let at = async |time| offsets_at(client, &partitions, time).await;
     match (args.offset, args.since) {

@@ -6,16 +6,16 @@
 use super::args::schema::Decoding;
 use super::args::{HttpTarget, KafkaTarget};
 use super::output::tell_folded;
-use crate::admin::records::Decoder;
-use crate::admin::schemas::Bundle;
 use smol::lock::Mutex;
 use std::rc::Rc;
 use std::sync::Arc;
-use weir_bridge::client::{Client, OwnedRecord};
-use weir_bridge::schema::TOPIC;
-use weir_bridge::schema::format::Schema;
-use weir_bridge::schema::state::State;
-use weir_core::error::ErrorCode;
+use weir_admin::records::Decoder;
+use weir_admin::schemas::Bundle;
+use weir_client::{Client, OwnedRecord};
+use weir_protocol::error::ErrorCode;
+use weir_schema::TOPIC;
+use weir_schema::format::Schema;
+use weir_schema::state::State;
 
 struct Source {
     client: Client,

@@ -5,16 +5,16 @@ use super::args::device::{Device as Command, DeviceArgs, PublishArgs};
 use super::http::{LIMITS, parse};
 use super::output::{Table, print, print_done, print_json};
 use super::{Failure, Outcome};
-use crate::admin::devices::{
-    self, Details, Device, LIMIT_MAX, Listing, Message, NAME_CHARS_MAX, RetainedPage, Stored,
-    TIMEOUT, age, display_name, printable,
-};
-use crate::text::moment::format_time;
-use crate::text::units::format_bytes;
 use base64ct::{Base64, Encoding};
 use std::io::Read;
 use std::path::Path;
-use weir_bridge::http::{FORM, Limits, Method, Request, escaped};
+use weir_admin::devices::{
+    self, Details, Device, LIMIT_MAX, Listing, Message, NAME_CHARS_MAX, RetainedPage, Stored,
+    TIMEOUT, age, display_name, printable,
+};
+use weir_admin::text::moment::format_time;
+use weir_admin::text::units::format_bytes;
+use weir_net::http::{FORM, Limits, Method, Request, escaped};
 
 /// In Base64, this much fits into the body of a request together with its topic.
 const PAYLOAD_BYTES_MAX: usize = 128 << 10;

@@ -3,8 +3,8 @@
 use super::args::{Group, KafkaTarget};
 use super::output::{Table, print, print_done, print_folded, print_json};
 use super::{Failure, Outcome};
-use crate::admin::groups::{self, Description, Reset, ResetTo};
-use crate::text::units::{format_count, format_time_lag};
+use weir_admin::groups::{self, Description, Reset, ResetTo};
+use weir_admin::text::units::{format_count, format_time_lag};
 
 pub fn command(group: Group) -> Outcome {
     match group {

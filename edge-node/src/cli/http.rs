@@ -6,7 +6,7 @@ use super::output::plain;
 use crate::config::Address;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use weir_bridge::http::{
+use weir_net::http::{
     Client, Error, ErrorKind, Limits, Method, Request, Response, StreamedResponse, Url,
 };
 

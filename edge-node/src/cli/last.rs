@@ -3,19 +3,18 @@
 use super::Outcome;
 use super::args::LastArgs;
 use super::output::{Table, print, print_json, tell, tell_folded};
-use crate::admin;
-use crate::admin::readings::{
-    Coverage, Limits, Reader, Readings, Search, Sensor, Summary, Topics, printable, query_outputs,
-};
-use crate::text::lossy;
-use crate::text::moment::Moment;
-use crate::text::units::{format_age, format_count};
 use serde::Serialize;
 use smol::Timer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
-use weir_bridge::client::Client;
+use weir_admin::readings::{
+    Coverage, Limits, Reader, Readings, Search, Sensor, Summary, Topics, printable, query_outputs,
+};
+use weir_admin::text::lossy;
+use weir_admin::text::moment::Moment;
+use weir_admin::text::units::{format_age, format_count};
+use weir_client::Client;
 
 /// The maximum number of sensors held in memory.
 const SENSORS_MAX: usize = 1_000_000;
@@ -142,9 +141,9 @@ fn by_name<'a>(sensors: &[Sensor<'a>]) -> BTreeMap<String, Reading<'a>> {
     found
 }
 
-async fn read(client: &Client, args: &LastArgs) -> admin::Result<Readings> {
+async fn read(client: &Client, args: &LastArgs) -> weir_admin::Result<Readings> {
     for topic in &args.topic {
-        admin::topics::metadata(client, topic).await?;
+        weir_admin::topics::metadata(client, topic).await?;
     }
     let outputs = query_outputs(client).await?;
     let topics =
@@ -160,7 +159,7 @@ async fn read(client: &Client, args: &LastArgs) -> admin::Result<Readings> {
     if readings.is_full() {
         let most = format_count(SENSORS_MAX as u64);
         let message = format!("there are more than {most} sensors: use a filter");
-        return Err(admin::Error::Failed(message));
+        return Err(weir_admin::Error::Failed(message));
     }
     if args.since.is_none() {
         readings.look_further();
@@ -183,7 +182,7 @@ async fn read_until(
     topics: Topics<'_>,
     until: Option<Instant>,
     progress: &mut Progress,
-) -> admin::Result<()> {
+) -> weir_admin::Result<()> {
     let mut available = Instant::now();
     while until.is_none_or(|until| Instant::now() < until) && !readings.is_full() {
         readings.read(topics, STEP).await?;
@@ -195,7 +194,7 @@ async fn read_until(
             Coverage::Partial(_) => {}
             Coverage::Unavailable(topic) if available.elapsed() > LEADER_TIMEOUT => {
                 let message = format!("a partition of {topic} has no leader at the moment");
-                return Err(admin::Error::Failed(message));
+                return Err(weir_admin::Error::Failed(message));
             }
             Coverage::Unavailable(_) => _ = Timer::after(STEP / 4).await,
         }

@@ -2,7 +2,6 @@
 //!
 //! Under systemd, the journal adds the time and expects the level as a prefix (sd-daemon(3)).
 
-use crate::text::moment::format_time;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use rustix::fs::fstat;
 use std::collections::BTreeMap;
@@ -10,7 +9,8 @@ use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use weir_core::limits::LOG_TARGET;
+use weir_admin::text::moment::format_time;
+use weir_protocol::limits::LOG_TARGET;
 
 /// The minimum time between two messages about the same limit.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(60);

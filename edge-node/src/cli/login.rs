@@ -8,9 +8,9 @@ use std::env::{var, var_os};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use weir_bridge::client::{Sasl, Secret};
-use weir_bridge::tls::client::ClientTls;
-use weir_core::auth::scram::Mechanism;
+use weir_client::{Sasl, Secret};
+use weir_net::tls::client::ClientTls;
+use weir_protocol::auth::scram::Mechanism;
 
 impl Login {
     /// No user and no CA, regardless of the environment.

@@ -5,14 +5,14 @@ use super::args::mirror::{MirrorCommand, OffsetsArgs, VerifyArgs};
 use super::http::parse;
 use super::output::{Table, plain, print_folded, print_json, tell};
 use super::{Failure, Outcome, status};
-use crate::admin::mirror::Running;
-use crate::text::counted;
-use crate::text::units::format_bytes;
 use std::io::IsTerminal;
-use weir_bridge::http::escaped;
-use weir_bridge::mirror::audit::{
+use weir_admin::mirror::Running;
+use weir_admin::text::counted;
+use weir_admin::text::units::format_bytes;
+use weir_mirror::audit::{
     Destination, Difference, DifferenceKind, Moved, PartitionReport, Progress, Verification,
 };
+use weir_net::http::escaped;
 
 pub fn command(command: &MirrorCommand) -> Outcome {
     match command {

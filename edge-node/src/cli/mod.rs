@@ -34,7 +34,7 @@ mod user;
 
 pub use args::{Cli, Command, DemoArgs, HttpTarget, KafkaTarget, Login};
 
-use crate::{admin, config, serve};
+use crate::{config, serve};
 use args::ServeArgs;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
@@ -64,10 +64,10 @@ impl From<String> for Failure {
     }
 }
 
-impl From<admin::Error> for Failure {
-    fn from(error: admin::Error) -> Failure {
+impl From<weir_admin::Error> for Failure {
+    fn from(error: weir_admin::Error) -> Failure {
         match error {
-            admin::Error::Invalid(message) => Failure::Usage(message),
+            weir_admin::Error::Invalid(message) => Failure::Usage(message),
             error => Failure::Failed(error.to_string()),
         }
     }

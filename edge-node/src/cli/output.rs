@@ -1,13 +1,13 @@
 //! Prints the output of commands: tables, wrapped text, progress and JSON.
 
 use super::Failure;
-use crate::admin::records::is_unprintable;
-use crate::text::units::format_bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
+use weir_admin::records::is_unprintable;
+use weir_admin::text::units::format_bytes;
 
 /// A text table with a header row. Numeric columns are right-aligned.
 pub struct Table {

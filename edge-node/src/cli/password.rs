@@ -3,12 +3,12 @@
 
 use super::Failure;
 use super::output::tell;
-use crate::admin::users::{PASSWORD_BYTES_MAX, check_password, password_too_long};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read};
-use weir_bridge::client::Secret;
-use weir_bridge::text;
+use weir_admin::users::{PASSWORD_BYTES_MAX, check_password, password_too_long};
+use weir_client::Secret;
+use weir_net::text;
 
 /// The most input that is read: enough to detect an overlong password, even in UTF-16.
 const INPUT_BYTES_MAX: usize = 4 * PASSWORD_BYTES_MAX;

@@ -3,17 +3,17 @@
 use super::args::ProduceArgs;
 use super::output::{print_json, tell};
 use super::{Failure, Outcome};
-use crate::admin::topics::{self, NewTopic};
-use crate::admin::{self, records};
-use crate::text::counted;
 use serde_json::json;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::time::{SystemTime, UNIX_EPOCH};
-use weir_bridge::client::Client;
-use weir_bridge::client::partition_of_key;
-use weir_bridge::text::{NOT_UTF8, UTF8_MARK, file_utf16};
-use weir_core::batch::Builder;
-use weir_core::error::ErrorCode;
+use weir_admin::records;
+use weir_admin::text::counted;
+use weir_admin::topics::{self, NewTopic};
+use weir_client::Client;
+use weir_client::partition_of_key;
+use weir_net::text::{NOT_UTF8, UTF8_MARK, file_utf16};
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
 
 /// The size at which a batch is sent. Lines that are already available share a batch.
 const BATCH_BYTES: usize = 256 << 10;
@@ -71,7 +71,7 @@ fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
 }
 
 /// Returns the number of partitions. A missing topic is created, as Kafka's own clients do.
-async fn partitions(client: &Client, name: &str) -> admin::Result<i32> {
+async fn partitions(client: &Client, name: &str) -> weir_admin::Result<i32> {
     let topic = match topics::metadata(client, name).await {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
             let topic = NewTopic { name: name.into(), ..NewTopic::default() };

@@ -7,11 +7,11 @@ use super::output::{Progress, print, print_json};
 use super::{Failure, Outcome};
 use crate::storage;
 use crate::storage::backup::Backup;
-use crate::text::moment::format_time;
-use crate::text::units::format_bytes;
 use std::fs;
+use weir_admin::text::moment::format_time;
+use weir_admin::text::units::format_bytes;
 use weir_core::node::renumber;
-use weir_core::types::NodeId;
+use weir_protocol::types::NodeId;
 
 pub fn command(args: &RestoreArgs) -> Outcome {
     let backup = Backup::open(&args.folder)?;

@@ -5,12 +5,12 @@ use super::args::schema::{Schema as Command, SchemaFile};
 use super::http::{LIMITS, parse};
 use super::output::{Table, plain, print, print_json};
 use super::{Failure, Outcome};
-use crate::admin::schemas::{Details, Verdict, Version, parse_type, type_name};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
-use weir_bridge::http::{JSON, Limits, Method, Request, escaped};
-use weir_bridge::schema::format::SCHEMA_BYTES_MAX;
+use weir_admin::schemas::{Details, Verdict, Version, parse_type, type_name};
+use weir_net::http::{JSON, Limits, Method, Request, escaped};
+use weir_schema::format::SCHEMA_BYTES_MAX;
 
 /// A change may wait for a new leader, or for the registry at the centre.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ fn check(file: &SchemaFile) -> Outcome {
 fn read(args: &SchemaFile) -> Result<Value, Failure> {
     let name = args.file.display();
     // UTF-16 takes twice the space.
-    let schema = weir_bridge::text::read_input(&args.file, 2 * SCHEMA_BYTES_MAX as u64 + 2);
+    let schema = weir_net::text::read_input(&args.file, 2 * SCHEMA_BYTES_MAX as u64 + 2);
     let schema = schema.map_err(|why| format!("cannot read {name}: {why}"))?;
     let extension = args.file.extension().and_then(|it| it.to_str());
     // Avro schemas are often saved as .json, too.

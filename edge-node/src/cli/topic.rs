@@ -3,10 +3,10 @@
 use super::args::{KafkaTarget, Topic};
 use super::output::{Table, print, print_done, print_json};
 use super::{Failure, Outcome};
-use crate::admin::Error;
-use crate::admin::configs::Change;
-use crate::admin::topics::{self, Alteration, NewTopic};
-use crate::text::units::format_count;
+use weir_admin::Error;
+use weir_admin::configs::Change;
+use weir_admin::text::units::format_count;
+use weir_admin::topics::{self, Alteration, NewTopic};
 
 pub fn command(topic: Topic) -> Outcome {
     match topic {

@@ -6,8 +6,8 @@ use super::args::access::User as Command;
 use super::args::{KafkaTarget, Login};
 use super::output::{Table, print, print_done, print_folded, print_json, tell_folded};
 use super::password::new_password;
-use crate::admin::users::{self, Caller, NewUser};
 use std::collections::BTreeMap;
+use weir_admin::users::{self, Caller, NewUser};
 
 pub fn command(command: Command) -> Outcome {
     match command {

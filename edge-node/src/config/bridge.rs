@@ -4,7 +4,7 @@ use super::address::{Address, KAFKA, LISTEN, Style};
 use super::login;
 use super::section::Section;
 use super::security::listen_tls;
-use weir_bridge::mqtt::settings as bridge;
+use weir_mqtt::settings as bridge;
 
 pub fn mqtt(mut section: Section, has_registry: bool) -> bridge::Mqtt {
     let mut mqtt = bridge::Mqtt::default();

@@ -2,9 +2,9 @@
 
 use super::login::tls_files;
 use super::section::Section;
-use crate::admin::connectors::Connect;
-use weir_bridge::client::Secret;
-use weir_bridge::http::Url;
+use weir_admin::connectors::Connect;
+use weir_client::Secret;
+use weir_net::http::Url;
 
 /// The port of a worker's default listener.
 const WORKER_PORT: u16 = 8083;

@@ -2,11 +2,11 @@
 
 use super::Cluster;
 use super::section::{Section, nearest};
-use crate::text::units::parse_duration;
 use std::time::Duration;
-use weir_bridge::fleet::Settings;
-use weir_bridge::fleet::record::{LABELS_MAX, check_label, check_name};
-use weir_bridge::mirror::{Direction, Route};
+use weir_admin::text::units::parse_duration;
+use weir_mirror::fleet::Settings;
+use weir_mirror::fleet::record::{LABELS_MAX, check_label, check_name};
+use weir_mirror::{Direction, Route};
 
 const INTERVAL: Duration = Duration::from_secs(300);
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);

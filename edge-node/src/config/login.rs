@@ -4,9 +4,9 @@
 //! without them, and keeps working when they are replaced.
 
 use super::section::Section;
-use weir_bridge::client::{Aws, ClientAuth, OAuth, Proxy, Sasl, Secret, region_of};
-use weir_bridge::tls::client::ClientTls;
-use weir_core::auth::scram::Mechanism;
+use weir_client::{Aws, ClientAuth, OAuth, Proxy, Sasl, Secret, region_of};
+use weir_net::tls::client::ClientTls;
+use weir_protocol::auth::scram::Mechanism;
 
 /// Reads `ca`, `certificate` and `key`. Setting them is an error unless `is_on`.
 pub fn tls_files(section: &mut Section, is_on: bool) -> Option<ClientTls> {
@@ -137,7 +137,7 @@ fn aws(section: &mut Section, bootstrap: &[String]) -> Aws {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use crate::config::load;
-    use weir_bridge::mirror::Route;
+    use weir_mirror::Route;
 
     fn route(lines: &str) -> Result<Route, String> {
         let folder = std::env::temp_dir();

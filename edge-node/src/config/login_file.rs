@@ -3,7 +3,7 @@
 
 use super::section::{Errors, Section};
 use std::path::Path;
-use weir_bridge::mirror::Route;
+use weir_mirror::Route;
 
 /// Returns a route that has only its brokers, TLS, login and proxy. The error lists every problem.
 pub fn load_login(path: &Path) -> Result<Route, String> {

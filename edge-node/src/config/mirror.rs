@@ -5,11 +5,9 @@ use super::fleet::{SITE, with_site};
 use super::login;
 use super::section::Section;
 use std::time::Duration;
-use weir_bridge::client::Sasl;
-use weir_bridge::client::StartAt;
-use weir_bridge::mirror::{
-    Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink, check_downward,
-};
+use weir_client::Sasl;
+use weir_client::StartAt;
+use weir_mirror::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink, check_downward};
 
 /// The same as [`KAFKA`], with TLS.
 const KAFKA_TLS: Style = Style { schemes: &["ssl", "sasl_ssl"], ..KAFKA };

@@ -28,20 +28,20 @@ pub use login_file::load_login;
 pub use schemas::Schemas;
 pub use security::{Auth, Tls};
 
-use crate::admin::connectors::Connect;
-use crate::text::units;
 use address::{KAFKA, LISTEN};
 use section::{Errors, Section, nearest};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tree::{Source, Table};
-use weir_bridge::mirror::Route;
-use weir_bridge::mqtt::settings;
-use weir_bridge::text;
-use weir_core::log::{Card, FLUSH_WINDOW, YEAR_SECONDS};
+use weir_admin::connectors::Connect;
+use weir_admin::text::units;
 use weir_core::metadata::configs;
 use weir_core::node::FLUSH_INTERVAL;
+use weir_log::{Card, FLUSH_WINDOW, YEAR_SECONDS};
+use weir_mirror::Route;
+use weir_mqtt::settings;
+use weir_net::text;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -51,13 +51,13 @@ pub struct Config {
     pub mqtt: settings::Mqtt,
     pub mirrors: Vec<Route>,
     /// `None` unless the site has a name.
-    pub fleet: Option<weir_bridge::fleet::Settings>,
-    pub sinks: Vec<weir_bridge::sink::Settings>,
+    pub fleet: Option<weir_mirror::fleet::Settings>,
+    pub sinks: Vec<weir_sink::Settings>,
     pub http: Http,
     pub connect: Option<Connect>,
     /// `None` when the registry is off.
     pub schemas: Option<Schemas>,
-    pub queries: weir_bridge::query::Settings,
+    pub queries: weir_sql::Settings,
     pub tls: Tls,
     pub auth: Auth,
     pub flash: Flash,

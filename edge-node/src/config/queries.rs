@@ -2,7 +2,7 @@
 
 use super::section::Section;
 use crate::machine::memory;
-use weir_bridge::query::Settings;
+use weir_sql::Settings;
 
 const STATE_BYTES: u64 = 8 << 20;
 

@@ -4,7 +4,7 @@ use super::Config;
 use super::address::{Address, LISTEN};
 use super::section::Section;
 use super::security::listen_tls;
-use weir_bridge::schema::{Settings, TOPIC};
+use weir_schema::{Settings, TOPIC};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schemas {

@@ -3,13 +3,13 @@
 
 use super::address::{Address, Style};
 use super::tree::{Kind, Source, Table, Value, reparse};
-use crate::text::units;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
+use weir_admin::text::units;
 
 /// All errors so far, so that one run reports every problem.
 pub type Errors = Rc<RefCell<Vec<String>>>;

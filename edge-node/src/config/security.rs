@@ -3,7 +3,7 @@
 use super::address::{Address, LISTEN_TLS, Style};
 use super::section::Section;
 use std::path::PathBuf;
-use weir_core::auth::Permission;
+use weir_protocol::auth::Permission;
 
 /// `[tls]`: the certificate of all TLS listeners, and the client certificates that they accept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use super::login;
 use super::section::Section;
 use std::time::Duration;
-use weir_bridge::client::StartAt;
-use weir_bridge::sink::{Format, SecretText, Settings};
+use weir_client::StartAt;
+use weir_sink::{Format, SecretText, Settings};
 
 const SINKS_MAX: usize = 64;
 const WAIT_MAX: Duration = Duration::from_secs(600);

@@ -3,10 +3,10 @@
 use super::login::password;
 use super::section::Section;
 use std::time::Duration;
-use weir_bridge::client::Proxy;
-use weir_bridge::http::Url;
-use weir_bridge::schema::upstream::Settings;
-use weir_bridge::tls::client::ClientTls;
+use weir_client::Proxy;
+use weir_net::http::Url;
+use weir_net::tls::client::ClientTls;
+use weir_schema::upstream::Settings;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -10,8 +10,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use weir_bridge::auth::Authority;
 use weir_core::node::{AccessCopy, Node};
+use weir_net::auth::Authority;
 
 /// The pause after a write, per byte written. A script that adds thousands of ACLs thus writes at
 /// most 100 KB a second to the flash.

@@ -16,7 +16,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::{Context, Waker};
-use weir_core::types::ConnId;
+use weir_protocol::types::ConnId;
 
 const SMALL_FRAME_BYTES_MAX: usize = 1 << 10;
 
@@ -125,7 +125,7 @@ impl Budget {
     }
 
     fn enqueue(&self, conn: ConnId, waiter: Waiter) {
-        weir_core::limit_reached!(
+        weir_protocol::limit_reached!(
             "Kafka requests have reached their limit of {} MiB of memory: clients are throttled \
              until earlier requests complete",
             self.bytes_max >> 20
@@ -210,7 +210,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::Wake;
-    use weir_core::rng::Rng;
+    use weir_protocol::rng::Rng;
 
     fn demand(conn: u8, frame_bytes: Option<usize>) -> Demand {
         Demand { conn: ConnId(conn.into()), frame_bytes, has_requests_in_flight: true }

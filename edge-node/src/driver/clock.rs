@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use weir_core::types::{Time, WallTime};
+use weir_protocol::types::{Time, WallTime};
 
 /// Nanoseconds since the driver started, as the node counts time.
 #[derive(Clone, Copy, Debug)]

@@ -27,11 +27,11 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
-use weir_bridge::compress;
-use weir_core::batch::{self, Codec, HEADER_BYTES, Header};
-use weir_core::log::{Io, IoResult};
+use weir_client::compress;
 use weir_core::node::Input;
-use weir_core::types::OpId;
+use weir_log::{Io, IoResult};
+use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header};
+use weir_protocol::types::OpId;
 
 /// Two readers, so that a read from a slow card does not delay one from the page cache.
 const READERS: usize = 2;

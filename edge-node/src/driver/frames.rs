@@ -100,8 +100,8 @@ fn frame_len(claimed: [u8; SIZE_BYTES], bytes_max: usize) -> Result<usize, BadSi
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use weir_core::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_BYTES_MAX};
-    use weir_core::rng::Rng;
+    use weir_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_BYTES_MAX};
+    use weir_protocol::rng::Rng;
 
     fn stream(frames: &[&[u8]]) -> Vec<u8> {
         let mut out = Vec::new();

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use weir_bridge::Outlooks;
-use weir_core::holds::Holds;
+use weir_client::Outlooks;
 use weir_core::node::{Input, Node};
-use weir_core::types::Time;
+use weir_protocol::holds::Holds;
+use weir_protocol::types::Time;
 
 /// Computing outlooks takes at most one part in this many of the node's time.
 const OUTLOOK_SHARE: u32 = 200;

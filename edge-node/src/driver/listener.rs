@@ -8,9 +8,9 @@ use log::debug;
 use smol::{Async, LocalExecutor};
 use std::rc::Rc;
 use std::sync::Arc;
-use weir_bridge::listen::Listener;
-use weir_bridge::tls::Acceptor;
-use weir_core::auth::{Client, Principal};
+use weir_net::listen::Listener;
+use weir_net::tls::Acceptor;
+use weir_protocol::auth::{Client, Principal};
 
 /// Accepts until dropped. `connections_max` does not count the bridge's in-memory connections.
 pub async fn accept(

@@ -5,9 +5,9 @@ use super::{Driver, Handle};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
-use weir_core::auth::Local;
 use weir_core::node::Input;
-use weir_core::types::ConnId;
+use weir_protocol::auth::Local;
+use weir_protocol::types::ConnId;
 
 impl Driver {
     /// Returns a callback that passes the users and permissions of this gateway's files to the

@@ -13,12 +13,12 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use weir_bridge::{LocalNode, MemoryConnection, Outlooks};
-use weir_core::holds::Holds;
-use weir_core::limits::REQUESTS_IN_FLIGHT_MAX;
+use weir_client::{LocalNode, MemoryConnection, Outlooks};
 use weir_core::node::Input;
-use weir_core::types::{ConnId, NodeId};
-use weir_core::wire::Frame;
+use weir_protocol::holds::Holds;
+use weir_protocol::limits::REQUESTS_IN_FLIGHT_MAX;
+use weir_protocol::types::{ConnId, NodeId};
+use weir_protocol::wire::Frame;
 
 /// Opens connections from any thread.
 #[derive(Clone, Debug)]

@@ -46,12 +46,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
-use weir_bridge::auth::Authority;
-use weir_bridge::tls::Acceptor;
-use weir_core::limits::Memory;
-use weir_core::log::OpenError;
 use weir_core::node::{Input, Node, Output, Settings, Status};
-use weir_core::types::{Nanos, NodeId, Time};
+use weir_log::OpenError;
+use weir_net::auth::Authority;
+use weir_net::tls::Acceptor;
+use weir_protocol::limits::Memory;
+use weir_protocol::types::{Nanos, NodeId, Time};
 
 /// The interval between checks for stalled and idle connections.
 const PROGRESS_CHECK_SECONDS: u32 = 5;

@@ -10,11 +10,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use weir_bridge::auth::Authority;
-use weir_core::limits::MESSAGE_BYTES_MAX;
 use weir_core::node::Input;
-use weir_core::types::ConnId;
-use weir_core::wire::Frame;
+use weir_net::auth::Authority;
+use weir_protocol::limits::MESSAGE_BYTES_MAX;
+use weir_protocol::types::ConnId;
+use weir_protocol::wire::Frame;
 
 /// The limit on unread responses across all connections: three full fetch responses, and at most a
 /// 32nd of the memory.
@@ -91,7 +91,7 @@ impl Shared {
         // The node responds only while there is capacity for the largest batch.
         let least = (self.unsent_bytes_max / 4).max(MESSAGE_BYTES_MAX as usize + ROOM_STEP);
         if self.room() < least {
-            weir_core::limit_reached!(
+            weir_protocol::limit_reached!(
                 "unread responses to Kafka clients are near their limit of {} MiB of memory: \
                  fetches are delayed, and clients that have stopped reading are disconnected",
                 self.unsent_bytes_max >> 20

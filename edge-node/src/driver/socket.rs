@@ -23,13 +23,13 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
-use weir_bridge::auth::pending::{self, Permit};
-use weir_bridge::tls;
-use weir_core::auth::{Client, Principal};
-use weir_core::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
 use weir_core::node::Input;
-use weir_core::types::ConnId;
-use weir_core::wire::Frame;
+use weir_net::auth::pending::{self, Permit};
+use weir_net::tls;
+use weir_protocol::auth::{Client, Principal};
+use weir_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
+use weir_protocol::types::ConnId;
+use weir_protocol::wire::Frame;
 
 /// The unsent response bytes at which a slow reader's requests are no longer read. It is slightly
 /// more than one full fetch of a typical client.

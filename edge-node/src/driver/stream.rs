@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, TcpStream};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use weir_bridge::tls::MaybeTls;
-use weir_core::auth::Principal;
+use weir_net::tls::MaybeTls;
+use weir_protocol::auth::Principal;
 
 pub struct Stream {
     socket: Async<TcpStream>,

@@ -8,17 +8,17 @@ use log::error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use weir_bridge::LocalNode;
-use weir_bridge::auth::Authority;
-use weir_bridge::client::{Bootstrap, DownlinkGate, DownlinksStarting};
-use weir_bridge::mirror::{self, Route};
-use weir_bridge::mqtt::settings;
-use weir_bridge::mqtt::{self, Mqtt};
-use weir_bridge::query::{Coverages, Queries};
-use weir_bridge::schema::Registry;
-use weir_bridge::sink::{self, SinkStatus, Sinks};
-use weir_bridge::tls::Acceptor;
-use weir_core::limits::Memory;
+use weir_client::LocalNode;
+use weir_client::{Bootstrap, DownlinkGate, DownlinksStarting};
+use weir_mirror::Route;
+use weir_mqtt::Mqtt;
+use weir_mqtt::settings;
+use weir_net::auth::Authority;
+use weir_net::tls::Acceptor;
+use weir_protocol::limits::Memory;
+use weir_schema::Registry;
+use weir_sink::{SinkStatus, Sinks};
+use weir_sql::{Coverages, Queries};
 
 /// The components that run beside the node, each on its own thread. They stop before the node does.
 pub struct Bridge {
@@ -40,7 +40,7 @@ pub struct Bridge {
 
 /// The running mirrors. Dropping `stop` ends them.
 struct Mirrors {
-    handle: mirror::Handle,
+    handle: weir_mirror::Handle,
     stop: Sender<()>,
     thread: Option<JoinHandle<()>>,
 }
@@ -50,7 +50,7 @@ impl Bridge {
     pub fn start(
         config: &Config,
         store: &Store,
-        guard: mqtt::Guard,
+        guard: weir_mqtt::Guard,
         port: Arc<dyn LocalNode>,
         authority: Arc<Authority>,
         acceptor: Option<Arc<Acceptor>>,
@@ -86,7 +86,11 @@ impl Bridge {
         Ok(Arc::new(bridge))
     }
 
-    fn start_mqtt(&self, settings: &settings::Mqtt, guard: mqtt::Guard) -> Result<Mqtt, String> {
+    fn start_mqtt(
+        &self,
+        settings: &settings::Mqtt,
+        guard: weir_mqtt::Guard,
+    ) -> Result<Mqtt, String> {
         let (port, authority) = (self.port.clone(), self.authority.clone());
         let memory = Memory::new(crate::machine::memory::available());
         let settings =
@@ -116,7 +120,7 @@ impl Bridge {
     }
 
     /// Replaces the sinks. Each resumes at its position.
-    pub fn set_sinks(&self, sinks: &[sink::Settings]) -> Result<(), String> {
+    pub fn set_sinks(&self, sinks: &[weir_sink::Settings]) -> Result<(), String> {
         self.sinks.set(sinks)
     }
 
@@ -132,7 +136,7 @@ impl Bridge {
         &self,
         before: &settings::Mqtt,
         wanted: &settings::Mqtt,
-        guard: impl Fn() -> mqtt::Guard,
+        guard: impl Fn() -> weir_mqtt::Guard,
     ) -> Result<(), String> {
         let _turn = lock(&self.turn);
         let Some(running) = lock(&self.mqtt).take() else { return Ok(()) };
@@ -156,7 +160,7 @@ impl Bridge {
         lock(&self.mqtt).as_ref().map(use_it)
     }
 
-    pub fn mqtt_status(&self) -> Option<mqtt::Status> {
+    pub fn mqtt_status(&self) -> Option<weir_mqtt::Status> {
         self.with_mqtt(Mqtt::status)
     }
 
@@ -168,7 +172,7 @@ impl Bridge {
         }
     }
 
-    pub async fn mqtt_clients(&self) -> Vec<mqtt::ClientStatus> {
+    pub async fn mqtt_clients(&self) -> Vec<weir_mqtt::ClientStatus> {
         let clients = self.with_mqtt(Mqtt::clients);
         match clients {
             Some(clients) => clients.await,
@@ -176,11 +180,11 @@ impl Bridge {
         }
     }
 
-    pub fn mirror_status(&self) -> mirror::Status {
+    pub fn mirror_status(&self) -> weir_mirror::Status {
         lock(&self.mirrors).handle.snapshot()
     }
 
-    pub fn mirror_meter(&self, name: &str) -> Option<weir_bridge::client::Meter> {
+    pub fn mirror_meter(&self, name: &str) -> Option<weir_client::Meter> {
         lock(&self.mirrors).handle.meter(name)
     }
 
@@ -237,16 +241,16 @@ impl Mirrors {
         port: Arc<dyn LocalNode>,
         downlinks: &DownlinkGate,
     ) -> Result<Mirrors, String> {
-        let (handle, (stop, stopped)) = (mirror::Handle::new(), async_channel::bounded(1));
-        port.hold(mirror::initial_holds(&routes));
+        let (handle, (stop, stopped)) = (weir_mirror::Handle::new(), async_channel::bounded(1));
+        port.hold(weir_mirror::initial_holds(&routes));
         let is_empty = routes.is_empty();
         let shown = handle.clone();
-        let gateway = mirror::Gateway {
+        let gateway = weir_mirror::Gateway {
             downlinks: downlinks.clone(),
             coverages: || Box::<Coverages>::default(),
         };
         let run = move || {
-            let run = mirror::run(routes, Bootstrap::Local(port), gateway, shown, stopped);
+            let run = weir_mirror::run(routes, Bootstrap::Local(port), gateway, shown, stopped);
             if let Err(error) = smol::block_on(run) {
                 error!("mirror: {error}");
             }

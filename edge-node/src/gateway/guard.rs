@@ -15,7 +15,6 @@ use log::warn;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use weir_bridge::mqtt;
 
 /// Suffixes under which names cannot be registered: RFC 6761, RFC 6762, RFC 8375, and ICANN's
 /// reservations for private networks.
@@ -102,7 +101,7 @@ impl Guard {
     }
 
     /// The same check for MQTT over WebSocket.
-    pub fn websocket(self: &Arc<Guard>) -> mqtt::Guard {
+    pub fn websocket(self: &Arc<Guard>) -> weir_mqtt::Guard {
         let guard = self.clone();
         Box::new(move |visitor| {
             let sender = Sender {

@@ -4,14 +4,14 @@ use crate::config::Config;
 use crate::gateway::site;
 use crate::gateway::sockets::Sockets;
 use crate::storage::Store;
-use crate::text::units::format_bytes;
 use crate::tls;
 use async_net::TcpListener;
 use log::warn;
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use weir_bridge::mqtt::Mqtt;
-use weir_core::log::Start;
+use weir_admin::text::units::format_bytes;
+use weir_log::Start;
+use weir_mqtt::Mqtt;
 
 /// The addresses that were actually bound.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use crate::config::Config;
 use crate::driver::Driver;
 use crate::storage;
 use std::sync::Arc;
-use weir_bridge::auth::Authority;
-use weir_bridge::auth::files::{Files, Settings};
-use weir_core::auth::{Permission, Rights};
+use weir_net::auth::Authority;
+use weir_net::auth::files::{Files, Settings};
+use weir_protocol::auth::{Permission, Rights};
 
 /// Loads the password and ACL files. The error is a message for the operator.
 pub fn open(config: &Config) -> Result<Arc<Files>, String> {

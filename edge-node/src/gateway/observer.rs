@@ -9,7 +9,7 @@ use crate::tls::Expiries;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-use weir_bridge::fleet;
+use weir_mirror::fleet;
 
 pub struct Observer {
     node: Node,

@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 use weir_core::peer::handshake::SECRET_BYTES_MIN;
-use weir_core::types::NodeId;
+use weir_protocol::types::NodeId;
 
 /// A larger file is probably not the secret.
 const SECRET_BYTES_MAX: usize = 4096;

@@ -8,8 +8,8 @@ use log::info;
 use smol::Async;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use weir_bridge::tls::Acceptor;
 use weir_core::node::TlsAddress;
+use weir_net::tls::Acceptor;
 
 /// The listeners, which are bound before any client is served.
 pub struct Sockets {

@@ -4,13 +4,13 @@
 //! The node tracks only offsets; timestamps are inside the records. Each status request reads a
 //! few of the missing ones and caches them, so an unobserved gateway reads nothing.
 
-use crate::admin::records::{batch_timestamp, offsets_at, oldest_waiting};
-use crate::text::moment::Moment;
 use smol::Timer;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use weir_bridge::client::{Client, FetchFrom, LATEST};
+use weir_admin::records::{batch_timestamp, offsets_at, oldest_waiting};
+use weir_admin::text::moment::Moment;
+use weir_client::{Client, FetchFrom, LATEST};
 use weir_core::node::{OffsetStatus, Status, TopicStatus};
 
 /// Limits of one update. The next update continues with the remaining records.

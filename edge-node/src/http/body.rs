@@ -17,9 +17,9 @@ use serde_json::value::RawValue;
 use smol::Timer;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weir_bridge::http::FORM;
-use weir_bridge::text;
-use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
+use weir_net::http::FORM;
+use weir_net::text;
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
 
 pub const BODY_BYTES_MAX: usize = 256 << 10;
 /// Each element of an array repeats its member's name, so a long name would multiply in memory.

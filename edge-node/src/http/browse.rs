@@ -7,11 +7,7 @@ use super::look::Turn;
 use super::request::Query;
 use super::response::{Reply, Response, error};
 use super::{State, UNREAD_BYTES_MAX};
-use crate::admin;
-use crate::admin::readings::{Coverage, Limits, Reader, Readings, Search, Snapshot, Topics, View};
-use crate::admin::records::{Decoder, PAGE_TIME};
 use crate::machine::memory;
-use crate::text::moment::Moment;
 use futures_lite::{future, stream};
 use serde_json::json;
 use smol::lock::{Mutex, MutexGuard};
@@ -19,6 +15,9 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_admin::readings::{Coverage, Limits, Reader, Readings, Search, Snapshot, Topics, View};
+use weir_admin::records::{Decoder, PAGE_TIME};
+use weir_admin::text::moment::Moment;
 
 const SENSORS_MAX: usize = 100_000;
 /// The cache takes an eighth of the available memory, up to this much.
@@ -66,7 +65,7 @@ pub async fn readings<T>(
     access: &Access,
     (query, time): (&Query, Duration),
     show: impl FnOnce(&View<'_>, &Search) -> T,
-) -> admin::Result<T> {
+) -> weir_admin::Result<T> {
     let mut cache = state.readings.readings.lock().await;
     let (readings, used) = cache.get_or_insert_with(|| (empty(state), Instant::now()));
     *used = Instant::now();
@@ -95,12 +94,12 @@ async fn update(
     access: &Access,
     readings: &mut Readings,
     time: Duration,
-) -> admin::Result<BTreeSet<u32>> {
+) -> weir_admin::Result<BTreeSet<u32>> {
     let queries = state.parts.bridge.queries().status().into_iter();
     let outputs: Vec<String> = queries.map(|query| query.output).collect();
     if let Err(error) = readings.read(Topics::Except(&outputs), time).await {
         // The error may name a topic that the client may not see.
-        let general = || admin::Error::Failed("the log cannot be read at the moment".into());
+        let general = || weir_admin::Error::Failed("the log cannot be read at the moment".into());
         return Err(if access.may_see_status() { error } else { general() });
     }
     let mut hidden = BTreeSet::new();

@@ -32,9 +32,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use weir_bridge::auth::pending::{self, Permit};
-use weir_bridge::tls::{self, MaybeTls};
-use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
+use weir_net::auth::pending::{self, Permit};
+use weir_net::tls::{self, MaybeTls};
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
 
 /// The idle timeout while more than half of the registry's connections are taken.
 const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);

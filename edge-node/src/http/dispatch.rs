@@ -11,7 +11,7 @@ use super::{BUSY, State, UNREAD_BYTES_MAX, console};
 use http::Method;
 use hyper::body::{Body, Incoming};
 use std::rc::Rc;
-use weir_bridge::client::Client;
+use weir_client::Client;
 
 /// An authorized request, as its handler sees it.
 #[derive(Clone)]

@@ -21,7 +21,7 @@ pub const HEARTBEAT: Duration = Duration::from_secs(15);
 pub async fn stream(call: Call) -> Reply {
     let count = &call.state().event_streams;
     if count.get() >= STREAMS_MAX {
-        weir_core::limit_reached!(
+        weir_protocol::limit_reached!(
             "{STREAMS_MAX} console pages are open, which is the limit: further ones do not update \
              by themselves. Close unused tabs"
         );

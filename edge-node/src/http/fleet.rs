@@ -9,7 +9,6 @@ use super::login::{self, Credentials};
 use super::request::{Head, Query, decode_name};
 use super::response::{Reply, Response, error, json, text};
 use super::{BUSY, Server, Service, console, metrics};
-use crate::admin::fleet::{Filter, Watch};
 use crate::gateway::guard::Guard;
 use async_net::TcpListener;
 use futures_lite::{FutureExt, stream};
@@ -20,9 +19,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_bridge::auth::Authority;
-use weir_bridge::client::Client;
-use weir_bridge::tls::Acceptor;
+use weir_admin::fleet::{Filter, Watch};
+use weir_client::Client;
+use weir_net::auth::Authority;
+use weir_net::tls::Acceptor;
 
 /// Requests are rejected while clients have left this many bytes of responses unread. The metrics
 /// of 10,000 sites take 9 MB.

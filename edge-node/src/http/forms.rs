@@ -9,7 +9,7 @@ use super::dispatch::{self, Call};
 use super::request::Query;
 use super::response::{Reply, Response, error, redirect};
 use super::routes::API_PREFIX;
-use weir_bridge::client::escaped;
+use weir_client::escaped;
 
 pub async fn page(call: Call) -> Reply {
     let page = console::page(call.state(), &call.access, &call.head.path, &call.head.query).await;

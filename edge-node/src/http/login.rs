@@ -19,9 +19,9 @@ use base64ct::{Base64, Encoding};
 use smol::Timer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_bridge::auth::Authority;
-use weir_bridge::mqtt::ClientStatus;
-use weir_core::auth::{Client, Operation, Principal, ResourceType, Rights};
+use weir_mqtt::ClientStatus;
+use weir_net::auth::Authority;
+use weir_protocol::auth::{Client, Operation, Principal, ResourceType, Rights};
 
 /// The lifetime of a browser's session.
 const SESSION: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -141,8 +141,8 @@ impl Access {
     }
 
     /// The client as the SQL engine sees it.
-    pub fn query_user(&self) -> weir_bridge::auth::User {
-        weir_bridge::auth::User { principal: self.principal.clone(), host: self.host.clone() }
+    pub fn query_user(&self) -> weir_net::auth::User {
+        weir_net::auth::User { principal: self.principal.clone(), host: self.host.clone() }
     }
 
     fn client(&self) -> Client<'_> {

@@ -4,14 +4,13 @@ use super::api::schemas;
 use super::login::Access;
 use super::request::Query;
 use super::{State, UNREAD_BYTES_MAX};
-use crate::admin;
-use crate::admin::records::{Decoder, Filter, Reader, Scan, Start};
-use crate::text::moment::Moment;
 use smol::Timer;
 use smol::lock::MutexGuard;
 use std::time::{Duration, Instant};
-use weir_bridge::client::EARLIEST;
-use weir_core::limit_reached;
+use weir_admin::records::{Decoder, Filter, Reader, Scan, Start};
+use weir_admin::text::moment::Moment;
+use weir_client::EARLIEST;
+use weir_protocol::limit_reached;
 
 /// The longest wait for clients to read their responses.
 const UNREAD_WAIT: Duration = Duration::from_secs(5);
@@ -48,10 +47,11 @@ impl Turn<'_> {
 
 /// Builds a scan from the parameters `at`, `since`, `last`, `until`, `partition`, `sensor`,
 /// `search` and `where`. Without a start, a filter covers the whole topic.
-pub fn scan(topic: &str, query: &Query, decoder: Decoder) -> admin::Result<Scan> {
+pub fn scan(topic: &str, query: &Query, decoder: Decoder) -> weir_admin::Result<Scan> {
     let (at, since, last) = (query.get("at"), query.get("since"), query.get("last"));
     let start = Start::parse(at, since, last)?;
-    let until = query.get("until").map(Moment::parse).transpose().map_err(admin::Error::Invalid)?;
+    let until =
+        query.get("until").map(Moment::parse).transpose().map_err(weir_admin::Error::Invalid)?;
     let filter = Filter {
         since: match start {
             Start::Since(time) if time != EARLIEST => Some(time),

@@ -54,12 +54,12 @@ use std::fs::File;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_bridge::LocalNode;
-use weir_bridge::auth::Authority;
-use weir_bridge::client::{Bootstrap, Client, Settings};
-use weir_bridge::listen::{Admitted, Listener};
-use weir_bridge::schema::{self, Registry};
-use weir_bridge::tls::Acceptor;
+use weir_client::LocalNode;
+use weir_client::{Bootstrap, Client, Settings};
+use weir_net::auth::Authority;
+use weir_net::listen::{Admitted, Listener};
+use weir_net::tls::Acceptor;
+use weir_schema::Registry;
 
 /// Requests are rejected while clients have left this many bytes of responses unread. The metrics
 /// of 10,000 partitions take 3 MB.
@@ -108,7 +108,7 @@ struct State {
     growth: Growth,
     trends: RefCell<History>,
     ages: ages::Ages,
-    mirror_jobs: crate::admin::mirror::Jobs,
+    mirror_jobs: weir_admin::mirror::Jobs,
     started: Instant,
     starting: starting::Starting,
     event_streams: Cell<usize>,
@@ -208,7 +208,7 @@ fn start_service(
             }
         }));
     };
-    let thread = thread.stack_size(schema::STACK_BYTES).spawn(run);
+    let thread = thread.stack_size(weir_schema::STACK_BYTES).spawn(run);
     thread.map(drop).map_err(|error| format!("cannot start a thread for HTTP: {error}"))
 }
 

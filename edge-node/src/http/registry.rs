@@ -13,9 +13,9 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use smol::Timer;
 use std::time::Duration;
-use weir_bridge::schema::Registry;
-use weir_bridge::schema::format::SCHEMA_BYTES_MAX;
-use weir_bridge::schema::rest::{self, topic_of};
+use weir_schema::Registry;
+use weir_schema::format::SCHEMA_BYTES_MAX;
+use weir_schema::rest::{self, topic_of};
 
 /// The media types of the API, the preferred one first.
 const MEDIA_TYPES: [&str; 3] = [

@@ -1,6 +1,5 @@
 //! The responses that handlers return.
 
-use crate::admin;
 use futures_lite::Stream;
 use http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use std::io;
@@ -100,9 +99,9 @@ impl Response {
     }
 }
 
-impl From<admin::Error> for Response {
-    fn from(cause: admin::Error) -> Response {
-        let code = if matches!(cause, admin::Error::Invalid(_)) { 400 } else { 409 };
+impl From<weir_admin::Error> for Response {
+    fn from(cause: weir_admin::Error) -> Response {
+        let code = if matches!(cause, weir_admin::Error::Invalid(_)) { 400 } else { 409 };
         error(code, &cause.to_string())
     }
 }

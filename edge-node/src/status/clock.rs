@@ -3,9 +3,9 @@
 //! A gateway without a battery starts with a wrong date and corrects it later. Times are therefore
 //! kept relative to startup, and only the date of the startup follows the wall clock.
 
-use crate::text::moment::Moment;
 use std::cell::Cell;
 use std::time::Instant;
+use weir_admin::text::moment::Moment;
 
 /// Smaller changes of the wall clock are ignored, so that dates do not jitter.
 const STEP_MS: u64 = 2_000;

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::time::Duration;
-use weir_core::log::Stats;
+use weir_log::Stats;
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_MAX: usize = 360;

@@ -18,10 +18,10 @@ pub use process::Process;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use weir_bridge::mirror::{Direction, RouteStatus, State};
-use weir_bridge::sink::{SinkState, SinkStatus};
-use weir_core::log::Stats;
 use weir_core::node::{GroupStatus, Phase, TopicStatus};
+use weir_log::Stats;
+use weir_mirror::{Direction, RouteStatus, State};
+use weir_sink::{SinkState, SinkStatus};
 
 /// A snapshot of the node, MQTT, the mirrors and the process. Read one from another gateway with
 /// [`Status::from_json`].
@@ -42,12 +42,12 @@ pub struct Status {
     pub newest_record_ms: BTreeMap<String, u64>,
     /// Time until records expire early for lack of space; `None` unless the log is filling up.
     pub log_full_in_seconds: Option<u64>,
-    pub mqtt: Option<weir_bridge::mqtt::Status>,
-    pub mirror: weir_bridge::mirror::Status,
-    pub queries: Vec<weir_bridge::query::QueryStatus>,
-    pub sinks: Vec<weir_bridge::sink::SinkStatus>,
+    pub mqtt: Option<weir_mqtt::Status>,
+    pub mirror: weir_mirror::Status,
+    pub queries: Vec<weir_sql::QueryStatus>,
+    pub sinks: Vec<weir_sink::SinkStatus>,
     /// `None` unless the site has a name.
-    pub fleet: Option<weir_bridge::fleet::Status>,
+    pub fleet: Option<weir_mirror::fleet::Status>,
     pub certificates: Vec<crate::tls::Expiry>,
     #[serde(skip)]
     pub unknown: UnknownStates,

@@ -7,9 +7,9 @@ use super::{Status, UnknownStates};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use weir_bridge::mirror::State;
-use weir_core::log::Pressure;
 use weir_core::node::Phase;
+use weir_log::Pressure;
+use weir_mirror::State;
 
 impl Status {
     /// Converts the response of `/api/v1/status`. Fails if a known field has the wrong type.

@@ -13,12 +13,12 @@ fn healthy() -> Value {
     let route =
         RouteStatus { name: "central".into(), state: State::Streaming, ..Default::default() };
     status.mirror.routes.push(route);
-    let sources = vec![weir_bridge::mqtt::SourceStatus {
+    let sources = vec![weir_mqtt::SourceStatus {
         name: "plant".into(),
         connected: true,
         ..Default::default()
     }];
-    status.mqtt = Some(weir_bridge::mqtt::Status { sources, ..Default::default() });
+    status.mqtt = Some(weir_mqtt::Status { sources, ..Default::default() });
     serde_json::to_value(status).expect("a status serializes")
 }
 

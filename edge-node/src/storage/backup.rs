@@ -23,8 +23,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use weir_core::log::inspect::{Geometry, bytes_of, superblocks};
 use weir_core::node::Node;
+use weir_log::inspect::{Geometry, bytes_of, superblocks};
 
 const VERSION: u32 = 2;
 const VERSION_WITHOUT_VARIANTS: u32 = 1;
@@ -51,7 +51,7 @@ pub struct Manifest {
     pub uses: Vec<Use>,
 }
 
-/// One use of a slot: see [`weir_core::log::SlotUse`].
+/// One use of a slot: see [`weir_log::SlotUse`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Use {
     pub slot: u32,

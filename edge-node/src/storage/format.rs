@@ -3,13 +3,13 @@
 
 use super::device::{self, Content};
 use super::{PRIVATE_FILE, advice, make_private, size};
-use crate::text::units::format_bytes;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use weir_core::log::inspect::{self, bytes_of};
-use weir_core::log::{Io, Start};
+use weir_admin::text::units::format_bytes;
+use weir_log::inspect::{self, bytes_of};
+use weir_log::{Io, Start};
 
 /// The bytes zeroed at each end of a device to remove old signatures.
 const WIPED_BYTES: u64 = 1 << 20;

@@ -4,13 +4,13 @@
 //! between their writes leaves them different, and the next start completes the change.
 
 use super::{advice, device, folder_of, free_bytes, read};
-use crate::text::units::format_bytes;
 use log::{info, warn};
 use rustix::fs::statvfs;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use weir_core::log::inspect::{Geometry, bytes_of, geometry, superblocks};
+use weir_admin::text::units::format_bytes;
+use weir_log::inspect::{Geometry, bytes_of, geometry, superblocks};
 
 /// Updates `known` to the new size.
 pub fn grow(

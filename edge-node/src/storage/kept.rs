@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use weir_bridge::text;
-use weir_core::log::{Life, Stats};
+use weir_log::{Life, Stats};
+use weir_net::text;
 
 pub const IDENTITY: &str = "identity.toml";
 const LIFE: &str = "life.toml";

@@ -35,9 +35,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
-use weir_core::log::inspect::{Geometry, geometry};
-use weir_core::log::{OpenError, Start, Stats};
 use weir_core::node::History;
+use weir_log::inspect::{Geometry, geometry};
+use weir_log::{OpenError, Start, Stats};
 
 /// The mode of files that hold records or credentials.
 pub const PRIVATE_FILE: u32 = 0o600;

@@ -1,10 +1,10 @@
 //! Explains why a log cannot be opened, and what to do.
 
 use super::kept::IDENTITY;
-use crate::text::units::format_bytes;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use weir_core::log::OpenError;
+use weir_admin::text::units::format_bytes;
+use weir_log::OpenError;
 
 /// Explains why the log was rejected, and what to do.
 pub fn refusal(error: &OpenError, path: &Path) -> String {

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use weir_core::log::inspect::{Geometry, superblocks};
+use weir_log::inspect::{Geometry, superblocks};
 
 const PIECE_BYTES: usize = 1 << 20;
 

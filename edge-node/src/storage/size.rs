@@ -3,10 +3,10 @@
 use super::{advice, folder_of, random_uuid};
 use crate::config::{self, Flushes};
 use crate::storage::Medium;
-use crate::text::units::format_bytes;
 use rustix::fs::{StatVfs, statvfs};
 use std::path::Path;
-use weir_core::log::{FlushCap, Start, YEAR_SECONDS};
+use weir_admin::text::units::format_bytes;
+use weir_log::{FlushCap, Start, YEAR_SECONDS};
 
 /// The slots of the smallest log: an open slot and its successor for each busy lane, the reserve,
 /// and some spare slots.
@@ -187,7 +187,7 @@ mod tests {
                     assert!(choose(free, &flash(None, slot_bytes)).is_err());
                     continue;
                 };
-                let bytes = crate::text::units::parse_bytes(advised).unwrap();
+                let bytes = weir_admin::text::units::parse_bytes(advised).unwrap();
                 assert!(choose(free, &flash(Some(bytes), slot_bytes)).is_ok(), "{refused}");
                 let is_tiny = slot_bytes.is_none() && free < 64 << 20;
                 assert_eq!(choose(free, &flash(None, slot_bytes)).is_err(), is_tiny, "{free}");

@@ -4,8 +4,8 @@ use super::*;
 use crate::config::{Flash, Flushes};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
-use weir_core::log::inspect;
-use weir_core::log::{Card, FlushCap, Io, YEAR_SECONDS};
+use weir_log::inspect;
+use weir_log::{Card, FlushCap, Io, YEAR_SECONDS};
 
 fn flash(bytes: u64) -> Flash {
     Flash {

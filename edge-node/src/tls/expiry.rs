@@ -6,12 +6,12 @@
 
 use super::{Stamp, stamp};
 use crate::config::Config;
-use crate::text::moment::Moment;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use weir_bridge::tls::client::ClientTls;
-use weir_bridge::tls::{Certificate, files};
+use weir_admin::text::moment::Moment;
+use weir_net::tls::client::ClientTls;
+use weir_net::tls::{Certificate, files};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

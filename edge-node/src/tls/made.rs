@@ -26,7 +26,7 @@ use rustls::sign::CertifiedKey;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use weir_bridge::tls::{Certificate, common_name, files};
+use weir_net::tls::{Certificate, common_name, files};
 
 /// Certificates are valid from 1970, for clients that have no clock either. Apple's limit of 825
 /// days applies only to certificates that start after July 2019.

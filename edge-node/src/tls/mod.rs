@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_bridge::tls::{Acceptor, ClientVerifier, Clock, files, provider};
+use weir_net::tls::{Acceptor, ClientVerifier, Clock, files, provider};
 
 /// The interval at which the files are polled. The machine's addresses are polled less often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@
 use super::*;
 use rcgen::{CertificateParams, IsCa, Issuer, KeyPair};
 use std::os::unix::fs::PermissionsExt;
-use weir_bridge::tls::{Certificate, common_name};
+use weir_net::tls::{Certificate, common_name};
 
 struct Folder(PathBuf);
 

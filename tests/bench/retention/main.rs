@@ -12,13 +12,13 @@ use bytes::Bytes;
 use split::Split;
 use std::str::FromStr;
 use std::time::Instant;
-use weir_core::batch::{Builder, Header};
+use weir_protocol::batch::{Builder, Header};
 
-use weir_core::log::{
+use weir_log::{
     Append, Cleanup, Event, FLUSH_WINDOW, Io, IoResult, Log, Policy, Retention, Settings, Start,
     Stats,
 };
-use weir_core::types::{LeaderEpoch, NodeId, Offset, PartitionNumber, Time, WallTime};
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber, Time, WallTime};
 
 const USAGE: &str = "\
 weir-retention [--live 85] [--slots 512] [--slot-bytes 1048576] [--hours 1,24,168] [--rates 1,1,1]

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// An installation on an emulated board takes minutes.
 const SSH_MAX: Duration = Duration::from_secs(600);

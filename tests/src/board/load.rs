@@ -7,8 +7,8 @@ use std::error::Error;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use weir_bridge::client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
-use weir_core::batch::ProducerStamp;
+use weir_client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
+use weir_protocol::batch::ProducerStamp;
 
 /// The topic for MQTT messages that match no rule. It has four partitions.
 const SENSORS: &str = "sensors";
@@ -115,7 +115,7 @@ fn client(port: u16) -> Client {
     Client::new(settings)
 }
 
-async fn found(port: u16) -> Result<BTreeMap<String, Vec<u64>>, weir_bridge::client::Error> {
+async fn found(port: u16) -> Result<BTreeMap<String, Vec<u64>>, weir_client::Error> {
     let client = client(port);
     let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let cluster = client.cluster(None).await?;

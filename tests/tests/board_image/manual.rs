@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::board::{Guest, NEIGHBOUR, firmware_of};
 use weir_tests::{Kafka, folder, free_port, release_binary, root, tools, wait_for};
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use std::process::Command;
-use weir_bridge::client::Acks;
-use weir_core::batch::Builder;
+use weir_client::Acks;
+use weir_protocol::batch::Builder;
 use weir_tests::numbered::{client, create};
 use weir_tests::tools::run;
 use weir_tests::{Gateway, release_binary};

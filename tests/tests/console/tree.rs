@@ -3,9 +3,11 @@
 use super::browser;
 use serde_json::Value;
 use std::time::Duration;
-use weir_bridge::client::{Acks, Broker, Client};
-use weir_core::batch::Builder;
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_client::{Acks, Broker, Client};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::numbered::{client, create, first_timestamp};
 use weir_tests::tools::{command, rss_kib, run_for, run_with_input};
 use weir_tests::{Gateway, Site, long, release_binary, say, skipped, wait_for};

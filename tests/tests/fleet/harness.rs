@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
-use weir_bridge::auth::salted;
-use weir_bridge::client::{Broker, Client};
-use weir_core::auth::scram::Mechanism;
-use weir_core::auth::{Operation, PatternType, Permission, ResourceType};
-use weir_core::wire::acls::{AclCreation, CreateAclsRequest};
-use weir_core::wire::quotas::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
+use weir_client::{Broker, Client};
+use weir_net::auth::salted;
+use weir_protocol::auth::scram::Mechanism;
+use weir_protocol::auth::{Operation, PatternType, Permission, ResourceType};
+use weir_protocol::wire::acls::{AclCreation, CreateAclsRequest};
+use weir_protocol::wire::quotas::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
 use weir_tests::kafka::Listener;
 use weir_tests::pki::Pki;
 use weir_tests::tools::{self, Output};
@@ -164,7 +164,7 @@ impl Centre {
         smol::block_on(async {
             numbered::create(&client, &name, 1).await;
             let batch = numbered::batch(0..1, false);
-            client.produce(&name, 0, batch, weir_bridge::client::Acks::All).await.unwrap();
+            client.produce(&name, 0, batch, weir_client::Acks::All).await.unwrap();
         });
     }
 

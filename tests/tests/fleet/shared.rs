@@ -3,11 +3,11 @@
 use crate::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::time::{Duration, Instant};
-use weir_bridge::client::{Acks, Broker, Client, CommittedOffset, OwnedRecord};
-use weir_bridge::mirror::{GAP, Partitioning, Route, RouteStatus, State, Status, site_rights};
-use weir_core::batch::Builder;
-use weir_core::wire::group::DeleteGroupsRequest;
-use weir_core::wire::txn::{DescribeTransactionsRequest, DescribedTransaction};
+use weir_client::{Acks, Broker, Client, CommittedOffset, OwnedRecord};
+use weir_mirror::{GAP, Partitioning, Route, RouteStatus, State, Status, site_rights};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::group::DeleteGroupsRequest;
+use weir_protocol::wire::txn::{DescribeTransactionsRequest, DescribedTransaction};
 use weir_tests::numbered::{batch, client, create, create_with, first_timestamp, records};
 use weir_tests::tools::signal;
 use weir_tests::{Gateway, Proxy, long, say, skipped, wait_for, wait_within};
@@ -294,7 +294,7 @@ fn a_backlog_and_a_large_record_cross_a_very_slow_link() {
     link.throttle(2_000);
     link.delay(Duration::from_millis(300));
     let (source, start) = (client(&site.gateway.bootstrap()), Instant::now());
-    let mut rng = weir_core::rng::Rng::new(1);
+    let mut rng = weir_protocol::rng::Rng::new(1);
     let value: Vec<u8> = (0..50_000).map(|_| rng.below(256) as u8).collect();
     let mut large = Builder::new();
     large.push(first_timestamp(), None, Some(&value), &[]);

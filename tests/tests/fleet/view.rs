@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{Acks, Client};
-use weir_bridge::compress::compress;
-use weir_bridge::fleet::record::{Signed, SiteKey, TOPIC};
-use weir_core::batch::{Builder, Codec, seal};
+use weir_client::compress::compress;
+use weir_client::{Acks, Client};
+use weir_mirror::fleet::record::{Signed, SiteKey, TOPIC};
+use weir_protocol::batch::{Builder, Codec, seal};
 use weir_tests::tools::{self, Output};
 use weir_tests::{Gateway, folder, numbered, release_binary, root, wait_for};
 

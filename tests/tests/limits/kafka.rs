@@ -6,13 +6,13 @@ use smol::block_on;
 use std::net::TcpStream;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{
+use weir_client::compress::compress;
+use weir_client::{
     Acks, Bootstrap, Client, CommittedOffset, Consumer, ConsumerSettings, FetchFrom, FetchLimits,
     NewTopic, ProduceTimes, Settings, ToPartition,
 };
-use weir_bridge::compress::compress;
-use weir_core::batch::{Builder, Codec, ProducerStamp, seal};
-use weir_core::error::ErrorCode;
+use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
+use weir_protocol::error::ErrorCode;
 use weir_tests::{Gateway, long};
 
 fn client(gateway: &Gateway) -> Client {

@@ -3,8 +3,8 @@
 use crate::way::{TOPIC, Way};
 use std::thread;
 use std::time::{Duration, Instant};
-use weir_bridge::mirror::{RouteStatus, State};
-use weir_core::rng::Rng;
+use weir_mirror::{RouteStatus, State};
+use weir_protocol::rng::Rng;
 use weir_tests::numbered::{client, create, produce_range};
 use weir_tests::{long, say};
 

@@ -2,7 +2,7 @@
 
 use crate::way::{ROUTE, TOPIC, Way};
 use std::ops::Range;
-use weir_bridge::mirror::State;
+use weir_mirror::State;
 use weir_tests::numbered::create;
 
 /// A backlog of this many records has about 1 MB.

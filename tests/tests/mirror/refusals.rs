@@ -2,10 +2,9 @@
 
 use crate::way::{Way, delete_records};
 use std::time::Duration;
-use weir_bridge::client::Acks;
-use weir_bridge::mirror;
-use weir_core::batch::Builder;
-use weir_core::rng::Rng;
+use weir_client::Acks;
+use weir_protocol::batch::Builder;
+use weir_protocol::rng::Rng;
 use weir_tests::numbered::{
     batch, create, create_with, first_timestamp, numbers, produce, records,
 };
@@ -32,7 +31,7 @@ pub fn trimmed_records_leave_a_gap_marker_and_provenance_is_told(mut way: Way) {
         way.arrived("plant-b", 6_000).await;
         let found = way.records("plant-a", 151).await;
         let marker = &found[100];
-        assert_eq!(marker.key.as_deref(), Some(mirror::GAP.as_bytes()));
+        assert_eq!(marker.key.as_deref(), Some(weir_mirror::GAP.as_bytes()));
         let value = String::from_utf8(marker.value.clone().unwrap().to_vec()).unwrap();
         assert!(value.starts_with(r#"{"from":100,"to":150,"#), "{value}");
         assert_eq!(numbers(&found[101..]), (150..200).collect::<Vec<_>>());
@@ -40,7 +39,8 @@ pub fn trimmed_records_leave_a_gap_marker_and_provenance_is_told(mut way: Way) {
             let found = found[120].headers.iter().find(|(key, _)| key == name);
             String::from_utf8(found.unwrap().1.clone().unwrap().to_vec()).unwrap()
         };
-        let told = [mirror::HEADER_TOPIC, mirror::HEADER_PARTITION, mirror::HEADER_OFFSET];
+        let told =
+            [weir_mirror::HEADER_TOPIC, weir_mirror::HEADER_PARTITION, weir_mirror::HEADER_OFFSET];
         assert_eq!(told.map(header), ["plant-a", "0", "169"]);
         assert_eq!(found[120].timestamp, first_timestamp() + 169);
         a_large_compressed_batch_passes_through(&way, "plant-b", 6_000).await;
@@ -89,7 +89,7 @@ pub fn what_the_target_refuses_comes_in_another_shape_or_as_a_gap(mut way: Way) 
         let found = way.records("plant-a", 200).await;
         assert_eq!(numbers(&found[..103]), (0..103).collect::<Vec<_>>());
         assert_eq!(found[101].timestamp, -1);
-        assert_eq!(found[103].key.as_deref(), Some(mirror::GAP.as_bytes()));
+        assert_eq!(found[103].key.as_deref(), Some(weir_mirror::GAP.as_bytes()));
         assert_eq!(numbers(&found[104..]), (104..200).collect::<Vec<_>>());
     });
 }

@@ -4,9 +4,9 @@
 use crate::way::{ROUTE, TOPIC, Way, delete_records};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
-use weir_bridge::client::{Acks, Broker, Client, CommittedOffset};
-use weir_core::batch::Builder;
-use weir_core::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use weir_client::{Acks, Broker, Client, CommittedOffset};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use weir_tests::numbered::{batch, create, create_with, first_timestamp};
 use weir_tests::tools::run;
 use weir_tests::{cache, long, release_binary, root, skipped};

@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::sync::{RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
-use weir_bridge::client::{Broker, Client, CommittedOffset, OwnedRecord};
-use weir_bridge::mirror::{GAP, RouteStatus, State, Status};
-use weir_core::wire::group::{DeleteGroupsRequest, ListGroupsRequest};
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use weir_core::wire::txn::ListTransactionsRequest;
+use weir_client::{Broker, Client, CommittedOffset, OwnedRecord};
+use weir_mirror::{GAP, RouteStatus, State, Status};
+use weir_protocol::wire::group::{DeleteGroupsRequest, ListGroupsRequest};
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use weir_protocol::wire::txn::ListTransactionsRequest;
 use weir_tests::numbered::{arrived, client, numbers, produce_range, records};
 use weir_tests::{Gateway, Kafka, Proxy};
 

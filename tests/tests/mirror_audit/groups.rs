@@ -4,11 +4,11 @@ use super::{PATIENCE, Station, TARGET, TOPIC, abort_some, end, weir_centre};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use weir_bridge::client::{
+use weir_client::{
     Batch, Batches, Client, CommittedOffset, Consumer, ConsumerSettings, FetchFrom, FetchLimits,
     decode_records,
 };
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::numbered::numbers;
 use weir_tests::tools::{Output, run};
 use weir_tests::{Kafka, kafka, root, wait_for};

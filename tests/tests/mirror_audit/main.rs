@@ -9,12 +9,14 @@ mod verify;
 use serde_json::Value;
 use std::ops::Range;
 use std::time::Duration;
-use weir_bridge::client::{
+use weir_client::{
     Acks, Broker, Client, LATEST, OwnedRecord, ProduceTimes, ToPartition, Transaction,
     TransactionalId,
 };
-use weir_core::batch::Builder;
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_protocol::batch::Builder;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::numbered::{batch, client, create_with, stamped_batch};
 use weir_tests::{Gateway, wait_for};
 

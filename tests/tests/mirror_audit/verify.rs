@@ -3,7 +3,7 @@
 use super::{PATIENCE, Station, TARGET, TOPIC, abort_some, append, end, trim, weir_centre};
 use serde_json::json;
 use std::process::Command;
-use weir_bridge::client::{Client, OwnedRecord};
+use weir_client::{Client, OwnedRecord};
 use weir_tests::numbered::{client, create, create_with, first_timestamp, records};
 use weir_tests::{Gateway, release_binary, tools, wait_for};
 
@@ -186,7 +186,7 @@ fn what_the_centre_rejects_or_rewrites_is_no_difference() {
     let configs = [("max.message.bytes", "2000"), ("message.timestamp.before.max.ms", "86400000")];
     smol::block_on(create_with(&client(&centre.bootstrap()), TARGET, 1, &configs));
     let station = Station::new("strict", &centre.bootstrap(), "");
-    let mut rng = weir_core::rng::Rng::new(1);
+    let mut rng = weir_protocol::rng::Rng::new(1);
     let mut noise = |bytes| OwnedRecord {
         value: Some((0..bytes).map(|_| rng.below(256) as u8).collect()),
         ..record("k", "")

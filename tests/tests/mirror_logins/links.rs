@@ -1,7 +1,7 @@
 //! The client's side of a link: the proxy, and the meter with its rate limit.
 
 use std::time::{Duration, Instant};
-use weir_bridge::client::{
+use weir_client::{
     Acks, Bootstrap, Client, ErrorKind, FetchFrom, FetchLimits, Meter, Proxy, Secret, Settings,
 };
 use weir_tests::Gateway;

@@ -8,8 +8,10 @@ mod plant;
 use plant::*;
 use serde_json::json;
 use std::time::Duration;
-use weir_bridge::client::{Acks, Broker, Client, OwnedRecord};
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_client::{Acks, Broker, Client, OwnedRecord};
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::network::End;
 use weir_tests::numbered::{batch, client, create_with};
 use weir_tests::tools::signal;

@@ -4,8 +4,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-use weir_bridge::client::{Acks, Client, OwnedRecord};
-use weir_core::batch::Builder;
+use weir_client::{Acks, Client, OwnedRecord};
+use weir_protocol::batch::Builder;
 use weir_tests::numbered::{client, create_with, first_timestamp, records};
 use weir_tests::{Gateway, wait_for};
 

@@ -41,7 +41,7 @@ fn state_of(gateway: &Gateway, name: &str) -> Option<String> {
 fn statements_may_be_json_a_form_or_plain_text() {
     let gateway = with_readings("sql-bodies", "a&b|1\n°|2\n");
     let select = "SELECT key FROM readings WHERE value+1=2 AND key='a&b' OR key LIKE '%20°'";
-    let form = format!("follow=0&sql={}", weir_bridge::http::escaped(select));
+    let form = format!("follow=0&sql={}", weir_net::http::escaped(select));
     let wide = format!("\u{feff}{select}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let longest = format!("{select} OR key = '{}'", "\"".repeat((64 << 10) - select.len() - 12));
     for (args, body) in [
@@ -49,7 +49,7 @@ fn statements_may_be_json_a_form_or_plain_text() {
         (&["-H", "Content-Type: text/plain"], wide),
         (&[], form.into()),
         (&JSON, json!({ "sql": longest }).to_string().into()),
-        (&[], format!("sql={}", weir_bridge::http::escaped(&longest)).into()),
+        (&[], format!("sql={}", weir_net::http::escaped(&longest)).into()),
         (&[], json!({ "ksql": select, "streamsProperties": {} }).to_string().into()),
     ] {
         let columns = [json!({ "name": "key", "type": "STRING" })];

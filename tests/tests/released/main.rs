@@ -29,25 +29,25 @@ mod surface;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::Command;
-use weir_bridge::client::Broker;
-use weir_core::error::ErrorCode;
-use weir_core::wire::Request;
-use weir_core::wire::acls::{AclCreation, CreateAclsRequest, DescribeAclsRequest};
-use weir_core::wire::quotas::{
+use weir_client::Broker;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::Request;
+use weir_protocol::wire::acls::{AclCreation, CreateAclsRequest, DescribeAclsRequest};
+use weir_protocol::wire::quotas::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlteredQuotas,
     DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest, EntityData, QuotaOperation,
     ScramCredentialUpsertion,
 };
-use weir_core::wire::share_fetch::{
+use weir_protocol::wire::share_fetch::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, FetchPartition, FetchTopic,
     ShareAcknowledgeRequest, ShareFetchRequest,
 };
-use weir_core::wire::share_group::{
+use weir_protocol::wire::share_group::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic, DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 };
-use weir_core::wire::streams_group::{
+use weir_protocol::wire::streams_group::{
     StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest, Subtopology, Topology,
 };
 use weir_tests::Gateway;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
-use weir_core::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
 use weir_tests::tools::{run, run_with_input};
 use weir_tests::{Gateway, release_binary, wait_within};
 

@@ -4,7 +4,7 @@
 use crate::gateway::{Gateway, REPLICAS, Role};
 use crate::partition::{Controller, State};
 use std::hash::{Hash, Hasher};
-use weir_core::types::NodeId;
+use weir_protocol::types::NodeId;
 
 /// All permutations of three gateways.
 const ORDERS: [[usize; REPLICAS]; 6] =

@@ -2,7 +2,7 @@
 //! partition.
 
 use weir_core::replica::{Answer, Content, Fetch, Follower, Leader, LogState, Step, Verdict};
-use weir_core::types::{LeaderEpoch, NodeId, Offset, Time};
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, Time};
 
 pub const REPLICAS: usize = 3;
 /// Time stands still.

@@ -4,7 +4,7 @@ use crate::gateway::{Entry, Gateway, Heard, Mutation, NOW, REPLICAS, Role, node}
 use stateright::{Model, Property};
 use weir_core::metadata::PartitionState;
 use weir_core::replica::{Decided, Follower, FollowerSettings, IsrMember, Leader, LeaderSettings};
-use weir_core::types::{LeaderEpoch, Nanos, NodeId};
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId};
 
 const NEVER: Nanos = Nanos(u64::MAX / 4);
 

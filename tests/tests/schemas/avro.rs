@@ -1,8 +1,8 @@
 //! Compares Weir's handling of Avro with Apache Avro's Java library, on seeded random schemas.
 
 use serde_json::{Value, json};
-use weir_bridge::schema::format::{Schema, SchemaType};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
+use weir_schema::format::{Schema, SchemaType};
 use weir_tests::{kafka, long, tools};
 
 #[test]

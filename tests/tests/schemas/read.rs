@@ -3,8 +3,8 @@
 use crate::registry::start;
 use serde_json::Value;
 use std::fs;
-use weir_bridge::client::Acks;
-use weir_core::batch::Builder;
+use weir_client::Acks;
+use weir_protocol::batch::Builder;
 use weir_tests::Gateway;
 use weir_tests::numbered::{client, create};
 use weir_tests::tools::{command, run};

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use std::time::Duration;
-use weir_bridge::http::{Client, Limits, Method, Request, Url};
-use weir_bridge::tls::client::ClientTls;
+use weir_net::http::{Client, Limits, Method, Request, Url};
+use weir_net::tls::client::ClientTls;
 use weir_tests::mqtt::Mqtt;
 use weir_tests::tools::{command, run};
 use weir_tests::{Gateway, Proxy, free_port, wait_for};

@@ -4,7 +4,7 @@ use super::server::{Reply, Request, Server};
 use super::*;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 use weir_tests::tools::{command, run, run_with_input, signal};
 use weir_tests::{free_port, long, release_binary};
 

@@ -10,8 +10,8 @@ mod server;
 use serde_json::Value;
 use std::ops::Range;
 use std::time::Duration;
-use weir_bridge::client::{Acks, Client, OwnedRecord};
-use weir_core::batch::Builder;
+use weir_client::{Acks, Client, OwnedRecord};
+use weir_protocol::batch::Builder;
 use weir_tests::numbered::{client, create, first_timestamp, try_records};
 use weir_tests::{Gateway, wait_for};
 

@@ -4,8 +4,10 @@ use super::server::{Reply, Request, Server};
 use super::*;
 use std::collections::BTreeSet;
 use std::process::Command;
-use weir_bridge::client::{Broker, CommittedOffset};
-use weir_core::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_client::{Broker, CommittedOffset};
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use weir_tests::network::End;
 use weir_tests::numbered::create_with;
 use weir_tests::tools::run;

@@ -13,10 +13,10 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use weir_bridge::client::{Bootstrap, Broker, Client, Settings};
-use weir_core::auth::{Operation, Permission, ResourceType};
-use weir_core::error::ErrorCode;
-use weir_core::wire::acls::{AclCreation, CreateAclsRequest};
+use weir_client::{Bootstrap, Broker, Client, Settings};
+use weir_protocol::auth::{Operation, Permission, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::acls::{AclCreation, CreateAclsRequest};
 use weir_tests::tools::{Output, command, run, run_with_input};
 use weir_tests::{Gateway, free_port, wait_for};
 

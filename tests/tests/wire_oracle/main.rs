@@ -14,11 +14,11 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use kafka_wire::KafkaMessage;
 use kafka_wire_core::{ApiVersion, DecodeLimits};
 use std::fmt::Debug;
-use weir_core::bytes::Reader;
-use weir_core::rng::Rng;
-use weir_core::types::TopicId;
-use weir_core::wire::versions::ApiRange;
-use weir_core::wire::{AnyRequest, AnyResponse, ApiKey, CLIENT, Writer};
+use weir_protocol::bytes::Reader;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::versions::ApiRange;
+use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey, CLIENT, Writer};
 
 /// Messages made for each version of each request and response. With fewer, some field would keep
 /// one value where there are few versions.

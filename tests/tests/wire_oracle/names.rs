@@ -2,8 +2,8 @@
 //! would not notice that `min_version` and `max_version` were swapped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use weir_core::error::ErrorCode;
-use weir_core::wire::ApiKey;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::ApiKey;
 
 /// Fields that `kafka-wire` has of versions that no release of Kafka speaks yet, and its own.
 fn is_not_ours(key: ApiKey, name: &str) -> bool {

@@ -5,7 +5,7 @@ use bytes::{Buf, Bytes, TryGetError};
 use kafka_protocol::protocol::Decodable;
 use kafka_protocol::protocol::buf::{ByteBuf, NotEnoughBytesError};
 use std::ops::Range;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// Values before a message is cut short: from then on every count is as small as it may be.
 const VALUES_MAX: usize = 120;

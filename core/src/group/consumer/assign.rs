@@ -4,10 +4,10 @@
 //! as the gateways of a site are close to each other.
 
 use super::{Partition, Partitions};
-use crate::types::TopicId;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+use weir_protocol::types::TopicId;
 
 /// The assignors by name, the default first.
 pub(super) const ASSIGNORS: [&str; 2] = [UNIFORM, "range"];
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn random_groups_are_assigned_whole_and_even() {
-        let mut rng = crate::rng::Rng::new(848);
+        let mut rng = weir_protocol::rng::Rng::new(848);
         for _ in 0..300 {
             let sizes = [rng.below(9) as i32, 1 + rng.below(9) as i32];
             let mut members: Vec<(&[usize], Partitions)> = Vec::new();

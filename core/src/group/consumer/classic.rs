@@ -16,22 +16,22 @@ use super::{
     Classic, ConsumerGroup, Current, Draft, Member, MemberState, Partition, Partitions,
     Subscription,
 };
-use crate::error::ErrorCode;
 use crate::group::state::Group;
 use crate::group::{Caller, Topics, state};
-use crate::types::Time;
-use crate::wire::consumer_protocol::{
-    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition, decode, encode,
-};
-use crate::wire::group::{
-    HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupRequest,
-    SyncGroupResponse,
-};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::consumer_protocol::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition, decode, encode,
+};
+use weir_protocol::wire::group::{
+    HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupRequest,
+    SyncGroupResponse,
+};
 
 const CONSUMER: &str = "consumer";
 

@@ -4,14 +4,14 @@ use super::assign::{ASSIGNORS, Candidate, UNIFORM, assign};
 use super::reconcile::Step;
 use super::{ConsumerGroup, Current, Fact, Matched, MemberState, Partitions};
 use crate::coordinator::Record;
-use crate::error::ErrorCode;
 use crate::group::{GroupConfigs, Topics, streams};
-use crate::types::{Time, TopicId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use regex_lite::{Regex, RegexBuilder};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Time, TopicId};
 
 /// The largest compiled regular expression.
 const REGEX_BYTES_MAX: usize = 64 << 10;

@@ -3,16 +3,16 @@
 use super::{
     Classic, ConsumerGroup, Current, Matched, MemberState, Owned, Partitions, Subscription,
 };
-use crate::bytes::{Malformed, Result};
 use crate::coordinator::Record;
 use crate::group::streams::{self, Streams};
-use crate::types::TopicId;
-use crate::wire::consumer_offsets::*;
-use crate::wire::streams_group::Topology;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::bytes::{Malformed, Result};
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::consumer_offsets::*;
+use weir_protocol::wire::streams_group::Topology;
 
 /// A decoded record of a consumer group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]

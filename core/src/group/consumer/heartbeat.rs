@@ -6,15 +6,15 @@ use super::{
     AWAY_EPOCH, ConsumerGroup, Current, Draft, Fact, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions,
     Subscription,
 };
-use crate::error::ErrorCode;
 use crate::group::{Caller, Topics};
-use crate::limits::GROUP_MEMBERS_MAX;
-use crate::wire::consumer_group::{
-    Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
-};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_MEMBERS_MAX;
+use weir_protocol::wire::consumer_group::{
+    Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
+};
 
 /// From this version on members make their own ids (KIP-1082).
 const MEMBER_ID_FROM: i16 = 1;
@@ -287,7 +287,7 @@ impl Member {
 
 impl ConsumerGroup {
     /// Restarts a member's session.
-    pub fn renew_session(&mut self, id: &str, until: crate::types::Time) {
+    pub fn renew_session(&mut self, id: &str, until: weir_protocol::types::Time) {
         if let Some(member) = self.members.get_mut(id) {
             member.expires = Some(until);
         }

@@ -3,18 +3,20 @@
 use super::draft::Around;
 use super::{Change, ConsumerGroup, Draft};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
 use crate::group::join::MEMBER_ID_REQUIRED_FROM;
 use crate::group::state::{Group, join_error, sync_error};
 use crate::group::{Caller, Groups, Topics, records};
-use crate::limits::GROUP_MEMBERS_MAX;
-use crate::types::Time;
-use crate::wire::AnyResponse;
-use crate::wire::group::{JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupRequest};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_MEMBERS_MAX;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::group::{
+    JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupRequest,
+};
 
 impl Groups {
     /// The consumer group with this id, if there is one.

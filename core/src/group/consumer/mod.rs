@@ -36,12 +36,12 @@ mod tools;
 
 use super::Topics;
 use super::streams::{Process, Streams};
-use crate::types::{Time, TopicId};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::types::{Time, TopicId};
 
 pub(super) use draft::{Around, Draft, Refusal, hash_topics};
 pub(super) use facts::{Fact, assignment_epoch_value, by_topic, decoded, encoded, owned};

@@ -1,11 +1,11 @@
 //! Decides which members of a consumer group may commit and fetch offsets.
 
 use super::{ConsumerGroup, Partition};
-use crate::error::ErrorCode;
 use crate::group::Topics;
 use crate::group::offsets::find;
-use crate::wire::offsets::{OffsetCommitRequest, OffsetFetchRequestGroup};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::offsets::{OffsetCommitRequest, OffsetFetchRequestGroup};
 
 /// OffsetCommit from this version on has member epochs.
 const MEMBER_EPOCH_FROM: i16 = 9;

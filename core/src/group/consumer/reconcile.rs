@@ -1,8 +1,8 @@
 //! Reconciles a member's current assignment with its target assignment.
 
 use super::{ConsumerGroup, Current, Member, MemberState, Owned, Partition, Partitions};
-use crate::types::TopicId;
 use alloc::collections::BTreeSet;
+use weir_protocol::types::TopicId;
 
 /// The input of one reconciliation step.
 pub(super) struct Step<'a> {

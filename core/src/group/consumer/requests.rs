@@ -3,19 +3,21 @@
 use super::draft::{Around, Refusal};
 use super::{ConsumerGroup, Draft, Fact, heartbeat};
 use crate::coordinator::{AppendToken, Record, Ticket};
-use crate::error::ErrorCode;
 use crate::group::capacity::{check_member_bytes, log_large_group};
 use crate::group::outbox::{Then, fail};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, Topics, records};
-use crate::limits::GROUP_RECORD_BYTES_MAX;
-use crate::types::{Time, TopicId};
-use crate::wire::AnyResponse;
-use crate::wire::consumer_group::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_RECORD_BYTES_MAX;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::consumer_group::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
 
 /// A group before a change that the log may still reject.
 #[derive(Clone, Debug)]

@@ -1,12 +1,12 @@
 //! ConsumerGroupDescribe.
 
 use super::{ConsumerGroup, Member, Partition};
-use crate::error::ErrorCode;
 use crate::group::{Groups, Topics};
-use crate::wire::consumer_group::{DescribedGroup, MemberAssignment, NamedTopicPartitions};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::consumer_group::{DescribedGroup, MemberAssignment, NamedTopicPartitions};
 
 impl Groups {
     pub fn describe_consumer_group(&self, id: &str, topics: &impl Topics) -> DescribedGroup {
@@ -58,13 +58,13 @@ impl ConsumerGroup {
         id: &str,
         member: &Member,
         topics: &impl Topics,
-    ) -> crate::wire::consumer_group::Member {
+    ) -> weir_protocol::wire::consumer_group::Member {
         let said = &member.subscription;
         // A member still owns the partitions that it must revoke.
         let mut owned: Vec<Partition> = member.current.owned().copied().collect();
         owned.sort_unstable();
         let target = self.targets.get(id).into_iter().flatten();
-        crate::wire::consumer_group::Member {
+        weir_protocol::wire::consumer_group::Member {
             member_id: id.to_string(),
             instance_id: said.instance_id.clone(),
             rack_id: said.rack_id.clone(),

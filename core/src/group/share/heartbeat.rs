@@ -1,19 +1,19 @@
 //! ShareGroupHeartbeat: members of share groups and their assignments.
 
 use super::{Partition, ShareGroup, ShareGroups};
-use crate::error::ErrorCode;
 use crate::group::capacity::check_member_bytes;
 use crate::group::consumer::{JOIN_EPOCH, LEAVE_EPOCH};
 use crate::group::{Caller, Groups, Topics};
-use crate::limits::SHARE_GROUP_MEMBERS_MAX;
-use crate::types::{Time, TopicId};
-use crate::wire::share_group::{
-    Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
-};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::SHARE_GROUP_MEMBERS_MAX;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::share_group::{
+    Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
+};
 
 type Refusal = (ErrorCode, String);
 

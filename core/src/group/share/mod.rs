@@ -22,10 +22,10 @@ mod tools;
 pub(super) use state::refusal;
 
 use super::Groups;
-use crate::types::{Time, TopicId};
-use crate::wire::consumer_offsets::ShareStateValue;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::consumer_offsets::ShareStateValue;
 
 /// Kafka's only assignor of share groups.
 pub(super) const ASSIGNOR: &str = "simple";

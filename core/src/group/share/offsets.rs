@@ -3,16 +3,16 @@
 use super::state::share_key;
 use super::{Partition, ShareGroup};
 use crate::coordinator::{Record, Ticket};
-use crate::error::ErrorCode;
 use crate::group::{Groups, KnownTopic, Topics, records};
-use crate::types::{Time, TopicId};
-use crate::wire::AnyResponse;
-use crate::wire::consumer_offsets::ShareStateValue;
-use crate::wire::share_group::*;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::AnyResponse;
+use weir_protocol::wire::consumer_offsets::ShareStateValue;
+use weir_protocol::wire::share_group::*;
 
 impl Groups {
     /// `end` returns the high watermark of a partition, if this gateway has it.

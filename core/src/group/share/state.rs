@@ -10,19 +10,19 @@
 
 use super::{Partition, ShareGroup, ShareGroups};
 use crate::coordinator::{Record, Ticket};
-use crate::error::ErrorCode;
 use crate::group::outbox::Then;
 use crate::group::{Groups, records};
-use crate::limits::SHARE_BATCHES_MAX;
-use crate::types::{Time, TopicId};
-use crate::wire::consumer_offsets::{ShareStateKey, ShareStateValue};
-use crate::wire::share_group::{
-    AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponse, ShareGroupHeartbeatResponse,
-};
-use crate::wire::share_state::*;
-use crate::wire::{AnyRequest, AnyResponse};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::SHARE_BATCHES_MAX;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::consumer_offsets::{ShareStateKey, ShareStateValue};
+use weir_protocol::wire::share_group::{
+    AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponse, ShareGroupHeartbeatResponse,
+};
+use weir_protocol::wire::share_state::*;
+use weir_protocol::wire::{AnyRequest, AnyResponse};
 
 impl Groups {
     pub fn read_share_state(
@@ -118,7 +118,7 @@ impl Groups {
         let kept = self.shares.batches_count - before.map_or(0, |state| state.state_batches.len());
         let has_room = kept + asked.state_batches.len() <= SHARE_BATCHES_MAX;
         if !has_room {
-            crate::limit_reached!(
+            weir_protocol::limit_reached!(
                 "share groups have reached their limit of {SHARE_BATCHES_MAX} batches of delivery \
                  state: acknowledged records may be redelivered after a leader change"
             );

@@ -3,11 +3,11 @@
 use super::heartbeat::by_topic;
 use super::{ASSIGNOR, Member, ShareGroup};
 use crate::group::{Groups, Topics};
-use crate::wire::share_group::{
-    DescribedGroup, MemberAssignment, NamedTopicPartitions, TopicPartitions,
-};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::wire::share_group::{
+    DescribedGroup, MemberAssignment, NamedTopicPartitions, TopicPartitions,
+};
 
 impl Groups {
     pub fn describe_share_group(&self, id: &str, topics: &impl Topics) -> DescribedGroup {
@@ -30,7 +30,7 @@ impl ShareGroup {
             let why =
                 "The group has described topic(s) that the client is not authorized to describe.";
             return DescribedGroup {
-                error_code: crate::error::ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+                error_code: weir_protocol::error::ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                 error_message: Some(why.into()),
                 ..DescribedGroup::default()
             };
@@ -48,7 +48,11 @@ impl ShareGroup {
 }
 
 impl Member {
-    fn described(&self, id: &str, topics: &impl Topics) -> crate::wire::share_group::Member {
+    fn described(
+        &self,
+        id: &str,
+        topics: &impl Topics,
+    ) -> weir_protocol::wire::share_group::Member {
         let named = |topic: TopicPartitions| {
             let known = topics.by_id(topic.topic_id)?;
             Some(NamedTopicPartitions {
@@ -58,7 +62,7 @@ impl Member {
             })
         };
         let assigned = by_topic(self.assigned.iter()).into_iter();
-        crate::wire::share_group::Member {
+        weir_protocol::wire::share_group::Member {
             member_id: id.into(),
             rack_id: self.rack_id.clone(),
             member_epoch: self.epoch,

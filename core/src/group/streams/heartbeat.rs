@@ -3,23 +3,23 @@
 use super::assign::{Candidate, assign};
 use super::topology::{ConfiguredSubtopology, TopologyError, configure};
 use super::{Process, Role, id_of_key, subtopology_key, task_ids, topics_of, with_role};
-use crate::error::ErrorCode;
 use crate::group::consumer::{
     AWAY_EPOCH, Around, Draft, Fact, JOIN_EPOCH, LEAVE_EPOCH, Member, Partitions, Refusal,
     Subscription, hash_topics, unknown_member,
 };
 use crate::group::{Caller, Topics};
-use crate::limits::GROUP_MEMBERS_MAX;
-use crate::types::{Time, TopicId};
-use crate::wire::streams_group::{
-    Status, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology,
-};
-use crate::wire::topics::CreatableTopic;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::GROUP_MEMBERS_MAX;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::streams_group::{
+    Status, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology,
+};
+use weir_protocol::wire::topics::CreatableTopic;
 
 const STALE_TOPOLOGY: i8 = 0;
 const SHUTDOWN_APPLICATION: i8 = 4;

@@ -31,11 +31,11 @@ pub(super) use records::decode;
 
 use super::consumer::{ConsumerGroup, Partition, Partitions, by_topic};
 use super::{Topics, consumer};
-use crate::types::{Time, TopicId};
-use crate::wire::consumer_offsets::encode_value;
-use crate::wire::streams_group::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::types::{Time, TopicId};
+use weir_protocol::wire::consumer_offsets::encode_value;
+use weir_protocol::wire::streams_group::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 
 /// Kafka's only assignor of streams groups.
 pub(super) const ASSIGNOR: &str = "sticky";

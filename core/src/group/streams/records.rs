@@ -1,17 +1,17 @@
 //! Converts between streams group records in `__consumer_offsets` and consumer group [`Fact`]s.
 
 use super::{Process, Role, id_of_key, subtopology_key};
-use crate::bytes::{Malformed, Result};
 use crate::coordinator::Record;
 use crate::group::consumer::{
     ConsumerGroup, Current, Fact, MemberState, Owned, Partitions, Subscription,
     assignment_epoch_value, by_topic, decoded, encoded, owned,
 };
-use crate::wire::consumer_offsets::*;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::bytes::{Malformed, Result};
+use weir_protocol::wire::consumer_offsets::*;
 
 /// The codes of member states begin with 1 here, and with 0 in consumer groups.
 const STATE_BASE: i8 = 1;

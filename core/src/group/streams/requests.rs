@@ -2,18 +2,20 @@
 
 use super::heartbeat::{self, Answer, LiveState};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
 use crate::group::capacity::check_member_bytes;
 use crate::group::consumer::{Around, Change, ConsumerGroup, Draft, Refusal};
 use crate::group::state::{Group, State};
 use crate::group::{Caller, Groups, StreamsConfigs, Topics};
-use crate::types::Time;
-use crate::wire::streams_group::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
-use crate::wire::topics::CreatableTopic;
-use crate::wire::{AnyResponse, Message, Writer};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::streams_group::{
+    StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
+};
+use weir_protocol::wire::topics::CreatableTopic;
+use weir_protocol::wire::{AnyResponse, Message, Writer};
 
 impl Groups {
     /// Handles StreamsGroupHeartbeat, and returns the internal topics to create.

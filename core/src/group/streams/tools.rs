@@ -1,15 +1,15 @@
 //! StreamsGroupDescribe, and the endpoints for interactive queries.
 
 use super::{Role, sources, task_ids};
-use crate::checksum;
-use crate::error::ErrorCode;
 use crate::group::consumer::{ConsumerGroup, Current, Member, Partitions};
 use crate::group::{Groups, Topics};
-use crate::wire::streams_group::*;
-use crate::wire::{Message, Writer};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
+use weir_protocol::checksum;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::streams_group::*;
+use weir_protocol::wire::{Message, Writer};
 
 impl Groups {
     pub fn describe_streams_group(&self, id: &str, topics: &impl Topics) -> DescribedGroup {
@@ -136,7 +136,7 @@ fn described_member(
     id: &str,
     member: &Member,
     target: &Partitions,
-) -> crate::wire::streams_group::Member {
+) -> weir_protocol::wire::streams_group::Member {
     let said = &member.subscription;
     let process = said.process.as_deref().cloned().unwrap_or_default();
     let assignment = |tasks: &Partitions| Assignment {
@@ -144,7 +144,7 @@ fn described_member(
         standby_tasks: task_ids(tasks, Role::Standby),
         warmup_tasks: task_ids(tasks, Role::Warmup),
     };
-    crate::wire::streams_group::Member {
+    weir_protocol::wire::streams_group::Member {
         member_id: id.into(),
         member_epoch: member.current.epoch,
         instance_id: said.instance_id.clone(),

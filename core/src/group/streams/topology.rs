@@ -15,14 +15,14 @@
 
 use super::{Topics, sources, subtopology_key, topics_of};
 use crate::group::streams::Role;
-use crate::limits::STREAMS_TASKS_MAX;
-use crate::types::TopicId;
-use crate::wire::streams_group::{Subtopology, TopicInfo, Topology};
-use crate::wire::topics::{CreatableTopic, CreatableTopicConfig};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::limits::STREAMS_TASKS_MAX;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::streams_group::{Subtopology, TopicInfo, Topology};
+use weir_protocol::wire::topics::{CreatableTopic, CreatableTopicConfig};
 
 const MISSING_SOURCE_TOPICS: i8 = 1;
 const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;

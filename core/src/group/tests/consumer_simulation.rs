@@ -7,8 +7,8 @@
 
 use super::consumers::{Consumer, SENSORS};
 use super::*;
-use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
 use alloc::format;
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatRequest;
 
 const PARTITIONS: usize = 4;
 

@@ -1,10 +1,10 @@
 //! Tests of consumer groups (KIP-848): when members receive partitions, and when they are rejected.
 
 use super::*;
-use crate::wire::consumer_group::{
+use alloc::collections::BTreeSet;
+use weir_protocol::wire::consumer_group::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedGroup, TopicPartitions,
 };
-use alloc::collections::BTreeSet;
 
 pub(super) const SENSORS: TopicId = TopicId([7; 16]);
 const NONE: ErrorCode = ErrorCode::NONE;

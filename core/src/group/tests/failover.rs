@@ -3,8 +3,8 @@
 use super::*;
 use crate::coordinator::{batch_of, partition_of};
 use crate::group::Coordinator;
-use crate::types::{LeaderEpoch, Offset};
-use crate::wire::AnyRequest;
+use weir_protocol::types::{LeaderEpoch, Offset};
+use weir_protocol::wire::AnyRequest;
 
 /// A partition of `__consumer_offsets`, with its coordinator.
 struct Partition {
@@ -45,7 +45,7 @@ impl Partition {
                 }
                 Output::Append { token, records, producer } => {
                     let mut batch = batch_of(&records, 0, producer).to_vec();
-                    crate::batch::stamp(&mut batch, self.end, 0);
+                    weir_protocol::batch::stamp(&mut batch, self.end, 0);
                     self.end = self.end.plus(records.len() as i64);
                     self.batches.push((self.end, batch.into()));
                     self.coordinator.appended(token, self.end);
@@ -229,7 +229,7 @@ fn unreadable_records_are_skipped_and_the_rest_is_loaded() {
     partition.lead_anew();
     let malformed = Record { key: Bytes::from_static(b"\0\x01\xff"), value: None };
     let mut batch = batch_of(&[malformed], 0, None).to_vec();
-    crate::batch::stamp(&mut batch, Offset::ZERO, 0);
+    weir_protocol::batch::stamp(&mut batch, Offset::ZERO, 0);
     assert!(partition.coordinator.take(&batch).is_err());
     assert!(partition.coordinator.take(b"no batch").is_err());
     assert_eq!(partition.coordinator.to_read(), Some((Offset(1), Offset(2))));
@@ -293,7 +293,8 @@ fn every_request_about_groups_can_be_refused() {
 #[test]
 fn the_groups_of_all_partitions_share_the_limits() {
     let mut partition = Partition::new();
-    let elsewhere = Usage { groups: crate::limits::Memory::default().groups(), ..Usage::default() };
+    let elsewhere =
+        Usage { groups: weir_protocol::limits::Memory::default().groups(), ..Usage::default() };
     partition.coordinator.serving().unwrap().set_elsewhere(elsewhere);
     partition.commit(1, 5);
     partition.join(2, "");

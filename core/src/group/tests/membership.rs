@@ -195,7 +195,7 @@ fn refused_joins_get_kafkas_codes() {
 #[test]
 fn a_group_has_no_more_members_than_its_limit_and_a_node_no_more_groups() {
     let mut world = World::new();
-    for _ in 0..crate::limits::GROUP_MEMBERS_MAX {
+    for _ in 0..weir_protocol::limits::GROUP_MEMBERS_MAX {
         world.ask_join(3, join_request("", None));
     }
     let ticket = world.ask_join(3, join_request("", None));

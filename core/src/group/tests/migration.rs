@@ -2,8 +2,8 @@
 
 use super::consumers::Consumer;
 use super::*;
-use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
-use crate::wire::consumer_protocol::{
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatRequest;
+use weir_protocol::wire::consumer_protocol::{
     ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition, decode, encode,
 };
 

@@ -16,13 +16,13 @@ mod topologies;
 mod transactions;
 
 use super::*;
-use crate::types::TopicId;
-use crate::wire::group::*;
-use crate::wire::offsets::*;
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 use alloc::vec;
 use bytes::Bytes;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::offsets::*;
 
 const GROUP: &str = "dashboards";
 
@@ -81,7 +81,7 @@ impl World {
     fn new() -> World {
         let settings = Settings {
             offsets_retention_check_interval_ms: 0,
-            memory: crate::limits::Memory::SMALLEST,
+            memory: weir_protocol::limits::Memory::SMALLEST,
             ..Settings::default()
         };
         World {

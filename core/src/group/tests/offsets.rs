@@ -1,7 +1,7 @@
 //! Tests of committed offsets, and of Kafka's record format for offsets and groups.
 
 use super::*;
-use crate::wire::consumer_offsets::{GroupMetadataValue, decode_value};
+use weir_protocol::wire::consumer_offsets::{GroupMetadataValue, decode_value};
 
 impl World {
     fn ask_commit(

@@ -2,8 +2,8 @@
 //! leader changes.
 
 use super::*;
-use crate::wire::share_group::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-use crate::wire::share_state::*;
+use weir_protocol::wire::share_group::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use weir_protocol::wire::share_state::*;
 
 const TOPIC: TopicId = TopicId([7; 16]);
 

@@ -2,13 +2,13 @@
 
 use super::consumers::SENSORS;
 use super::*;
-use crate::wire::consumer_group::{
+use alloc::format;
+use weir_protocol::wire::consumer_group::{
     self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::wire::streams_group::DescribedGroup;
-use crate::wire::streams_group::*;
-use crate::wire::topics::CreatableTopic;
-use alloc::format;
+use weir_protocol::wire::streams_group::DescribedGroup;
+use weir_protocol::wire::streams_group::*;
+use weir_protocol::wire::topics::CreatableTopic;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 

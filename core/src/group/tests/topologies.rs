@@ -3,7 +3,7 @@
 
 use super::streams::{Thread, codes, counting, joining, subtopology, topic};
 use super::*;
-use crate::wire::streams_group::{CopartitionGroup, Subtopology};
+use weir_protocol::wire::streams_group::{CopartitionGroup, Subtopology};
 
 #[test]
 fn internal_topics_get_the_partitions_that_follow_from_those_before_them() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::group::Coordinator;
-use crate::wire::txn::*;
+use weir_protocol::wire::txn::*;
 
 const PRODUCER: i64 = 7;
 
@@ -144,15 +144,15 @@ fn a_fenced_member_cannot_commit_in_a_transaction() {
 
 #[test]
 fn the_next_coordinator_restores_open_transactions_and_their_outcome() {
-    use crate::batch::ProducerStamp;
     use crate::coordinator::batch_of;
-    use crate::types::{LeaderEpoch, Offset};
+    use weir_protocol::batch::ProducerStamp;
+    use weir_protocol::types::{LeaderEpoch, Offset};
     let producer_id = PRODUCER;
     let stamp = ProducerStamp { producer_id, transactional: true, ..ProducerStamp::default() };
     let mut world = World::new();
     assert_eq!(world.transactional(PRODUCER, 10), NONE);
     let mut batch = batch_of(&world.log, 0, Some(stamp)).to_vec();
-    crate::batch::stamp(&mut batch, Offset::ZERO, 0);
+    weir_protocol::batch::stamp(&mut batch, Offset::ZERO, 0);
     let groups = Groups::new(Settings::default(), 1);
     let mut next = Coordinator::new(groups, LeaderEpoch(1), Offset::ZERO, Offset(1));
     // A marker that arrives during loading is applied after the loaded records.

@@ -4,14 +4,14 @@ use super::super::configs::{TLS_HOST, TLS_PORT};
 use super::super::{Image, PartitionState, Record, Refusal};
 use super::draft::{Draft, Left};
 use super::{Controller, Decision};
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::types::{BrokerEpoch, NodeId, Time, TopicId};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 use serde::{Deserialize, Serialize};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::types::{BrokerEpoch, NodeId, Time, TopicId};
 
 /// The request that a gateway sends to the controller after it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,9 @@
 
 use super::super::{Image, PartitionState, Record};
 use super::election::{self, Cause};
-use crate::types::{NodeId, PartitionNumber};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 /// Whether a gateway may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,8 +14,8 @@
 use super::super::PartitionState;
 use super::super::configs::Policy;
 use super::draft::Liveness;
-use crate::types::NodeId;
 use alloc::vec::Vec;
+use weir_protocol::types::NodeId;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Election {

@@ -30,12 +30,12 @@ pub use partitions::{Elected, IsrChange};
 pub use reassign::Reassignment;
 
 use super::{Image, Record};
-use crate::limits;
-use crate::types::{Nanos, NodeId, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use draft::Draft;
 use election::Cause;
+use weir_protocol::limits;
+use weir_protocol::types::{Nanos, NodeId, Time};
 
 /// The controller's identity and timeouts.
 #[derive(Clone, Copy, Debug)]

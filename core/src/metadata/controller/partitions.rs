@@ -5,13 +5,13 @@ use super::brokers::check_epoch;
 use super::draft::Draft;
 use super::election::{Cause, Election};
 use super::{Controller, Decision};
-use crate::error::ErrorCode;
-use crate::types::{BrokerEpoch, NodeId, PartitionNumber, Time};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, Time};
 
 /// Kafka's AlterPartition: the in-sync set that a leader requests (KIP-497).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

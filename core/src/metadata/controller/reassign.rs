@@ -6,11 +6,11 @@ use super::super::{Image, PartitionState, Refusal, Topic};
 use super::draft::Draft;
 use super::election::Cause;
 use super::{Controller, Decision};
-use crate::error::ErrorCode;
-use crate::types::NodeId;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::NodeId;
 
 /// The requested replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

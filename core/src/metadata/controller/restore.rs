@@ -14,8 +14,8 @@
 use super::super::{Image, PartitionState, Record, RestorePoint, epoch_by_clock};
 use super::Controller;
 use super::draft::Draft;
-use crate::types::{NodeId, PartitionNumber, WallTime};
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, PartitionNumber, WallTime};
 
 impl Controller {
     pub fn set_wall_clock(&mut self, wall: Option<WallTime>) {

@@ -5,11 +5,11 @@ mod restore;
 use super::super::configs::Configs;
 use super::super::{CreatedTopic, NewTopic, PartitionState, Plan, TopicDefaults};
 use super::*;
-use crate::error::ErrorCode;
-use crate::rng::Rng;
-use crate::types::{BrokerEpoch, PartitionNumber};
 use alloc::format;
 use alloc::string::String;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{BrokerEpoch, PartitionNumber};
 
 /// A site with live gateways 1 to `gateways`, and the controller on gateway 1.
 struct World {

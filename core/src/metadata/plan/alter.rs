@@ -3,11 +3,11 @@
 use super::super::configs::{self, Configs, Kind, Policy};
 use super::super::{PartitionState, Record, Topic};
 use super::{Plan, Refusal};
-use crate::error::ErrorCode;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
 
 /// An operation of IncrementalAlterConfigs (KIP-339).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,14 +8,14 @@ pub use alter::{Change, ConfigOperation};
 use super::configs::{Configs, MIN_INSYNC_REPLICAS};
 use super::placement::Placement;
 use super::{Image, PartitionState, Record, Topic, is_internal};
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::rng::Rng;
-use crate::types::{NodeId, PartitionNumber, TopicId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{NodeId, PartitionNumber, TopicId};
 
 /// A rejected metadata request: Kafka's error code, and a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -359,7 +359,7 @@ impl<'a> Plan<'a> {
     fn take_numbers(&mut self, count: i32) -> Result<Vec<PartitionNumber>, Refusal> {
         let count = usize::try_from(count).unwrap_or(0);
         if self.partitions_count.saturating_add(count) > limits::PARTITIONS_MAX {
-            crate::limit_reached!(
+            weir_protocol::limit_reached!(
                 "new partitions are rejected: they would exceed the limit of {}. Delete unused \
                  topics, or use fewer partitions",
                 limits::PARTITIONS_MAX
@@ -412,7 +412,7 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 fn check_not_internal(name: &str) -> Result<(), Refusal> {
-    if !is_internal(name) && name != crate::types::MQTT_DELIVERY {
+    if !is_internal(name) && name != weir_protocol::types::MQTT_DELIVERY {
         return Ok(());
     }
     let message = format!("Topic {name} is internal and cannot be changed by clients.");

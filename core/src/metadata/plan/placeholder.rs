@@ -8,7 +8,7 @@
 use super::{CreatedTopic, NewTopic, Plan, Refusal, TopicDefaults};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::metadata::{Record, Topic};
-use crate::types::{TopicId, is_reserved};
+use weir_protocol::types::{TopicId, is_reserved};
 
 /// The byte of a UUID whose high half is the version.
 const VERSION_AT: usize = 6;

@@ -15,23 +15,23 @@ use super::super::connections::Caller;
 use super::super::identity::Asking;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::too_early;
-use crate::auth::{
-    Access, Acl, Acls, CLUSTER, LOCAL_SETTINGS, Local, MqttRule, Operation, PatternType,
-    Permission, Principal, ResourceType,
-};
-use crate::error::ErrorCode;
-use crate::limits::{ACL_BYTES_MAX, ACLS_MAX};
 use crate::metadata::{Image, Record, Refusal};
-use crate::wire::acls::{
-    AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse,
-    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest,
-    DeleteAclsResponse, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
-};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::{
+    Access, Acl, Acls, CLUSTER, LOCAL_SETTINGS, Local, MqttRule, Operation, PatternType,
+    Permission, Principal, ResourceType,
+};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::{ACL_BYTES_MAX, ACLS_MAX};
+use weir_protocol::wire::acls::{
+    AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse,
+    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest,
+    DeleteAclsResponse, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
 
 /// Kafka's code for "any", in every part of a filter.
 const ANY: i8 = 1;
@@ -62,7 +62,9 @@ pub(super) fn create(
             let placeholder =
                 placeholder.filter(|it| access.acls.contains(it) && !replaced.contains(it));
             if placeholder.is_none() && access.acls.len() + new.len() - replaced.len() >= ACLS_MAX {
-                crate::limit_reached!("a new ACL is rejected: the limit is {ACLS_MAX} ACLs");
+                weir_protocol::limit_reached!(
+                    "a new ACL is rejected: the limit is {ACLS_MAX} ACLs"
+                );
                 let why =
                     format!("A site can have at most {ACLS_MAX} ACLs, including placeholders.");
                 return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why));

@@ -6,16 +6,16 @@
 use super::super::changes::Then;
 use super::super::changes::said;
 use super::super::connections::Caller;
-use crate::error::ErrorCode;
 use crate::metadata::configs::{DEFINITIONS, THROTTLES};
 use crate::metadata::controller::{Controller, Decision};
 use crate::metadata::{ConfigOperation, Image, Record, Refusal};
-use crate::types::NodeId;
-use crate::wire::configs::IncrementalAlterableConfig;
-use crate::wire::replicas::UnregisterBrokerResponse;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::configs::IncrementalAlterableConfig;
+use weir_protocol::wire::replicas::UnregisterBrokerResponse;
 
 pub(in crate::node) const DRAINING: &str = "weir.draining";
 

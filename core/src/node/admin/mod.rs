@@ -18,8 +18,8 @@ use super::Node;
 use super::changes::{AdminRequest, Change, Then};
 use super::connections::Caller;
 use crate::metadata::Record;
-use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, Time};
 
 impl Node {
     /// Queues a request whose records require a feature level.

@@ -6,17 +6,17 @@ use super::super::changes::said;
 use super::super::cluster::numbers;
 use super::super::connections::Caller;
 use super::Node;
-use crate::error::ErrorCode;
 use crate::metadata::controller::{Controller, Election, Reassignment};
 use crate::metadata::{Image, Record};
-use crate::wire::replicas::{
+use alloc::string::String;
+use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::replicas::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
     ElectLeadersResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment, OngoingTopicReassignment, PartitionResult,
     ReassignablePartitionResponse, ReassignableTopicResponse, ReplicaElectionResult,
 };
-use alloc::string::String;
-use alloc::vec::Vec;
 
 pub(super) fn elect(
     controller: &Controller,

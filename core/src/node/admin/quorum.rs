@@ -9,18 +9,18 @@ use super::super::Node;
 use super::super::changes::said;
 use super::super::connections::Caller;
 use super::super::site::Vote;
-use crate::error::ErrorCode;
 use crate::metadata::Refusal;
 use crate::quorum::{Directory, Member, Members, Quorum, Refused, Replica};
-use crate::types::{NodeId, Time, TopicId};
-use crate::wire::quorum::{
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Time, TopicId};
+use weir_protocol::wire::quorum::{
     AddRaftVoterRequest, AddRaftVoterResponse, DescribeQuorumRequest, DescribeQuorumResponse,
     DescribedPartition, DescribedTopic, Listener, Node as QuorumNode, RemoveRaftVoterRequest,
     RemoveRaftVoterResponse, ReplicaState,
 };
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 const METADATA: &str = "__cluster_metadata";
 

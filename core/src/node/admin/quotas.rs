@@ -6,20 +6,20 @@ use super::super::changes::Then;
 use super::super::changes::said;
 use super::super::connections::Caller;
 use super::super::site::TOOLS_LEVEL;
-use crate::error::ErrorCode;
-use crate::limits::QUOTA_ENTITIES_MAX;
 use crate::metadata::quotas::{Entity, EntityKind, QuotaKey};
 use crate::metadata::{Image, Record, Refusal};
-use crate::wire::quotas::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, AlteredQuotas, AlteredQuotasResult,
-    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData,
-    QuotaEntry, QuotaOperation, QuotaValue,
-};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::QUOTA_ENTITIES_MAX;
+use weir_protocol::wire::quotas::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, AlteredQuotas, AlteredQuotasResult,
+    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData,
+    QuotaEntry, QuotaOperation, QuotaValue,
+};
 
 /// `ComponentData.match_type`.
 const EXACT: i8 = 0;
@@ -46,7 +46,7 @@ pub(in crate::node) fn alter_quotas(
             let is_new = image.quotas().iter().all(|(known, _)| *known != entity);
             count += usize::from(is_new);
             if is_new && count > QUOTA_ENTITIES_MAX {
-                crate::limit_reached!(
+                weir_protocol::limit_reached!(
                     "a new quota is rejected: the limit is {QUOTA_ENTITIES_MAX} entities"
                 );
                 return invalid(format!(

@@ -9,21 +9,21 @@ use super::super::connections::Caller;
 use super::super::site::{ACCESS_LEVEL, fits};
 use super::acls::check_last_administrator;
 use super::too_early;
-use crate::auth::scram::{Credential, ITERATIONS_MIN, Mechanism, SALT_BYTES_MAX};
-use crate::auth::{Access, Acl, Local, ResourceType};
-use crate::error::ErrorCode;
-use crate::limits::{USER_NAME_BYTES_MAX, USERS_MAX};
 use crate::metadata::{Image, Record, Refusal};
-use crate::wire::quotas::{
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN, Mechanism, SALT_BYTES_MAX};
+use weir_protocol::auth::{Access, Acl, Local, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::{USER_NAME_BYTES_MAX, USERS_MAX};
+use weir_protocol::wire::quotas::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult, CredentialInfo, DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
 
 /// Kafka's `ScramControlManager.MAX_ITERATIONS`. It bounds the cost of each password check.
 const ITERATIONS_MAX: u32 = 16_384;
@@ -96,7 +96,7 @@ fn plan(
         }
     }
     let refusal = if after.users.len() > USERS_MAX {
-        crate::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
+        weir_protocol::limit_reached!("a new user is rejected: the limit is {USERS_MAX} users");
         let why = format!("A site can have at most {USERS_MAX} users.");
         Refusal::new(ErrorCode::POLICY_VIOLATION, why)
     } else if after.users.contains_key(user) || !is_only_administrator(after, user) {

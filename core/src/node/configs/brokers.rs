@@ -9,20 +9,21 @@ use super::super::{Node, Settings};
 use super::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, Source, TOPIC, default_source, is_wanted,
 };
-use crate::error::ErrorCode;
+use crate::group;
 use crate::metadata::configs::{self, DEFINITIONS, Definition, FOLLOWER_RATE, TLS_HOST, TLS_PORT};
 use crate::metadata::group_configs::GROUP_CONFIGS;
 use crate::metadata::{Broker, Image, Refusal};
-use crate::restore::RESTORE_POINT;
-use crate::types::NodeId;
-use crate::wire::configs::{
-    ConfigResource, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsSynonym,
-    ListConfigResourcesRequest, ListConfigResourcesResponse,
-};
-use crate::{group, limits};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::restore::RESTORE_POINT;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::configs::{
+    ConfigResource, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsSynonym,
+    ListConfigResourcesRequest, ListConfigResourcesResponse,
+};
 
 /// `DescribeConfigsResponse.ConfigType`.
 const BOOLEAN: i8 = 1;

@@ -5,11 +5,11 @@
 use super::super::connections::{Caller, is_of_peer};
 use super::super::{Node, Output};
 use super::Asked;
-use crate::types::{ConnId, NodeId, Time};
-use crate::wire::txn::ListTransactionsRequest;
-use crate::wire::{self, Frame, Request};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_protocol::types::{ConnId, NodeId, Time};
+use weir_protocol::wire::txn::ListTransactionsRequest;
+use weir_protocol::wire::{self, Frame, Request};
 
 /// The bit that marks the id of an internal connection.
 const OWN: u64 = 1 << 62;

@@ -5,15 +5,15 @@ use super::super::Node;
 use super::super::changes::{After, Ask, Then};
 use super::super::connections::Caller;
 use super::super::site::GROUPS_LEVEL;
-use crate::auth::Operation;
-use crate::error::ErrorCode;
-use crate::types::Time;
-use crate::wire::AnyRequest;
-use crate::wire::consumer_group::{
+use alloc::boxed::Box;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::AnyRequest;
+use weir_protocol::wire::consumer_group::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
 };
-use alloc::boxed::Box;
 
 impl Node {
     /// The first heartbeat raises the cluster level, if all gateways support the protocol.

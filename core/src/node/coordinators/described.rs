@@ -3,12 +3,12 @@
 use super::super::Node;
 use super::super::connections::Caller;
 use super::Known;
-use crate::auth::{Operation, ResourceType};
-use crate::error::ErrorCode;
 use crate::group::{ALL_OPERATIONS, Groups};
-use crate::wire::{consumer_group, share_group, streams_group};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::{consumer_group, share_group, streams_group};
 
 /// A group in a describe response. Each protocol has its own type.
 pub(super) trait DescribedGroup: Default {

@@ -11,14 +11,14 @@ use super::super::hanging::{TransactionKey, is_unknown};
 use super::super::site::SECOND_PROTOCOL_LEVEL;
 use super::asking::{answer_of, is_own};
 use super::{Asker, partition_for};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::txn::Enrolment;
-use crate::types::{NodeId, Offset, PartitionNumber, Time};
-use crate::wire::txn::*;
-use crate::wire::{AnyRequest, AnyResponse, Frame};
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
+use weir_protocol::wire::txn::*;
+use weir_protocol::wire::{AnyRequest, AnyResponse, Frame};
 
 /// The newest version of AddPartitionsToTxn.
 const VERSION: i16 = 5;

@@ -5,19 +5,19 @@ use super::super::connections::Caller;
 use super::super::identity::Asking;
 use super::transactions::for_version;
 use super::{Asker, CoordinatorState, Coordinators, Known, partition_for};
-use crate::auth::{Operation, ResourceType};
 use crate::coordinator::Ticket;
-use crate::error::ErrorCode;
 use crate::group::{self, GROUPS_FROM, Groups, Usage, refusal};
 use crate::metadata::{CONSUMER_OFFSETS, Image};
-use crate::types::{NodeId, PartitionNumber, Time};
-use crate::wire::group::*;
-use crate::wire::offsets::{OffsetFetchRequest, OffsetFetchResponse};
-use crate::wire::{AnyRequest, AnyResponse};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::offsets::{OffsetFetchRequest, OffsetFetchResponse};
+use weir_protocol::wire::{AnyRequest, AnyResponse};
 
 /// A DeleteGroups request for several coordinators.
 #[derive(Debug)]

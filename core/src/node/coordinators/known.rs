@@ -1,10 +1,10 @@
 //! The group coordinators' view of the cluster metadata: topics, configs and authorization.
 
 use super::super::identity::Asking;
-use crate::auth::Operation;
 use crate::group::{GroupConfigs, KnownTopic, ShareConfigs, StreamsConfigs, Topics};
 use crate::metadata::{Image, Topic, group_configs};
-use crate::types::TopicId;
+use weir_protocol::auth::Operation;
+use weir_protocol::types::TopicId;
 
 /// The metadata as coordinators see it.
 pub(super) struct Known<'a> {

@@ -4,14 +4,14 @@ use super::super::Node;
 use super::CoordinatorState;
 use super::asking::answer_of;
 use crate::coordinator::AppendToken;
-use crate::error::ErrorCode;
 use crate::txn::{Markers, Partitions};
-use crate::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
-use crate::wire::Frame;
-use crate::wire::txn::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
+use weir_protocol::wire::Frame;
+use weir_protocol::wire::txn::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 
 /// The first version of WriteTxnMarkers with the transaction version. Every release that has
 /// transactions supports it.

@@ -26,21 +26,21 @@ mod transactions;
 
 use super::connections::Caller;
 use super::{Node, Output};
-use crate::batch::{Header, ProducerStamp};
 use crate::coordinator::{self, AppendToken, Ended, Machine, Record, Ticket, batch_of};
-use crate::error::ErrorCode;
 use crate::group::{self, Groups};
-use crate::limits::Memory;
-use crate::log::{Answer, Append, Batches, FetchError, FetchSpec};
 use crate::metadata::{CONSUMER_OFFSETS, Image, TRANSACTION_STATE};
 use crate::txn::{self, Transactions};
-use crate::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, WallTime};
-use crate::wire::AnyResponse;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use groups::Deletion;
 use known::Known;
 use state::CoordinatorState;
+use weir_log::{Answer, Append, Batches, FetchError, FetchSpec};
+use weir_protocol::batch::{Header, ProducerStamp};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::Memory;
+use weir_protocol::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, WallTime};
+use weir_protocol::wire::AnyResponse;
 
 pub(super) use asking::is_own;
 pub(super) use enrolling::{Codes, EnrolmentFor, is_transient};
@@ -103,7 +103,7 @@ struct Reading {
     epoch: LeaderEpoch,
     end: Offset,
     /// `None` if the read must be started or retried.
-    ticket: Option<crate::log::Ticket>,
+    ticket: Option<weir_log::Ticket>,
     failures: u32,
 }
 
@@ -358,7 +358,7 @@ impl Node {
     pub(super) fn on_coordinator_read(
         &mut self,
         now: Time,
-        ticket: crate::log::Ticket,
+        ticket: weir_log::Ticket,
         result: &Result<Batches, FetchError>,
     ) -> bool {
         let awaited = |reading: &mut Reading| reading.ticket == Some(ticket);

@@ -10,16 +10,18 @@ use super::super::site::SHARES_LEVEL;
 use super::asking::answer_of;
 use super::groups::partition_of_group;
 use super::{Asked, Asker, Known};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
-use crate::types::{NodeId, Offset, PartitionNumber, Time, TopicId};
-use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::share_group::*;
-use crate::wire::share_state::*;
-use crate::wire::{AnyRequest, AnyResponse, Frame, Request};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time, TopicId};
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::share_group::*;
+use weir_protocol::wire::share_state::*;
+use weir_protocol::wire::{AnyRequest, AnyResponse, Frame, Request};
 
 /// Versions of requests between gateways.
 const READ_VERSION: i16 = 0;

@@ -1,13 +1,13 @@
 //! The state machine of a coordinator: groups or transactions.
 
-use crate::bytes::Malformed;
 use crate::coordinator::{AppendToken, Ended, Machine, Output, Record, Ticket};
-use crate::error::ErrorCode;
 use crate::group::Groups;
 use crate::txn::Transactions;
-use crate::types::{Time, WallTime};
-use crate::wire::AnyResponse;
 use alloc::vec::Vec;
+use weir_protocol::bytes::Malformed;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Time, WallTime};
+use weir_protocol::wire::AnyResponse;
 
 #[derive(Debug)]
 pub(super) enum CoordinatorState {

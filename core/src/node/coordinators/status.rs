@@ -3,8 +3,8 @@
 use super::super::{GroupStatus, MemberStatus, Node, OffsetStatus};
 use super::CoordinatorState;
 use crate::group::{GroupView, Groups, MemberView};
-use crate::types::TopicId;
 use alloc::vec::Vec;
+use weir_protocol::types::TopicId;
 
 impl Node {
     pub(in crate::node) fn groups_status(&self) -> Vec<GroupStatus> {

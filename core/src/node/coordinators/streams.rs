@@ -9,21 +9,21 @@ use super::super::site::STREAMS_LEVEL;
 use super::Asked;
 use super::asking::answer_of;
 use super::groups::partition_of_group;
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::group;
 use crate::metadata::{check_name, is_internal};
-use crate::types::Time;
-use crate::wire::streams_group::{
-    StreamsGroupDescribeRequest, StreamsGroupDescribeResponse, StreamsGroupHeartbeatRequest,
-    StreamsGroupHeartbeatResponse,
-};
-use crate::wire::topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
-use crate::wire::{AnyRequest, Frame};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::streams_group::{
+    StreamsGroupDescribeRequest, StreamsGroupDescribeResponse, StreamsGroupHeartbeatRequest,
+    StreamsGroupHeartbeatResponse,
+};
+use weir_protocol::wire::topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
+use weir_protocol::wire::{AnyRequest, Frame};
 
 const CREATE_VERSION: i16 = 7;
 

@@ -6,16 +6,16 @@ use super::super::changes::{After, Ask};
 use super::super::connections::Caller;
 use super::super::producer_ids::For;
 use super::{Asker, CoordinatorState, Coordinators, partition_for};
-use crate::auth::{Operation, ResourceType};
-use crate::error::ErrorCode;
 use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
 use crate::txn::{Enrolment, Filter, Transactions, refusal};
-use crate::types::{NodeId, PartitionNumber, Time};
-use crate::wire::producers::InitProducerIdRequest;
-use crate::wire::txn::*;
-use crate::wire::{AnyRequest, AnyResponse, ApiKey};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::{Operation, ResourceType};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::txn::*;
+use weir_protocol::wire::{AnyRequest, AnyResponse, ApiKey};
 
 /// The first AddPartitionsToTxn version that is sent by gateways, for several producers.
 const SEVERAL_FROM: i16 = 4;

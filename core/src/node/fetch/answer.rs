@@ -2,10 +2,10 @@
 
 use super::Found;
 use crate::node::session::{TopicKey, Wanted};
-use crate::types::TopicId;
-use crate::wire::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 
 /// Adds a partition to the last topic of the response, or to a new topic entry.
 pub(super) fn push_partition(

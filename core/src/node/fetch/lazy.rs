@@ -3,8 +3,8 @@
 use super::{Fetch, room};
 use crate::node::Node;
 use crate::node::lazy::FLUSH_WAIT_MAX;
-use crate::types::{PartitionNumber, Time};
 use alloc::vec::Vec;
+use weir_protocol::types::{PartitionNumber, Time};
 
 impl Fetch {
     fn partitions(&self) -> impl Iterator<Item = PartitionNumber> {

@@ -1,12 +1,12 @@
 //! Reads one partition for a fetch.
 
 use super::{Found, Target};
-use crate::batch::Header;
-use crate::error::ErrorCode;
-use crate::log::{Answer, Batches, FetchError, FetchSpec, Log};
 use crate::node::replication::Replicas;
-use crate::types::Offset;
-use crate::wire::fetch::AbortedTransaction;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Log};
+use weir_protocol::batch::Header;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Offset;
+use weir_protocol::wire::fetch::AbortedTransaction;
 
 /// Reads one target, starting at `from`. A quarantined range is skipped, and counted by the log, if
 /// no other replica has it. Otherwise the result is KAFKA_STORAGE_ERROR until another gateway

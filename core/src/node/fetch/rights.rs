@@ -1,12 +1,12 @@
 //! Ends waiting fetches whose permissions have been revoked.
 
 use super::{Fetch, Key, Target};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::Image;
 use crate::node::Node;
 use crate::node::identity::Asking;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
 
 impl Node {
     /// Fails the waiting fetches whose clients are no longer authorized to read their topics.

@@ -4,7 +4,7 @@
 //! memory is left for responses, and each fetch gets a share. If none is left, the fetch waits
 //! until other clients have read their responses or disconnected.
 
-use crate::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
+use weir_protocol::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 
 /// One response may use an eighth of the remaining memory. Clients that do not read their responses
 /// then leave enough for many others, and clients that do read simply fetch again.
@@ -61,7 +61,7 @@ impl Room {
 /// Whether the waiting fetches may name this many partitions together.
 pub(super) fn may_wait(partitions: usize) -> bool {
     if partitions > FETCH_PARTITIONS_MAX {
-        crate::limit_reached!(
+        weir_protocol::limit_reached!(
             "waiting fetches have reached their limit of {FETCH_PARTITIONS_MAX} partitions: \
              further fetches return immediately, so their consumers will poll more often"
         );

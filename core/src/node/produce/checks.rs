@@ -12,18 +12,18 @@
 use super::super::Node;
 use super::super::connections::{Caller, Connections};
 use super::{Enrolled, First, Refused, refused_bytes};
-use crate::batch::{self, Codec, HEADER_BYTES, Header};
-use crate::error::ErrorCode;
-use crate::limits::{RECORD_ERRORS_MAX, UNPACKED_RATIO_MAX};
-use crate::log::{Log, Ticket};
 use crate::metadata::{Image, Topic, is_internal};
-use crate::types::Time;
-use crate::wire::produce::{BatchIndexAndErrorMessage, ProduceRequest};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_log::{Log, Ticket};
+use weir_protocol::batch::{self, Codec, HEADER_BYTES, Header};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::{RECORD_ERRORS_MAX, UNPACKED_RATIO_MAX};
+use weir_protocol::types::Time;
+use weir_protocol::wire::produce::{BatchIndexAndErrorMessage, ProduceRequest};
 
 /// The rejected batches of a request, by topic and partition index within the request.
 pub(in crate::node) type Verdicts = BTreeMap<(usize, usize), Refused>;

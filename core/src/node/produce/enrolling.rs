@@ -11,21 +11,21 @@
 //! The request is held in the meantime, as it is during decompression.
 
 use super::{Refused, refuse};
-use crate::auth::Operation;
-use crate::batch::{self, Header, Producers, Sequence};
-use crate::error::ErrorCode;
-use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::metadata::is_internal;
 use crate::node::Node;
 use crate::node::connections::Caller;
 use crate::node::coordinators::{Codes, EnrolmentFor, is_transient};
-use crate::types::{Offset, PartitionNumber, Time};
-use crate::wire::produce::ProduceRequest;
-use crate::wire::txn::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::batch::{self, Header, Producers, Sequence};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::PRODUCERS_PER_PARTITION_MAX;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
+use weir_protocol::wire::produce::ProduceRequest;
+use weir_protocol::wire::txn::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 
 /// The first Produce version that adds partitions to the transaction.
 const ENROLS_FROM: i16 = 12;

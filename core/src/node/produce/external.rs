@@ -7,8 +7,8 @@ use super::super::Node;
 use super::super::connections::Caller;
 use super::super::site::ACCESS_LEVEL;
 use super::{Refused, refused_bytes, reparsed};
-use crate::batch::{self, Codec, Header};
 use bytes::{Bytes, BytesMut};
+use weir_protocol::batch::{self, Codec, Header};
 
 /// The prefix of the headers that a gateway gives the records of MQTT publishes.
 const MQTT_HEADERS: &[u8] = b"mqtt.";

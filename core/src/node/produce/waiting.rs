@@ -1,13 +1,13 @@
 //! Produce responses that are waiting for a flush on this gateway or on other replicas.
 
 use super::checks::Checks;
-use crate::error::ErrorCode;
 use crate::node::connections::{Answered, Caller};
 use crate::node::produce::SentBack;
-use crate::types::{Offset, PartitionNumber, Time};
-use crate::wire::produce::{PartitionProduceResponse, ProduceResponse};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
+use weir_protocol::wire::produce::{PartitionProduceResponse, ProduceResponse};
 
 /// Produce requests that are waiting for their checks or for a flush.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(in crate::node) struct Produces {
     pub checks: Checks,
     pub sent_back: SentBack,
     /// Empty topics that the change in flight replaces. They accept no records meanwhile.
-    pub replaced: Vec<crate::types::TopicId>,
+    pub replaced: Vec<weir_protocol::types::TopicId>,
     /// The requests waiting on each partition, in ascending order of the end offset that they need.
     by_partition: BTreeMap<(PartitionNumber, Acks), VecDeque<(Offset, u64)>>,
     deadlines: BTreeSet<(Time, u64)>,

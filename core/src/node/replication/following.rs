@@ -2,12 +2,12 @@
 
 use super::super::Node;
 use super::log_state;
-use crate::batch::{self, Header};
-use crate::log::{Append, AppendError};
 use crate::peer::Message;
 use crate::replica::{self, LogState, Step};
-use crate::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 use bytes::Bytes;
+use weir_log::{Append, AppendError};
+use weir_protocol::batch::{self, Header};
+use weir_protocol::types::{LeaderEpoch, NodeId, PartitionNumber, Time};
 
 impl Node {
     /// Sends the next fetch if one is due and the leader is reachable.

@@ -5,11 +5,11 @@
 //! once they are durable or the buffer is full. Followers then read them from the log, one flush
 //! later.
 
-use crate::batch;
-use crate::log::Batches;
-use crate::types::{LeaderEpoch, Offset, PartitionNumber};
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
+use weir_log::Batches;
+use weir_protocol::batch;
+use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 
 /// The size limit of the buffer, for all partitions together.
 const BYTES_MAX: usize = 2 << 20;

@@ -3,14 +3,16 @@
 use super::super::Node;
 use super::super::changes::{After, Ask};
 use super::log_state;
-use crate::error::ErrorCode;
-use crate::log::{Answer, Batches, FetchError, FetchSpec, Ticket};
 use crate::metadata::controller::IsrChange;
 use crate::peer::Message;
 use crate::replica::{Content, Fetch, IsrMember, Verdict};
-use crate::types::{BrokerEpoch, LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{
+    BrokerEpoch, LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time,
+};
 
 /// The timeout of an ISR change request. A disconnect or a change of controller is reported
 /// separately.

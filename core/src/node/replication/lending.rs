@@ -7,13 +7,13 @@
 
 use super::super::Node;
 use super::{Replicas, Role};
-use crate::batch;
-use crate::error::ErrorCode;
-use crate::limits;
-use crate::log::{Answer, Batches, FetchError, FetchSpec, MOVE_BYTES_MAX, Ticket};
 use crate::peer::Message;
 use crate::replica::{RangeAnswer, RangeContent, RangeFetch};
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
+use weir_log::{Answer, Batches, FetchError, FetchSpec, MOVE_BYTES_MAX, Ticket};
+use weir_protocol::batch;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits;
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
 /// A repair request, and the replica that sent it.
 #[derive(Clone, Copy, Debug)]

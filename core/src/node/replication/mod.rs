@@ -24,20 +24,20 @@ mod throttle;
 
 use super::site::RANGES_LEVEL;
 use super::{Node, Settings, Unguarded};
-use crate::error::ErrorCode;
-use crate::log::{Log, Ticket};
 use crate::metadata::PartitionState;
 use crate::replica::{
     Decided, Fetch, Follower, FollowerSettings, FollowerStatus, IsrMember, Leader, LeaderSettings,
     LogState,
 };
-use crate::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use fresh::Fresh;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
+use weir_log::{Log, Ticket};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 
 /// The time that a follower waits for a response. Leaders hold fetches until something changes, and
 /// disconnects are reported separately, so this only covers messages that are lost silently.

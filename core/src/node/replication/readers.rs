@@ -3,9 +3,9 @@
 
 use super::super::Node;
 use super::{Replicas, Role};
-use crate::error::ErrorCode;
 use crate::replica::Leader;
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
 impl Replicas {
     /// Validates a client's current leader epoch, as Kafka does. An epoch of -1 skips the check.

@@ -13,7 +13,7 @@
 //! elected.
 //!
 //! The loss is a list of ranges. After a failed read, the log first determines the exact range
-//! ([`crate::log::Log::probe`]). Each range is requested from the leader and then from the other
+//! ([`weir_log::Log::probe`]). Each range is requested from the leader and then from the other
 //! replicas, one part at a time ([`Mender`]), and counts as repaired once it is durable. Both sides
 //! are in the same leader epoch, in which their logs are known to be prefixes of the leader's, so
 //! they agree at every offset. A range becomes a hole if the leader has no records there or every
@@ -32,13 +32,13 @@
 use super::super::Node;
 use super::super::changes::{After, Ask};
 use super::{Look, Role};
-use crate::batch::{self, Header};
-use crate::log::{PartitionView, ReplaceError, Replacement};
 use crate::peer::Message;
 use crate::replica::{Mender, Next, RangeAnswer, RangeContent, check_range};
-use crate::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_log::{PartitionView, ReplaceError, Replacement};
+use weir_protocol::batch::{self, Header};
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, PartitionNumber, Time};
 
 /// The minimum interval between damage checks: normally, and after a failed read. The normal check
 /// needs no timer, because a gateway of a site wakes up for its heartbeats.

@@ -1,8 +1,8 @@
 //! Schedules the next check of each partition.
 
-use crate::types::{PartitionNumber, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use weir_protocol::types::{PartitionNumber, Time};
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {

@@ -3,9 +3,9 @@
 use super::super::Node;
 use super::{Replicas, Role, log_state};
 use crate::metadata::PartitionState;
-use crate::types::PartitionNumber;
 use alloc::vec::Vec;
 use serde::Serialize;
+use weir_protocol::types::PartitionNumber;
 
 /// This gateway's role in a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -6,9 +6,9 @@
 
 use super::super::Node;
 use crate::metadata::configs::{FOLLOWER_RATE, FOLLOWER_THROTTLED, elements};
-use crate::types::PartitionNumber;
 use alloc::collections::BTreeSet;
 use alloc::format;
+use weir_protocol::types::PartitionNumber;
 
 impl Node {
     /// Recomputes the followers' throttles after rates, ISRs or topics have changed.

@@ -1,17 +1,17 @@
 //! Reads records from the log and assigns them to share group members in request order.
 
 use super::{Call, Read, Target, Wants};
-use crate::auth::Operation;
-use crate::batch::Header;
-use crate::error::ErrorCode;
-use crate::limits::MESSAGE_BYTES_MAX;
-use crate::log::{Answer, Batches, FetchError, FetchSpec, Ticket};
 use crate::metadata::group_configs::SHARE_ISOLATION;
 use crate::node::Node;
 use crate::node::coordinators::SharePlace;
 use crate::share::{Span, Want};
-use crate::types::{Offset, PartitionNumber, Time};
 use alloc::vec::Vec;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use weir_protocol::auth::Operation;
+use weir_protocol::batch::Header;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::MESSAGE_BYTES_MAX;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
 
 /// The maximum number of consecutive reads that yield no deliverable record, such as transaction
 /// markers, before other work gets a turn.

@@ -1,20 +1,20 @@
 //! Builds the responses to share group members.
 
 use super::{Call, Target};
-use crate::error::ErrorCode;
 use crate::metadata::group_configs::SHARE_LOCK_DURATION;
 use crate::node::Node;
 use crate::node::connections::Caller;
 use crate::node::coordinators::SharePlace;
 use crate::share::Acquired;
-use crate::types::TopicId;
-use crate::wire::ApiKey;
-use crate::wire::share_fetch::{
+use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::share_fetch::{
     AcknowledgedPartition, AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
     ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse, ShareFetchResponse,
     ShareFetchableTopicResponse,
 };
-use alloc::vec::Vec;
 
 impl Node {
     /// Completes a call's acknowledgements for one partition: its state write has succeeded or

@@ -4,17 +4,17 @@
 //! request.
 
 use super::{Keeping, Led};
-use crate::error::ErrorCode;
 use crate::metadata::group_configs::Reset;
 use crate::node::Node;
 use crate::node::coordinators::{Question, ShareAnswer, SharePlace};
 use crate::share::{SharePartition, Span, State, StateRun};
-use crate::types::{LeaderEpoch, Offset, Time, TopicId};
-use crate::wire::share_state::{
+use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{LeaderEpoch, Offset, Time, TopicId};
+use weir_protocol::wire::share_state::{
     ReadPartition, ReadPartitionResult, ReadShareGroupStateRequest, ReadStateData, StateBatch,
     WritePartition, WriteShareGroupStateRequest, WriteStateData,
 };
-use alloc::vec::Vec;
 
 /// The delay between attempts to reach a coordinator.
 const AGAIN_MS: u64 = 200;

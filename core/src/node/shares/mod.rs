@@ -23,15 +23,15 @@ mod sessions;
 use super::Node;
 use super::connections::Caller;
 use super::coordinators::SharePlace;
-use crate::error::ErrorCode;
-use crate::limits::SHARE_RECORDS_MAX;
-use crate::log::{Batches, Ticket};
 use crate::metadata::{Image, group_configs as configs};
 use crate::share::{Acquired, Holder, Limits, SharePartition, Want};
-use crate::types::{ConnId, LeaderEpoch, Nanos, Offset, PartitionNumber, Time, TopicId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use sessions::{Key, Sessions};
+use weir_log::{Batches, Ticket};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::SHARE_RECORDS_MAX;
+use weir_protocol::types::{ConnId, LeaderEpoch, Nanos, Offset, PartitionNumber, Time, TopicId};
 
 #[derive(Debug, Default)]
 pub(super) struct Shares {
@@ -180,7 +180,7 @@ impl Shares {
         let before = partition.open();
         let limits = limits(image, &place.group);
         if self.open >= SHARE_RECORDS_MAX {
-            crate::limit_reached!(
+            weir_protocol::limit_reached!(
                 "share groups have reached their limit of {SHARE_RECORDS_MAX} records in flight: \
                  delivery pauses until some are acknowledged"
             );

@@ -3,20 +3,22 @@
 use super::acquire::BYTES_MAX;
 use super::sessions::{Asked, Key, LAST};
 use super::{Call, Target, Wants};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
-use crate::limits::SHARE_RECORDS_MAX;
 use crate::metadata::group_configs::SHARE_RENEW;
 use crate::node::Node;
 use crate::node::connections::Caller;
 use crate::node::coordinators::SharePlace;
 use crate::node::site::SHARES_LEVEL;
 use crate::share::{Acknowledgement, Holder, Span, Want};
-use crate::types::{Offset, Time, TopicId};
-use crate::wire::share_fetch::{AcknowledgementBatch, ShareAcknowledgeRequest, ShareFetchRequest};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::SHARE_RECORDS_MAX;
+use weir_protocol::types::{Offset, Time, TopicId};
+use weir_protocol::wire::share_fetch::{
+    AcknowledgementBatch, ShareAcknowledgeRequest, ShareFetchRequest,
+};
 
 type Partition = (TopicId, i32);
 

@@ -8,13 +8,13 @@
 //!
 //! Source: Apache Kafka 4.3's `SharePartitionManager`, including its error codes.
 
-use crate::error::ErrorCode;
-use crate::limits::{SHARE_PARTITIONS_MAX, SHARE_SESSIONS_MAX};
 use crate::share::Holder;
-use crate::types::{ConnId, TopicId};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::{SHARE_PARTITIONS_MAX, SHARE_SESSIONS_MAX};
+use weir_protocol::types::{ConnId, TopicId};
 
 const FIRST: i32 = 0;
 pub(super) const LAST: i32 = -1;
@@ -152,7 +152,7 @@ impl Sessions {
 }
 
 fn limit_reached() -> ErrorCode {
-    crate::limit_reached!(
+    weir_protocol::limit_reached!(
         "a share consumer is rejected: this gateway has reached its limit of {SHARE_SESSIONS_MAX} \
          share sessions or {SHARE_PARTITIONS_MAX} partitions in sessions. Run fewer share \
          consumers"

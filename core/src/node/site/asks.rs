@@ -17,12 +17,12 @@
 use super::super::Node;
 use super::super::changes::{After, Ask, Asker, Change, Then, Told};
 use super::TRANSACTIONS_LEVEL;
-use crate::error::ErrorCode;
 use crate::peer::Message;
-use crate::types::{NodeId, Time};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{NodeId, Time};
 
 /// The heartbeat interval while a gateway is joining or leaving, and otherwise.
 const HEARTBEAT_MS: u64 = 300;

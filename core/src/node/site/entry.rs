@@ -6,7 +6,7 @@
 //! A gateway that fails during that time is not waited for.
 
 use super::super::Node;
-use crate::types::Time;
+use weir_protocol::types::Time;
 
 /// The time to wait for the other gateways. They register within one heartbeat of the first
 /// election.

@@ -8,18 +8,20 @@ use super::super::Node;
 use super::super::changes::{After, Ask, Then};
 use super::super::connections::Caller;
 use super::{GROUPS_LEVEL, SECOND_PROTOCOL_LEVEL, SHARES_LEVEL, STREAMS_LEVEL};
-use crate::auth::Operation;
-use crate::error::ErrorCode;
 use crate::metadata::Refusal;
 use crate::peer;
-use crate::types::Time;
-use crate::wire::api_versions::{ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
-use crate::wire::features::{
-    FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
-};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::Time;
+use weir_protocol::wire::api_versions::{
+    ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
+use weir_protocol::wire::features::{
+    FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
 
 /// The cluster level itself.
 const LEVEL_FEATURE: &str = "weir.level";

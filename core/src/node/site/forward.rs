@@ -12,15 +12,15 @@ use super::super::connections::{Answered, Caller, OF_PEERS, is_of_peer};
 use super::super::identity::{Identity, Standing};
 use super::super::{Node, Output};
 use super::{ACCESS_LEVEL, TOOLS_LEVEL, TRANSACTIONS_LEVEL};
-use crate::auth::Principal;
 use crate::peer::Message;
-use crate::types::{ConnId, NodeId, Time};
-use crate::wire::{ApiKey, Frame};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use weir_protocol::auth::Principal;
+use weir_protocol::types::{ConnId, NodeId, Time};
+use weir_protocol::wire::{ApiKey, Frame};
 
 /// The time that a request waits for a controller. Clients wait 30 s, and elections take 2 s.
 const PARKED_MS: u64 = 10_000;

@@ -21,14 +21,14 @@
 
 use super::super::changes::Change;
 use super::super::{Node, Output};
-use crate::auth::scram::Credential;
-use crate::auth::{Access, Acl, Local, Rights};
-use crate::checksum;
 use crate::metadata::{Image, Record};
 use crate::quorum::{self, Content, Position};
-use crate::types::Time;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use weir_protocol::auth::scram::Credential;
+use weir_protocol::auth::{Access, Acl, Local, Rights};
+use weir_protocol::checksum;
+use weir_protocol::types::Time;
 
 /// The state of a gateway's knowledge of its site's users and ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -274,7 +274,7 @@ fn difference(from: &Access, to: &Access) -> Vec<Record> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::scram::Mechanism;
+    use weir_protocol::auth::scram::Mechanism;
 
     fn access(users: &[(&str, &str)]) -> Access {
         let mut access = Access::default();

@@ -16,10 +16,10 @@
 //! A standalone gateway is always in touch, because it is the controller.
 
 use super::super::Node;
-use crate::error::ErrorCode;
-use crate::types::{Nanos, NodeId, PartitionNumber, Time};
-use crate::wire::ApiKey;
 use alloc::vec::Vec;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{Nanos, NodeId, PartitionNumber, Time};
+use weir_protocol::wire::ApiKey;
 
 /// The lease duration, which is longer than a controller election.
 const LEASE_MS: u64 = 2_000;

@@ -9,7 +9,7 @@
 //! The gateway keeps serving while it leaves, so clients learn the new leaders from its responses.
 
 use super::super::{Node, Phase};
-use crate::types::Time;
+use weir_protocol::types::Time;
 
 /// The time to wait for the other gateways to take over: two controller elections.
 const LEAVE_MS: u64 = 5_000;

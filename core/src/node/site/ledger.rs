@@ -11,17 +11,17 @@
 //! earlier writes are. Stores from before the quorum existed have entries of term 0, each holding a
 //! single metadata record.
 
-use crate::batch::{self, Header};
-use crate::bytes::Malformed;
-use crate::log::{Append, AppendError, Log};
 use crate::quorum::{
     Content, Directory, ElectionState, Entry, Formation, Members, Persist, Position,
 };
 use crate::quorum::{Snapshot, Token};
-use crate::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_log::{Append, AppendError, Log};
+use weir_protocol::batch::{self, Header};
+use weir_protocol::bytes::Malformed;
+use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber, Time};
 
 /// The size of a snapshot chunk, far below the capacity of a commit group in the flash log.
 const PIECE_BYTES: usize = 256 << 10;

@@ -36,12 +36,12 @@
 
 use super::super::changes::Change;
 use super::super::{Node, Output, Phase};
-use crate::log::OpenError;
 use crate::metadata::Record;
 use crate::peer;
 use crate::quorum::Position;
-use crate::types::{Nanos, NodeId, Time};
 use alloc::vec::Vec;
+use weir_log::OpenError;
+use weir_protocol::types::{Nanos, NodeId, Time};
 
 const LOOK_EVERY_MS: u64 = 500;
 

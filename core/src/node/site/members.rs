@@ -16,9 +16,9 @@ use super::super::Node;
 use super::super::changes::Change;
 use crate::metadata::Record;
 use crate::quorum::{Directory, Member, Quorum, Refused, Status};
-use crate::types::{NodeId, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, Time};
 
 const LOOK_EVERY_MS: u64 = 500;
 /// The time for which the old store must be silent. It spans several broker sessions, so that a

@@ -31,17 +31,17 @@ mod votes;
 
 use super::changes::Change;
 use super::{Node, Output};
-use crate::limits::QUORUM_PAYLOAD_BYTES_MAX;
-use crate::log::Log;
 use crate::metadata::controller::{Controller, Heartbeat, Registration};
 use crate::metadata::{self, Broker, Image, Record};
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
 use crate::quorum::{self, Directory, Formation, Position, Quorum};
-use crate::types::{NodeId, PartitionNumber, Time, TopicId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use weir_log::Log;
+use weir_protocol::limits::QUORUM_PAYLOAD_BYTES_MAX;
+use weir_protocol::types::{NodeId, PartitionNumber, Time, TopicId};
 
 pub(super) use forward::{is_for_controller, to_peer};
 pub use known_access::{AccessCopy, AccessState};
@@ -493,7 +493,7 @@ impl Node {
     }
 }
 
-pub(super) fn make_known(log: &mut Log, policy: crate::log::Policy) {
+pub(super) fn make_known(log: &mut Log, policy: weir_log::Policy) {
     for partition in PARTITIONS {
         log.set_partition(partition, policy);
     }

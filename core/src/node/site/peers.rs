@@ -5,9 +5,9 @@ use super::super::{Node, Output};
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
 use crate::replica::Fetch;
-use crate::types::{NodeId, Time};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use weir_protocol::types::{NodeId, Time};
 
 impl Node {
     pub(in crate::node) fn on_peer_up(&mut self, now: Time, node: NodeId, hello: Hello) {

@@ -5,15 +5,15 @@
 
 use super::ledger::{Found, Ledger, PARTITIONS};
 use super::{Record, make_known, payload, records};
-use crate::log::inspect::{Perform, open, run_until};
-use crate::log::{Answer, Event, FetchSpec, Log, OpenError, Policy, RetentionClass};
 use crate::metadata::{Image, PartitionState};
 use crate::quorum::{
     Directory, ElectionState, Formation, Members, Persist, Position, Snapshot, Token,
 };
-use crate::types::{NodeId, Offset, PartitionNumber, Time};
 use alloc::format;
 use alloc::string::String;
+use weir_log::inspect::{Perform, open, run_until};
+use weir_log::{Answer, Event, FetchSpec, Log, OpenError, Policy, RetentionClass};
+use weir_protocol::types::{NodeId, Offset, PartitionNumber, Time};
 
 /// The name prefix of the topic in which a gateway stores its MQTT clients' subscriptions.
 const SESSIONS: &str = "__mqtt_sessions-";
@@ -108,7 +108,8 @@ fn read(
         };
         let mut next = end;
         for batch in &batches {
-            let header = crate::batch::Header::parse(batch).map_err(|_| OpenError::Device)?;
+            let header =
+                weir_protocol::batch::Header::parse(batch).map_err(|_| OpenError::Device)?;
             next = header.last_offset().plus(1);
             found.take(partition, batch);
         }

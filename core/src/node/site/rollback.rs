@@ -10,7 +10,7 @@
 use super::super::Node;
 use super::super::changes::Change;
 use crate::quorum::Found;
-use crate::types::Time;
+use weir_protocol::types::Time;
 
 /// A restored voter skips between this many terms and twice as many. Other voters' backups may
 /// hold entries of terms that this one has never seen, and no term may have two leaders.

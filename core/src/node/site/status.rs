@@ -1,10 +1,10 @@
 //! This gateway's view of its site, for operators and for the simulation's checkers.
 
 use super::super::Node;
-use crate::checksum;
 use crate::quorum;
-use crate::types::Time;
 use serde::Serialize;
+use weir_protocol::checksum;
+use weir_protocol::types::Time;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SiteStatus {

@@ -12,11 +12,11 @@
 use super::super::Node;
 use super::super::cluster::asked_topics;
 use super::super::connections::Caller;
-use crate::types::{NodeId, PartitionNumber, Time};
-use crate::wire::ApiKey;
-use crate::wire::metadata::MetadataRequest;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use weir_protocol::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::wire::ApiKey;
+use weir_protocol::wire::metadata::MetadataRequest;
 
 /// The maximum delay, which is longer than a failover. It also bounds the delay on a gateway that
 /// cannot reach a leader that the controller can.

@@ -2,7 +2,7 @@
 
 use super::super::connections::Caller;
 use crate::quorum::{Member, Quorum};
-use crate::wire::Frame;
+use weir_protocol::wire::Frame;
 
 /// The request waiting for a voter change. There is at most one, because changes happen one at a
 /// time.

@@ -1,13 +1,13 @@
 //! Tests of users and ACLs, using the requests that Kafka's tools send.
 
 use super::*;
-use crate::auth::scram::Mechanism;
-use crate::auth::tests::{acl, salted};
-use crate::auth::{Acl, Client, Local, PLACEHOLDER, Permission};
-use crate::wire::acls::{
+use weir_protocol::auth::scram::Mechanism;
+use weir_protocol::auth::testing::{acl, salted};
+use weir_protocol::auth::{Acl, Client, Local, PLACEHOLDER, Permission};
+use weir_protocol::wire::acls::{
     AclCreation, CreateAclsRequest, DeleteAclsFilter, DeleteAclsRequest, DescribeAclsRequest,
 };
-use crate::wire::quotas::{
+use weir_protocol::wire::quotas::{
     AlterUserScramCredentialsRequest, DescribeClientQuotasRequest,
     DescribeUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
     UserName,
@@ -94,7 +94,7 @@ impl World {
         };
         let response = self.ask(3, request);
         assert_eq!(response.error_code, ErrorCode::NONE);
-        let name = |it: &crate::wire::acls::DescribeAclsResource| {
+        let name = |it: &weir_protocol::wire::acls::DescribeAclsResource| {
             alloc::format!("{} {} {}", it.resource_type, it.pattern_type, it.resource_name)
         };
         response.resources.iter().map(name).collect()

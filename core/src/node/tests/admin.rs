@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::metadata::Record;
-use crate::wire::configs::{
+use weir_protocol::wire::configs::{
     DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
-use crate::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
-use crate::wire::quorum::{
+use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use weir_protocol::wire::quorum::{
     AddRaftVoterRequest, DescribeQuorumRequest, DescribedPartition, PartitionData,
     RemoveRaftVoterRequest, TopicData,
 };
-use crate::wire::replicas::{
+use weir_protocol::wire::replicas::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest, ListPartitionReassignmentsRequest,
     ReassignablePartition, ReassignableTopic, TopicPartitions, UnregisterBrokerRequest,
 };

@@ -2,11 +2,11 @@
 
 use super::logins::closed;
 use super::*;
-use crate::auth::scram::{Login, Mechanism};
-use crate::limits::BEFORE_LOGIN_BYTES_MAX;
-use crate::rng::{Rng, seeds};
-use crate::wire::api_versions::ApiVersionsRequest;
-use crate::wire::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use weir_protocol::auth::scram::{Login, Mechanism};
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
+use weir_protocol::rng::{Rng, seeds};
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
 fn frame<R: Request>(version: i16, request: &R) -> Vec<u8> {
     let frame = wire::encode_request(request, version, 1, Some("test"));

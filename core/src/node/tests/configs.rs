@@ -1,7 +1,7 @@
 //! Tests of describing, altering and applying configs.
 
 use super::*;
-use crate::wire::configs::{
+use weir_protocol::wire::configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, DescribeConfigsRequest,
     DescribeConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
     IncrementalAlterableConfig,
@@ -87,7 +87,7 @@ fn max_message_bytes_holds_what_it_says_or_is_refused() {
     let start = Start::Format { store: [7; 16], slot_bytes: SLOT, slots: 32 };
     let mut world = World::start(Vec::new(), start, |_| {});
     world.create_topic("t", 1, &[]);
-    let most = crate::limits::MESSAGE_BYTES_MAX as usize;
+    let most = weir_protocol::limits::MESSAGE_BYTES_MAX as usize;
     let set = |world: &mut World, bytes: usize| {
         alter(world, "max.message.bytes", 0, Some(&alloc::format!("{bytes}")))
     };

@@ -2,9 +2,9 @@
 
 use super::groups::committed;
 use super::*;
-use crate::wire::group::FindCoordinatorRequest;
-use crate::wire::producers::InitProducerIdRequest;
-use crate::wire::txn::*;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::txn::*;
 
 /// A producer with a transaction in topic `t`.
 pub(super) struct Producer {
@@ -127,16 +127,17 @@ pub(super) fn stable(world: &mut World) -> (i64, Vec<String>) {
     let (mut dropped, mut values) = (BTreeSet::new(), Vec::new());
     for piece in data.records.pieces() {
         let mut bytes = piece.clone();
-        while let Some(batch) = crate::batch::next_batch(&mut bytes) {
+        while let Some(batch) = weir_protocol::batch::next_batch(&mut bytes) {
             let (header, batch) = batch.unwrap();
             let begun = aborted.extract_if(.., |it| it.first_offset <= header.last_offset().0);
             dropped.extend(begun.map(|it| it.producer_id));
             if header.is_control() {
                 dropped.remove(&header.producer_id);
             } else if !header.is_transactional() || !dropped.contains(&header.producer_id) {
-                let section = &batch[crate::batch::HEADER_BYTES..];
-                let records = crate::batch::records(section, header.records_count);
-                let value = |record: crate::batch::Record<'_>| record.value.unwrap().to_vec();
+                let section = &batch[weir_protocol::batch::HEADER_BYTES..];
+                let records = weir_protocol::batch::records(section, header.records_count);
+                let value =
+                    |record: weir_protocol::batch::Record<'_>| record.value.unwrap().to_vec();
                 values.extend(records.map(|it| String::from_utf8(value(it.unwrap())).unwrap()));
             }
         }

@@ -1,9 +1,11 @@
 //! Tests of Fetch and ListOffsets: long polls, limits, sessions and offset lookups.
 
 use super::*;
-use crate::wire::fetch::{FetchResponse, ForgottenTopic};
-use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::offsets::{
+use weir_protocol::wire::fetch::{FetchResponse, ForgottenTopic};
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::offsets::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 

@@ -1,16 +1,16 @@
 //! Tests of groups through the node: coordinator lookup, joining, and durable offsets.
 
 use super::*;
-use crate::wire::configs::{
+use weir_protocol::wire::configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
-use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
-use crate::wire::group::{
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatRequest;
+use weir_protocol::wire::group::{
     DeleteGroupsRequest, DescribeGroupsRequest, FindCoordinatorRequest, HeartbeatRequest,
     JoinGroupRequest, JoinGroupRequestProtocol, ListGroupsRequest, SyncGroupRequest,
     SyncGroupRequestAssignment,
 };
-use crate::wire::offsets::{
+use weir_protocol::wire::offsets::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponseGroup,
 };

@@ -1,9 +1,9 @@
 //! Tests of the mirrors' holds on topics.
 
 use super::*;
-use crate::holds::{Holds, RouteHolds};
-use crate::types::Offset;
 use alloc::collections::BTreeMap;
+use weir_protocol::holds::{Holds, RouteHolds};
+use weir_protocol::types::Offset;
 
 fn report(world: &mut World, retention_waits: bool, topics: &[(TopicId, Option<i64>)]) {
     let unsent = topics.iter().filter_map(|&(id, from)| Some((id, vec![Offset(from?)])));

@@ -2,13 +2,13 @@
 
 use super::shares::heartbeat;
 use super::*;
-use crate::wire::consumer_group::ConsumerGroupHeartbeatRequest;
-use crate::wire::group::FindCoordinatorRequest;
-use crate::wire::offsets::{
+use alloc::string::ToString;
+use weir_protocol::wire::consumer_group::ConsumerGroupHeartbeatRequest;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::offsets::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::wire::streams_group::{StreamsGroupHeartbeatRequest, Subtopology, Topology};
-use alloc::string::ToString;
+use weir_protocol::wire::streams_group::{StreamsGroupHeartbeatRequest, Subtopology, Topology};
 
 const MEMBERS: usize = 100;
 

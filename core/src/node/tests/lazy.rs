@@ -1,10 +1,14 @@
 //! Tests that unacknowledged records share their flushes, and which readers bring a flush forward.
 
 use super::*;
-use crate::client_ids::MQTT_CLIENT_ID;
 use crate::node::lazy::LAZY_BYTES_MAX;
-use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 
 /// A client on the network. All other connections of these tests are the gateway's own.
 const CONSUMER: ConnId = ConnId(2);

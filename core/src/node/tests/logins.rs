@@ -1,12 +1,12 @@
 //! Tests of client logins when anonymous access is disabled.
 
 use super::*;
-use crate::auth::Local;
-use crate::auth::scram::{Login, Mechanism};
-use crate::auth::tests::{credential, salted};
-use crate::wire::api_versions::ApiVersionsRequest;
-use crate::wire::metadata::MetadataRequest;
-use crate::wire::sasl::{
+use weir_protocol::auth::Local;
+use weir_protocol::auth::scram::{Login, Mechanism};
+use weir_protocol::auth::testing::{credential, salted};
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::metadata::MetadataRequest;
+use weir_protocol::wire::sasl::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 

@@ -27,20 +27,20 @@ mod topics;
 mod transactions;
 
 use super::*;
-use crate::auth::Principal;
-use crate::batch::{Builder, ProducerStamp};
-use crate::bytes::Reader;
-use crate::error::ErrorCode;
-use crate::log::{Start, flip};
-use crate::types::TopicId;
-use crate::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use crate::wire::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
-};
-use crate::wire::topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use crate::wire::{self, Request};
 use alloc::collections::BTreeSet;
 use alloc::vec;
+use weir_log::{Start, flip};
+use weir_protocol::auth::Principal;
+use weir_protocol::batch::{Builder, ProducerStamp};
+use weir_protocol::bytes::Reader;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weir_protocol::wire::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
+use weir_protocol::wire::topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use weir_protocol::wire::{self, Request};
 
 const SLOT_BYTES: u32 = 1 << 20;
 const SLOTS: u32 = 128;
@@ -102,7 +102,7 @@ impl World {
             start,
             medium_bytes: medium.len() as u64,
             flush_cap: None,
-            flush_window: crate::log::FLUSH_WINDOW,
+            flush_window: weir_log::FLUSH_WINDOW,
             flush_interval: crate::node::FLUSH_INTERVAL,
             upkeep: Default::default(),
             checkpoint_bytes: 4 << 20,
@@ -376,10 +376,10 @@ fn values(data: &wire::fetch::PartitionData) -> Vec<String> {
     let mut values = Vec::new();
     for piece in data.records.pieces() {
         let mut bytes = piece.clone();
-        while let Some(batch) = crate::batch::next_batch(&mut bytes) {
+        while let Some(batch) = weir_protocol::batch::next_batch(&mut bytes) {
             let (header, batch) = batch.unwrap();
-            let section = &batch[crate::batch::HEADER_BYTES..];
-            for record in crate::batch::records(section, header.records_count) {
+            let section = &batch[weir_protocol::batch::HEADER_BYTES..];
+            for record in weir_protocol::batch::records(section, header.records_count) {
                 let value = record.unwrap().value.unwrap();
                 values.push(String::from_utf8(value.to_vec()).unwrap());
             }

@@ -1,8 +1,8 @@
 //! Tests of Produce: which batches are accepted or rejected, and when the response is sent.
 
 use super::*;
-use crate::batch::Codec;
-use crate::wire::producers::InitProducerIdRequest;
+use weir_protocol::batch::Codec;
+use weir_protocol::wire::producers::InitProducerIdRequest;
 
 fn check(topic_configs: &[(&str, &str)], batch: Vec<u8>, code: ErrorCode) {
     let mut world = World::new();
@@ -196,7 +196,7 @@ fn log_append_time_is_the_gateways_time() {
     let said = world.produce("t", batch(&["a"]));
     assert!(said.log_append_time_ms >= 1_000_000);
     let fetched = world.fetch("t", 0);
-    let header = crate::batch::Header::parse(&fetched.records.pieces()[0]).unwrap();
+    let header = weir_protocol::batch::Header::parse(&fetched.records.pieces()[0]).unwrap();
     assert_eq!(header.max_timestamp, said.log_append_time_ms);
     assert!(header.is_log_append_time());
 }

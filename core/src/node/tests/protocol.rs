@@ -1,8 +1,8 @@
 //! Tests of frames, versions and response order.
 
 use super::*;
-use crate::wire::api_versions::ApiVersionsRequest;
-use crate::wire::metadata::MetadataRequest;
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::metadata::MetadataRequest;
 
 #[test]
 fn an_api_versions_request_from_the_future_is_answered_with_our_range() {

@@ -1,7 +1,7 @@
 //! Tests of storing, describing and enforcing client quotas.
 
 use super::*;
-use crate::wire::quotas::{
+use weir_protocol::wire::quotas::{
     AlterClientQuotasRequest, AlteredQuotas, ComponentData, DescribeClientQuotasRequest,
     EntityData, QuotaOperation,
 };
@@ -82,7 +82,7 @@ fn a_user_has_a_quota_whatever_his_client_calls_itself() {
     assert_eq!(alter(&mut world, &[ann], "producer_byte_rate", Some(1.0)), ErrorCode::NONE);
     let conn = ConnId(9);
     world.open(conn, "10.0.0.9", false);
-    world.log_in(conn, crate::auth::scram::Mechanism::Sha256, "ann", "right");
+    world.log_in(conn, weir_protocol::auth::scram::Mechanism::Sha256, "ann", "right");
     world.send(conn, 12, &produce_request("t", -1, batch(&["a"])));
     assert!(world.answer::<ProduceRequest>(conn, 12).throttle_time_ms > 0);
 }

@@ -1,19 +1,19 @@
 //! Tests of the state that a restart must restore, and the data that it must not read again.
 
 use super::*;
-use crate::log::{self, Append, Log, Policy, RetentionClass};
 use crate::metadata::Record;
-use crate::types::{LeaderEpoch, Offset};
-use crate::wire::api_versions::ApiVersionsRequest;
-use crate::wire::configs::{
+use alloc::string::ToString;
+use weir_log::{Append, Log, Policy, RetentionClass};
+use weir_protocol::types::{LeaderEpoch, Offset};
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
-use crate::wire::group::FindCoordinatorRequest;
-use crate::wire::producers::InitProducerIdRequest;
-use crate::wire::topics::{
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::producers::InitProducerIdRequest;
+use weir_protocol::wire::topics::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest,
 };
-use alloc::string::ToString;
 
 #[test]
 fn topics_records_and_the_cluster_id_are_there_again() {
@@ -167,12 +167,12 @@ fn the_metadata_stays_short_though_it_changes_often() {
 fn older_store() -> Vec<u8> {
     let mut world = World::new();
     let start = Start::Format { store: [9; 16], slot_bytes: SLOT_BYTES, slots: SLOTS };
-    let settings = log::Settings {
+    let settings = weir_log::Settings {
         start,
         medium_bytes: 0,
         node: NodeId(1),
         flush_cap: None,
-        flush_window: log::FLUSH_WINDOW,
+        flush_window: weir_log::FLUSH_WINDOW,
         checkpoint_bytes: 4 << 20,
         tail_cache_bytes: 1 << 20,
         footer_cache_bytes: 1 << 20,
@@ -196,7 +196,7 @@ fn older_store() -> Vec<u8> {
         let mut builder = Builder::new();
         builder.push(5, None, Some(&postcard::to_allocvec(&record).unwrap()), &[]);
         let batch = Bytes::from(builder.build(None));
-        let header = crate::batch::Header::parse(&batch).unwrap();
+        let header = weir_protocol::batch::Header::parse(&batch).unwrap();
         let partition = PartitionNumber::METADATA;
         let base_offset = log.partition(partition).unwrap().log_end;
         let leader_epoch = LeaderEpoch(0);

@@ -2,30 +2,34 @@
 
 use super::access::ADMINISTRATOR;
 use super::*;
-use crate::auth::Local;
-use crate::auth::scram::Mechanism;
-use crate::wire::cluster::DescribeClusterRequest;
-use crate::wire::configs::{
+use weir_protocol::auth::Local;
+use weir_protocol::auth::scram::Mechanism;
+use weir_protocol::wire::cluster::DescribeClusterRequest;
+use weir_protocol::wire::configs::{
     DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource,
 };
-use crate::wire::group::{
+use weir_protocol::wire::group::{
     DeleteGroupsRequest, DescribeGroupsRequest, FindCoordinatorRequest, HeartbeatRequest,
     JoinGroupRequest,
 };
-use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::offsets::{
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::metadata::{MetadataRequest, MetadataRequestTopic};
+use weir_protocol::wire::offsets::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use crate::wire::producers::{DescribeProducersRequest, InitProducerIdRequest, TopicRequest};
-use crate::wire::quorum::{DescribeQuorumRequest, RemoveRaftVoterRequest};
-use crate::wire::replicas::{ElectLeadersRequest, UnregisterBrokerRequest};
-use crate::wire::streams_group::{
+use weir_protocol::wire::producers::{
+    DescribeProducersRequest, InitProducerIdRequest, TopicRequest,
+};
+use weir_protocol::wire::quorum::{DescribeQuorumRequest, RemoveRaftVoterRequest};
+use weir_protocol::wire::replicas::{ElectLeadersRequest, UnregisterBrokerRequest};
+use weir_protocol::wire::streams_group::{
     StreamsGroupHeartbeatRequest, Subtopology, TaskIds, TopicInfo, Topology,
 };
-use crate::wire::topics::{
+use weir_protocol::wire::topics::{
     CreatePartitionsRequest, CreatePartitionsTopic, DeleteRecordsPartition, DeleteRecordsRequest,
     DeleteRecordsTopic, DeleteTopicsRequest, DescribeTopicPartitionsRequest,
 };

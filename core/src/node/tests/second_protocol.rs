@@ -3,9 +3,9 @@
 use super::coordinated::{begin, stable, world};
 use super::groups::committed;
 use super::*;
-use crate::wire::api_versions::ApiVersionsRequest;
-use crate::wire::group::FindCoordinatorRequest;
-use crate::wire::txn::*;
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::txn::*;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 
@@ -168,8 +168,8 @@ fn append(world: &mut World, batch: Bytes) {
     let number = world.node.image.topic("t").unwrap().partition(0).unwrap();
     let base_offset = world.node.log.partition(number).unwrap().log_end;
     let leader_epoch = world.node.replicas.leader(number).unwrap().epoch();
-    let header = crate::batch::Header::parse(&batch).unwrap();
-    let append = crate::log::Append { partition: number, leader_epoch, base_offset, header, batch };
+    let header = weir_protocol::batch::Header::parse(&batch).unwrap();
+    let append = weir_log::Append { partition: number, leader_epoch, base_offset, header, batch };
     world.node.log.append(world.now, append).unwrap();
     world.settle();
 }

@@ -3,16 +3,16 @@
 
 use super::coordinated::begin;
 use super::*;
-use crate::wire::configs::{
+use weir_protocol::wire::configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
-use crate::wire::group::{
+use weir_protocol::wire::group::{
     DeleteGroupsRequest, FindCoordinatorRequest, JoinGroupRequest, ListGroupsRequest,
 };
-use crate::wire::share_fetch::{
+use weir_protocol::wire::share_fetch::{
     self, AcknowledgementBatch, ShareAcknowledgeRequest, ShareFetchRequest,
 };
-use crate::wire::share_group::*;
+use weir_protocol::wire::share_group::*;
 
 const RELEASE: i8 = 2;
 const ACCEPT: i8 = 1;

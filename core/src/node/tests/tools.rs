@@ -1,15 +1,17 @@
 //! Tests of requests from Kafka's own tools, including those for unsupported features.
 
 use super::*;
-use crate::wire::configs::{
+use weir_protocol::wire::configs::{
     DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListConfigResourcesRequest,
 };
-use crate::wire::log_dirs::{
+use weir_protocol::wire::log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest, DescribeLogDirsRequest,
 };
-use crate::wire::topics::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use crate::wire::txn::ListTransactionsRequest;
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use weir_protocol::wire::txn::ListTransactionsRequest;
 
 #[test]
 fn what_a_gateway_does_not_have_is_answered_as_by_a_kafka_without_it() {

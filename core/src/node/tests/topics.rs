@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::metadata::CONSUMER_OFFSETS;
-use crate::wire::cluster::DescribeClusterRequest;
-use crate::wire::log_dirs::DescribeLogDirsRequest;
-use crate::wire::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::topics::{
+use weir_protocol::wire::cluster::DescribeClusterRequest;
+use weir_protocol::wire::log_dirs::DescribeLogDirsRequest;
+use weir_protocol::wire::metadata::{MetadataRequest, MetadataRequestTopic};
+use weir_protocol::wire::topics::{
     CreatePartitionsRequest, CreatePartitionsTopic, DeleteRecordsPartition, DeleteRecordsRequest,
     DeleteRecordsTopic, DeleteTopicState, DeleteTopicsRequest, DescribeTopicPartitionsRequest,
 };

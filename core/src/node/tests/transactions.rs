@@ -1,11 +1,13 @@
 //! Tests of transactions within a partition: records, markers and visibility.
 
 use super::*;
-use crate::batch::{HEADER_BYTES, next_batch, records};
-use crate::wire::fetch::PartitionData;
-use crate::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::producers::{DescribeProducersRequest, ProducerState, TopicRequest};
-use crate::wire::txn::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use weir_protocol::batch::{HEADER_BYTES, next_batch, records};
+use weir_protocol::wire::fetch::PartitionData;
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use weir_protocol::wire::txn::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 
 const ABORT: bool = false;
 const COMMIT: bool = true;

@@ -10,10 +10,10 @@ mod simulation;
 mod tools;
 
 use super::*;
-use crate::wire::producers::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::txn::*;
 use alloc::string::ToString;
 use alloc::vec;
+use weir_protocol::wire::producers::{InitProducerIdRequest, InitProducerIdResponse};
+use weir_protocol::wire::txn::*;
 
 const ID: &str = "pump-7";
 

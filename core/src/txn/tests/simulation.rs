@@ -9,9 +9,9 @@
 //! - NothingHangs: no transaction stays open.
 
 use super::*;
-use crate::rng::Rng;
 use alloc::collections::BTreeSet;
 use alloc::format;
+use weir_protocol::rng::Rng;
 
 const PARTITIONS: i32 = 3;
 

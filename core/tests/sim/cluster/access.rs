@@ -13,21 +13,23 @@ use crate::client::{read, unframed};
 use crate::runner::{Tally, must_find, seeds};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use weir_core::auth::scram::{Login, Mechanism};
-use weir_core::auth::{CLUSTER, Principal};
-use weir_core::error::ErrorCode;
 use weir_core::node::Input;
-use weir_core::rng::Rng;
-use weir_core::types::{ConnId, Nanos};
-use weir_core::wire::acls::{
+use weir_protocol::auth::scram::{Login, Mechanism};
+use weir_protocol::auth::{CLUSTER, Principal};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{ConnId, Nanos};
+use weir_protocol::wire::acls::{
     AclCreation, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter, DeleteAclsRequest,
 };
-use weir_core::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use weir_core::wire::quotas::{
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::quotas::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use weir_core::wire::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
-use weir_core::wire::{self, ApiKey, Message as _, Request, encode_request};
+use weir_protocol::wire::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use weir_protocol::wire::{self, ApiKey, Message as _, Request, encode_request};
 
 /// On every gateway, logins and topic permissions follow the last acknowledged change.
 pub struct RightsHoldEverywhere;

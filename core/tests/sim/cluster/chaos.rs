@@ -7,7 +7,7 @@ use crate::checks::{Verdict, Violation};
 use crate::faults::Faults;
 use weir_core::node::Input;
 use weir_core::peer::VERSION;
-use weir_core::types::Nanos;
+use weir_protocol::types::Nanos;
 
 /// The time that a healed site has to converge.
 const HEAL_MS: u64 = 60_000;

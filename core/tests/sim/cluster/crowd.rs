@@ -16,13 +16,13 @@ use crate::producer::Producer;
 use crate::transactor::{LEDGER, Transactor};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::error::ErrorCode;
 use weir_core::node::ReplicaRole;
-use weir_core::rng::Rng;
-use weir_core::types::{ConnId, Nanos, NodeId, Time};
-use weir_core::wire::encode_request;
-use weir_core::wire::group::FindCoordinatorRequest;
-use weir_core::wire::metadata::MetadataRequest;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{ConnId, Nanos, NodeId, Time};
+use weir_protocol::wire::encode_request;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::metadata::MetadataRequest;
 
 /// The permanent topics, with their partition counts.
 pub const TOPICS: [(&str, i32); 2] = [("line", 1), ("plant", 3)];

@@ -13,9 +13,9 @@ use crate::client::{Target, read};
 use crate::runner::{must_find, seeds};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::error::ErrorCode;
 use weir_core::node::ReplicaStatus;
-use weir_core::wire::topics::{
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::topics::{
     CreatableTopic, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
 };
 

@@ -6,13 +6,13 @@ use crate::disk::{Disk, Started};
 use crate::faults::Faults;
 use crate::flash::{Flash, Tear};
 use std::collections::BTreeMap;
-use weir_core::log::{FLUSH_WINDOW, Start};
 use weir_core::node::{Input, Node, Output, Phase, Release, Settings};
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{VERSION, VERSION_MIN};
 use weir_core::quorum::Directory;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, NodeId, Time, WallTime};
+use weir_log::{FLUSH_WINDOW, Start};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
 
 /// The way in which a gateway's process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +189,7 @@ impl Gateway {
         self.handle(now, Input::WallClock { now: said, trusted });
     }
 
-    pub fn submit(&mut self, io: weir_core::log::Io, rng: &mut Rng) -> Option<Started> {
+    pub fn submit(&mut self, io: weir_log::Io, rng: &mut Rng) -> Option<Started> {
         self.disk.submit(io, rng)
     }
 }

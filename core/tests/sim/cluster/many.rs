@@ -7,8 +7,8 @@ use super::rot::calm;
 use super::run::Cluster;
 use crate::checks::{Verdict, Violation};
 use crate::runner::{Tally, seeds};
-use weir_core::types::Nanos;
-use weir_core::wire::topics::{CreatableTopic, CreateTopicsRequest};
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::topics::{CreatableTopic, CreateTopicsRequest};
 
 const PARTITIONS: i32 = 150;
 /// Enough entries for fencing, a registration, and concurrent changes.

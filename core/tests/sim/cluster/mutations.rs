@@ -9,15 +9,15 @@ use super::random;
 use crate::consumer::{pretend_assigned, pretend_committed};
 use crate::runner::{must_find, must_find_by, number, say_line};
 use bytes::Bytes;
-use weir_core::batch::{self, Header};
 use weir_core::peer::Message;
 use weir_core::quorum::Position;
 use weir_core::replica::{Answer, Fetch};
-use weir_core::types::{Offset, PartitionNumber};
-use weir_core::wire::produce::ProduceRequest;
-use weir_core::wire::quorum::RemoveRaftVoterResponse;
-use weir_core::wire::topics::{CreatableTopicConfig, CreateTopicsRequest};
-use weir_core::wire::{self, ApiKey, Message as _};
+use weir_protocol::batch::{self, Header};
+use weir_protocol::types::{Offset, PartitionNumber};
+use weir_protocol::wire::produce::ProduceRequest;
+use weir_protocol::wire::quorum::RemoveRaftVoterResponse;
+use weir_protocol::wire::topics::{CreatableTopicConfig, CreateTopicsRequest};
+use weir_protocol::wire::{self, ApiKey, Message as _};
 
 impl Bug {
     /// Alters a client's request before the node gets it.

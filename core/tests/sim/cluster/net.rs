@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use weir_core::peer::Message;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, Time};
 
 /// A direction between two gateways, by their indexes.
 pub type Way = (usize, usize);

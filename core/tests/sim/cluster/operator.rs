@@ -14,18 +14,18 @@ use crate::checks::{Verdict, Violation};
 use crate::client::{read, unframed};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use weir_core::error::ErrorCode;
 use weir_core::quorum::{Member, Members};
-use weir_core::types::{ConnId, Nanos, Time, TopicId};
-use weir_core::wire::configs::{
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::{ConnId, Nanos, Time, TopicId};
+use weir_protocol::wire::configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
-use weir_core::wire::quorum::{AddRaftVoterRequest, RemoveRaftVoterRequest};
-use weir_core::wire::replicas::{
+use weir_protocol::wire::quorum::{AddRaftVoterRequest, RemoveRaftVoterRequest};
+use weir_protocol::wire::replicas::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest, ReassignablePartition,
     ReassignableTopic,
 };
-use weir_core::wire::{Request, encode_request};
+use weir_protocol::wire::{Request, encode_request};
 
 /// The quorum's voters match the acknowledged voter changes.
 pub struct MembersAsAsked;

@@ -11,8 +11,8 @@ use crate::checks::{Verdict, Violation};
 use crate::client::Target;
 use crate::runner::{Tally, must_find, seeds};
 use std::collections::BTreeMap;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, Time};
 
 /// While a majority is connected in both directions, every partition accepts records.
 pub struct MajorityGoesOn;

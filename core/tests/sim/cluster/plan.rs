@@ -2,9 +2,9 @@
 
 use crate::faults::Faults;
 use crate::plan;
-use weir_core::limits::ReplicaLimits;
 use weir_core::node::Unguarded;
-use weir_core::rng::Rng;
+use weir_protocol::limits::ReplicaLimits;
+use weir_protocol::rng::Rng;
 
 /// Scaled to the clients' traffic as a real gateway's limits are to its link.
 const REPLICA_LIMITS: ReplicaLimits = ReplicaLimits {

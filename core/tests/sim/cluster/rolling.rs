@@ -10,8 +10,8 @@ use super::run::Cluster;
 use crate::checks::{Verdict, Violation};
 use crate::runner::{Tally, must_find, seeds};
 use weir_core::node::Input;
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
 
 /// During a planned restart, no partition stalls for long, and each gateway completes its shutdown.
 pub struct RetriesCoverRestarts;

@@ -11,8 +11,8 @@ use crate::harm::Key;
 use crate::runner::{Tally, seeds};
 use std::collections::{BTreeMap, BTreeSet};
 use weir_core::peer::VERSION_MIN;
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, PartitionNumber};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, PartitionNumber};
 
 /// Lost records are repaired automatically, with no more writes than were damaged, and without
 /// refetching a partition.

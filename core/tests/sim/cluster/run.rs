@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use weir_core::node::{Input, Node, Output};
 use weir_core::peer::Message;
 use weir_core::peer::handshake::Hello;
-use weir_core::types::{ConnId, Nanos, OpId};
+use weir_protocol::types::{ConnId, Nanos, OpId};
 
 /// The maximum interval between attempts to connect to a peer.
 const DIAL_US: u64 = 300_000;

@@ -6,9 +6,9 @@ use super::plan::{Bug, Plan};
 use super::run::Cluster;
 use crate::checks::{Verdict, Violation};
 use crate::runner::{Tally, must_find, seeds};
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
-use weir_core::wire::metadata::{MetadataRequest, MetadataRequestTopic};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::metadata::{MetadataRequest, MetadataRequestTopic};
 
 /// No client is directed to a gateway that has disconnected, or waits long for a new leader.
 struct LeadersLive;

@@ -6,11 +6,11 @@ use super::net::Way;
 use crate::checks::{Verdict, Violation};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::{self, Header};
 use weir_core::node::{ReplicaRole, ReplicaStatus, SiteStatus};
 use weir_core::peer::Message;
 use weir_core::replica::{Answer, Content, Fetch, RangeAnswer};
-use weir_core::types::{NodeId, PartitionNumber, Time};
+use weir_protocol::batch::{self, Header};
+use weir_protocol::types::{NodeId, PartitionNumber, Time};
 
 /// At most one incarnation of one gateway leads a partition in an epoch.
 pub struct SingleLeaderPerEpoch;

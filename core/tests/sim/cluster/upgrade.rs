@@ -10,12 +10,12 @@ use super::run::{Cluster, What};
 use super::{net::Arrival, random};
 use crate::checks::{AlwaysStarts, Verdict, Violation};
 use crate::runner::{Tally, must_find, seeds};
-use weir_core::log::OpenError;
 use weir_core::peer::Message;
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{VERSION, VERSION_MIN};
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
+use weir_log::OpenError;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
 
 /// No gateway receives data of a feature level that it does not support.
 pub struct AllUnderstand;

@@ -5,7 +5,7 @@ use crate::checks::{Verdict, Violation};
 use std::collections::BTreeSet;
 use weir_core::metadata::configs::Configs;
 use weir_core::metadata::{Image, PartitionState, Record};
-use weir_core::types::{NodeId, PartitionNumber};
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 /// A new leader was in sync or eligible, and is in sync afterwards. An unclean election must have
 /// been requested.

@@ -7,7 +7,7 @@ use crate::checks::Verdict;
 use std::collections::BTreeSet;
 use weir_core::metadata::PartitionState;
 use weir_core::metadata::controller::IsrChange;
-use weir_core::types::{NodeId, PartitionNumber};
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 impl Site {
     /// Lets the gateway apply all metadata, and take up its leaderships.

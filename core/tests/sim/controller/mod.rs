@@ -13,7 +13,7 @@ use crate::runner::{Tally, must_find, seeds};
 use checks::{ReassignmentEnds, SnapshotEqualsReplay};
 use site::Site;
 use weir_core::metadata::Record;
-use weir_core::types::{NodeId, PartitionNumber};
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 /// Bugs that the simulation injects around the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

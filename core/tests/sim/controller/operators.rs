@@ -5,7 +5,7 @@ use super::site::{Gateway, Site};
 use crate::checks::Verdict;
 use weir_core::metadata::controller::{Election, Reassignment};
 use weir_core::metadata::{ConfigOperation, NewTopic, PartitionState, TopicDefaults};
-use weir_core::types::{NodeId, PartitionNumber};
+use weir_protocol::types::{NodeId, PartitionNumber};
 
 const DEFAULTS: TopicDefaults = TopicDefaults { partitions: 2, replication_factor: None };
 const MIN_INSYNC: &str = "min.insync.replicas";

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::metadata::configs::Configs;
 use weir_core::metadata::controller::{Controller, Heartbeat, Registration, Settings};
 use weir_core::metadata::{Image, Plan, Record};
-use weir_core::rng::Rng;
-use weir_core::types::{BrokerEpoch, NodeId, PartitionNumber, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{BrokerEpoch, NodeId, PartitionNumber, Time};
 
 #[derive(Clone, Default)]
 pub struct Gateway {

@@ -4,8 +4,8 @@
 use crate::client::Target;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use weir_core::batch::ProducerStamp;
-use weir_core::types::TopicId;
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::types::TopicId;
 
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {

@@ -37,8 +37,8 @@ use crate::node_run::NodeRun;
 use crate::plan::{Bug, Plan};
 use crate::runner::{Tally, must_find_by, seeds};
 use std::collections::BTreeSet;
-use weir_core::rng::Rng;
-use weir_core::wire::{ApiKey, SUPPORTED};
+use weir_protocol::rng::Rng;
+use weir_protocol::wire::{ApiKey, SUPPORTED};
 
 pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut plan = plan(seed);

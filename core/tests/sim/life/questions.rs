@@ -3,25 +3,25 @@
 use crate::checks::{StateAsAcknowledged, Verdict};
 use crate::client::{Call, Context, read};
 use bytes::Bytes;
-use weir_core::wire::Request;
-use weir_core::wire::acls::*;
-use weir_core::wire::api_versions::ApiVersionsRequest;
-use weir_core::wire::cluster::DescribeClusterRequest;
-use weir_core::wire::configs::ListConfigResourcesRequest;
-use weir_core::wire::consumer_group::{
+use weir_protocol::wire::Request;
+use weir_protocol::wire::acls::*;
+use weir_protocol::wire::api_versions::ApiVersionsRequest;
+use weir_protocol::wire::cluster::DescribeClusterRequest;
+use weir_protocol::wire::configs::ListConfigResourcesRequest;
+use weir_protocol::wire::consumer_group::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
 };
-use weir_core::wire::features::UpdateFeaturesRequest;
-use weir_core::wire::group::*;
-use weir_core::wire::list_offsets::*;
-use weir_core::wire::log_dirs::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest};
-use weir_core::wire::offsets::*;
-use weir_core::wire::producers::{self, DescribeProducersRequest, InitProducerIdRequest};
-use weir_core::wire::quorum::*;
-use weir_core::wire::quotas::*;
-use weir_core::wire::replicas::*;
-use weir_core::wire::topics::{DescribeTopicPartitionsRequest, TopicRequest};
-use weir_core::wire::txn::*;
+use weir_protocol::wire::features::UpdateFeaturesRequest;
+use weir_protocol::wire::group::*;
+use weir_protocol::wire::list_offsets::*;
+use weir_protocol::wire::log_dirs::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest};
+use weir_protocol::wire::offsets::*;
+use weir_protocol::wire::producers::{self, DescribeProducersRequest, InitProducerIdRequest};
+use weir_protocol::wire::quorum::*;
+use weir_protocol::wire::quotas::*;
+use weir_protocol::wire::replicas::*;
+use weir_protocol::wire::topics::{DescribeTopicPartitionsRequest, TopicRequest};
+use weir_protocol::wire::txn::*;
 
 const TIMEOUT_MS: i32 = 30_000;
 

@@ -6,16 +6,18 @@ use crate::client::{Leaders, Target, read, unframed};
 use crate::fetching::fetch_request;
 use crate::node_audit::Audited;
 use std::collections::BTreeMap;
-use weir_core::batch::{self, HEADER_BYTES, Header};
-use weir_core::error::ErrorCode;
-use weir_core::types::TopicId;
-use weir_core::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use weir_core::wire::fetch::FetchRequest;
-use weir_core::wire::group::{ListGroupsRequest, ListedGroup};
-use weir_core::wire::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use weir_core::wire::metadata::{MetadataRequest, MetadataResponseTopic};
-use weir_core::wire::offsets::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use weir_core::wire::{Request, encode_request};
+use weir_protocol::batch::{self, HEADER_BYTES, Header};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use weir_protocol::wire::fetch::FetchRequest;
+use weir_protocol::wire::group::{ListGroupsRequest, ListedGroup};
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::metadata::{MetadataRequest, MetadataResponseTopic};
+use weir_protocol::wire::offsets::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use weir_protocol::wire::{Request, encode_request};
 
 #[derive(Clone, Debug, Default)]
 pub struct Seen {

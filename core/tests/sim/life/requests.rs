@@ -4,14 +4,14 @@ use super::ledger::{Change, Configs, Ledger, Record};
 use crate::checks::Violation;
 use crate::client::{Call, Context, Target, read};
 use bytes::Bytes;
-use weir_core::batch::{Builder, ProducerStamp};
-use weir_core::error::ErrorCode;
-use weir_core::types::TopicId;
-use weir_core::wire::configs::*;
-use weir_core::wire::group::DeleteGroupsRequest;
-use weir_core::wire::offsets::*;
-use weir_core::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use weir_core::wire::topics::*;
+use weir_protocol::batch::{Builder, ProducerStamp};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::configs::*;
+use weir_protocol::wire::group::DeleteGroupsRequest;
+use weir_protocol::wire::offsets::*;
+use weir_protocol::wire::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use weir_protocol::wire::topics::*;
 
 /// Extracts a response's error code.
 pub type Answer = fn(&Bytes) -> Result<ErrorCode, Violation>;

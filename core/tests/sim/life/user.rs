@@ -13,11 +13,11 @@ use crate::checks::{StateAsAcknowledged, Verdict};
 use crate::client::{Call, Context, Target, read};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::ProducerStamp;
-use weir_core::error::ErrorCode;
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
-use weir_core::wire::producers::InitProducerIdRequest;
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
+use weir_protocol::wire::producers::InitProducerIdRequest;
 
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;

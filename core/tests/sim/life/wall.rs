@@ -1,8 +1,8 @@
 //! The wall clock of a gateway without a battery-backed clock: wrong at startup, corrected later,
 //! and then adjusted again.
 
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, Time, WallTime};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, Time, WallTime};
 
 /// The true time when a run begins, in milliseconds since 1970.
 const BEGIN_MS: i64 = 1_750_000_000_000;

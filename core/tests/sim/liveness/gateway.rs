@@ -8,12 +8,14 @@ use crate::flash::{Flash, Tear};
 use crate::world::World;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use weir_core::batch::{self, Builder, HEADER_BYTES, Header};
-use weir_core::log::{
-    self, Answer, Append, AppendError, Batches, FLUSH_WINDOW, FetchError, FetchSpec, Log, Policy,
+use weir_log::{
+    Answer, Append, AppendError, Batches, FLUSH_WINDOW, FetchError, FetchSpec, Log, Policy,
     Pressure, Settings, Start,
 };
-use weir_core::types::{LeaderEpoch, Nanos, NodeId, Offset, OpId, PartitionNumber, Time, WallTime};
+use weir_protocol::batch::{self, Builder, HEADER_BYTES, Header};
+use weir_protocol::types::{
+    LeaderEpoch, Nanos, NodeId, Offset, OpId, PartitionNumber, Time, WallTime,
+};
 
 /// The interval at which the node applies retention.
 const EXPIRE_EVERY_MS: u64 = 10_000;
@@ -23,7 +25,7 @@ pub struct Shape {
     pub slot_bytes: u32,
     pub slots: u32,
     pub checkpoint_bytes: u64,
-    pub faults: log::Faults,
+    pub faults: weir_log::Faults,
 }
 
 enum Event {
@@ -196,10 +198,14 @@ impl Gateway {
         }
         while let Some(event) = self.log.poll_event() {
             match event {
-                log::Event::Ready => self.is_ready = true,
-                log::Event::Fetched { result, .. } => self.fetched = Some(result),
-                log::Event::Refused(error) => return AlwaysStarts::fails(format!("{error:?}")),
-                log::Event::Fenced => return SpaceIsReclaimed::fails(self, "the log is fenced"),
+                weir_log::Event::Ready => self.is_ready = true,
+                weir_log::Event::Fetched { result, .. } => self.fetched = Some(result),
+                weir_log::Event::Refused(error) => {
+                    return AlwaysStarts::fails(format!("{error:?}"));
+                }
+                weir_log::Event::Fenced => {
+                    return SpaceIsReclaimed::fails(self, "the log is fenced");
+                }
                 _ => {}
             }
         }

@@ -6,11 +6,9 @@ mod gateway;
 use crate::checks::{Verdict, Violation};
 use crate::runner::{Tally, must_find, seeds};
 use gateway::{Gateway, Shape};
-use weir_core::log::{
-    Cleanup, Compaction, Fault, Faults, Policy, Pressure, Retention, RetentionClass,
-};
-use weir_core::rng::Rng;
-use weir_core::types::{Nanos, PartitionNumber};
+use weir_log::{Cleanup, Compaction, Fault, Faults, Policy, Pressure, Retention, RetentionClass};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{Nanos, PartitionNumber};
 
 /// While deletable data exists, an append is accepted within [`WAIT_MS_MAX`] and without a restart.
 /// A log that is nearly empty reports no pressure and expires nothing early. A log without work

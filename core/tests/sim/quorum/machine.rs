@@ -6,8 +6,8 @@ use weir_core::quorum::{
     Content, Directory, ElectionState, Entry, Found, Persist, Position, Quorum, Settings, Snapshot,
     Token,
 };
-use weir_core::rng::Rng;
-use weir_core::types::{NodeId, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{NodeId, Time};
 
 /// The flushed state, and the writes submitted since.
 #[derive(Clone, Debug, Default)]

@@ -19,7 +19,7 @@ use crate::runner::{Tally, say_line, seeds};
 use plan::Plan;
 use run::{Run, Seen};
 use std::cell::Cell;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));

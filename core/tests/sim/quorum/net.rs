@@ -3,8 +3,8 @@
 
 use super::plan::Plan;
 use std::collections::BTreeSet;
-use weir_core::rng::Rng;
-use weir_core::types::Nanos;
+use weir_protocol::rng::Rng;
+use weir_protocol::types::Nanos;
 
 #[derive(Debug, Default)]
 pub struct Net {

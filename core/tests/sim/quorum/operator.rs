@@ -5,7 +5,7 @@ use super::plan::Bug;
 use super::run::{Event, Run};
 use crate::checks::Verdict;
 use weir_core::quorum::{Directory, Member, Members, Quorum};
-use weir_core::types::NodeId;
+use weir_protocol::types::NodeId;
 
 #[derive(Debug, Default)]
 pub struct Operator {

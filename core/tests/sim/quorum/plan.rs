@@ -1,6 +1,6 @@
 //! The parameters of a quorum run, all derived from the seed.
 
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 #[derive(Clone, Debug)]
 pub struct Plan {

@@ -5,7 +5,7 @@ use super::run::Run;
 use super::truth::PreVoteDoesNotDisrupt;
 use crate::checks::Violation;
 use crate::runner::Tally;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 pub fn run(seed: u64, bug: Bug) -> Result<Tally, Violation> {
     let mut rng = Rng::new(seed);

@@ -11,7 +11,7 @@ use crate::world::World;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use weir_core::quorum::{Directory, Message, Output, Persist, Quorum, Snapshot};
-use weir_core::types::{NodeId, Time};
+use weir_protocol::types::{NodeId, Time};
 
 /// Payloads and snapshot chunks have their own limits, and the rest of a message is small.
 const MESSAGE_BYTES_MAX: usize = (256 << 10) + 2_048;

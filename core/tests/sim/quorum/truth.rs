@@ -4,7 +4,7 @@ use super::machine::{State, Store};
 use crate::checks::{Verdict, Violation};
 use std::collections::BTreeMap;
 use weir_core::quorum::{Content, Entry, Position};
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// At most one node leads a term.
 pub struct SingleLeaderPerTerm;

@@ -3,7 +3,7 @@
 use super::store::{Content, Entry};
 use crate::checks::{Verdict, Violation};
 use std::collections::BTreeMap;
-use weir_core::types::{LeaderEpoch, NodeId};
+use weir_protocol::types::{LeaderEpoch, NodeId};
 
 /// At most one incarnation of one gateway leads in an epoch.
 pub struct SingleLeaderPerEpoch;

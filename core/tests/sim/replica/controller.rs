@@ -10,7 +10,7 @@ use super::plan::{Bug, Plan};
 use std::collections::BTreeMap;
 use weir_core::metadata::PartitionState;
 use weir_core::replica::AlterPartition;
-use weir_core::types::{NodeId, Time};
+use weir_protocol::types::{NodeId, Time};
 
 /// The state that the controller broadcasts. Newer states have higher versions.
 #[derive(Clone, Debug)]

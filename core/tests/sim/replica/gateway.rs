@@ -15,8 +15,8 @@ use weir_core::replica::{
     Answer, Content, Fetch, Follower, FollowerSettings, IsrMember, Leader, LeaderSettings,
     LogState, Step, Verdict as Judged,
 };
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Offset, Time};
 
 const HEARTBEAT_MS: u64 = 100;
 /// The time for which a leader delays a fetch that has no new data.

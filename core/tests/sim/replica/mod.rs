@@ -18,7 +18,7 @@ use crate::checks::Violation;
 use crate::runner::{Tally, seeds};
 use plan::Plan;
 use site::Site;
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 pub fn random(seed: u64, change: impl Fn(&mut Plan)) -> Result<Tally, Violation> {
     let mut plan = Plan::random(&mut Rng::new(seed));

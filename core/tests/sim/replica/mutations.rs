@@ -4,7 +4,7 @@ use super::plan::{Bug, Plan};
 use super::random;
 use crate::runner::must_find;
 use weir_core::replica::{AlterPartition, IsrMember, Leader};
-use weir_core::types::Time;
+use weir_protocol::types::Time;
 
 const ISR: &[&str] = &["StrongIsr", "NoCommittedRecordLostGlobally"];
 

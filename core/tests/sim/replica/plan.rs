@@ -1,6 +1,6 @@
 //! The parameters of a replication run, all derived from the seed.
 
-use weir_core::rng::Rng;
+use weir_protocol::rng::Rng;
 
 /// Replication bugs that the gateways' driver injects at the core's boundary. The checkers must
 /// find each one.

@@ -10,7 +10,7 @@ use crate::runner::Tally;
 use crate::world::World;
 use std::collections::BTreeSet;
 use weir_core::replica::{AlterPartition, Answer, Fetch};
-use weir_core::types::{LeaderEpoch, Nanos, NodeId, Time};
+use weir_protocol::types::{LeaderEpoch, Nanos, NodeId, Time};
 
 const CONTROLLER: NodeId = NodeId(0);
 /// The time allowed for recovery after the faults have ended.

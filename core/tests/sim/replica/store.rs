@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use weir_core::replica::LogState;
-use weir_core::rng::Rng;
-use weir_core::types::{LeaderEpoch, Offset};
+use weir_protocol::rng::Rng;
+use weir_protocol::types::{LeaderEpoch, Offset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {

@@ -1,8 +1,8 @@
 //! The arguments of `weir mirror verify` and `weir mirror offsets`.
 
 use super::{HttpTarget, Mirror};
-use crate::text::moment::Moment;
 use clap::{Args, Subcommand};
+use weir_admin::text::moment::Moment;
 
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {

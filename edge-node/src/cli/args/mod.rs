@@ -427,7 +427,8 @@ pub struct FormatArgs {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    crate::text::units::parse_bytes(text).ok_or_else(|| "expected a size such as 8GiB".to_string())
+    weir_admin::text::units::parse_bytes(text)
+        .ok_or_else(|| "expected a size such as 8GiB".to_string())
 }
 
 #[derive(Debug, Subcommand)]

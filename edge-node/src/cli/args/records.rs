@@ -1,10 +1,10 @@
 //! Arguments of `weir produce`, `weir consume` and `weir last`.
 
 use super::KafkaTarget;
-use crate::text::moment::Moment;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
-use weir_bridge::filter_is_valid;
+use weir_admin::text::moment::Moment;
+use weir_net::filter_is_valid;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -146,6 +146,6 @@ fn filter(text: &str) -> Result<String, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    crate::text::units::parse_duration(text)
+    weir_admin::text::units::parse_duration(text)
         .ok_or_else(|| "expected a duration such as 10min".to_string())
 }

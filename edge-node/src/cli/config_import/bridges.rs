@@ -5,7 +5,7 @@ use super::limits::clamped;
 use super::toml::Document;
 use crate::config::{Address, Style};
 use std::path::{Path, PathBuf};
-use weir_bridge::mqtt::settings::Source;
+use weir_mqtt::settings::Source;
 
 /// The directories of the system's CAs, which a source trusts by default.
 const SYSTEM_CAS: &str = "/etc/ssl/certs /etc/pki/tls/certs /usr/lib/ssl/certs";

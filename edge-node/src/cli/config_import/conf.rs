@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use weir_bridge::text;
+use weir_net::text;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 

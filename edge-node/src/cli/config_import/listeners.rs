@@ -10,7 +10,7 @@ use super::policy::{Policy, is_same};
 use super::toml::Document;
 use crate::config::{Address, Style};
 use std::net::IpAddr;
-use weir_bridge::text;
+use weir_net::text;
 
 const KEYS: [&str; 4] = ["listen", "listen_tls", "websocket", "websocket_tls"];
 

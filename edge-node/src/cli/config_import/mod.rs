@@ -95,7 +95,7 @@ fn convert(conf: &Conf, output: &Path, document: &mut Document) -> Result<Vec<Pa
 
 /// The data directory of the configuration that is about to be replaced.
 fn replaced_data(output: &Path) -> Option<PathBuf> {
-    let text = output.is_file().then(|| weir_bridge::text::read(output, 16 << 20))?.ok()?;
+    let text = output.is_file().then(|| weir_net::text::read(output, 16 << 20))?.ok()?;
     let table: ::toml::Table = text.parse().ok()?;
     Some(table.get("node")?.get("data")?.as_str()?.into())
 }

@@ -4,12 +4,11 @@ use super::nursery::TOPICS;
 use super::sensor::identify_device;
 use super::stage::{PREFIX, STEP_TIMEOUT};
 use super::world::{Addresses, Shared, TICK, World, until};
-use crate::admin;
-use crate::admin::records::{Offsets, offsets_at, partitions_of};
 use crate::cli::{Failure, Outcome, status};
 use smol::Timer;
 use std::time::Duration;
-use weir_bridge::client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
+use weir_admin::records::{Offsets, offsets_at, partitions_of};
+use weir_client::{Client, Consumer, ConsumerSettings, EARLIEST, FetchFrom, LATEST};
 
 /// The extra time that a missing reading gets before it counts as lost. A transaction becomes
 /// visible a moment after the centre has confirmed it.
@@ -40,7 +39,11 @@ pub async fn read(client: Client, world: Shared) {
     }
 }
 
-async fn read_more(client: &Client, consumer: &mut Consumer, world: &Shared) -> admin::Result<()> {
+async fn read_more(
+    client: &Client,
+    consumer: &mut Consumer,
+    world: &Shared,
+) -> weir_admin::Result<()> {
     let mut positions = consumer.positions().to_vec();
     for (topic, partition) in partitions_of(client, &topics(), None).await? {
         if !positions.iter().any(|at| at.topic == topic && at.partition == partition) {

@@ -4,10 +4,10 @@ use super::sensor::{identify_counter, identify_device};
 use super::world::{Addresses, Phase, Shared, until};
 use crate::cli::output::plain;
 use crate::cli::{Failure, Outcome};
-use crate::text::lossy;
 use smol::{LocalExecutor, Task, Timer};
 use std::time::{Duration, Instant};
-use weir_bridge::client::{self, Client, Consumer, ConsumerSettings, Polled};
+use weir_admin::text::lossy;
+use weir_client::{Client, Consumer, ConsumerSettings, Polled};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,7 +63,7 @@ impl Group {
         }
     }
 
-    async fn consume(&self, index: usize, consumer: &mut Consumer) -> client::Result<()> {
+    async fn consume(&self, index: usize, consumer: &mut Consumer) -> weir_client::Result<()> {
         let mut uncommitted_since = None;
         while self.world.borrow().phase < Phase::Leaving {
             let polled = consumer.poll().await?;

@@ -7,13 +7,13 @@ use super::mqtt::{Broker, Protocol};
 use super::sensor::{Model, Sensor};
 use super::view;
 use super::world::{Addresses, Flash, Phase, Shared, World, failed, until};
-use crate::admin::groups;
-use crate::admin::topics::{self, NewTopic};
 use crate::cli::{DemoArgs, Failure, Outcome, status};
 use futures_lite::FutureExt;
 use smol::{LocalExecutor, Task, Timer};
 use std::time::{Duration, Instant};
-use weir_bridge::client::{Client, LATEST};
+use weir_admin::groups;
+use weir_admin::topics::{self, NewTopic};
+use weir_client::{Client, LATEST};
 
 pub const TOPIC: &str = "sensors";
 /// The time allowed for the first partition assignment, and for reading the last records.

@@ -11,7 +11,7 @@ use rustls::ClientConfig;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
-use weir_bridge::client::Stream;
+use weir_client::Stream;
 
 pub const PUBACK: u8 = 0x40;
 pub const PUBREC: u8 = 0x50;

@@ -7,10 +7,10 @@
 //! and the `SENSOR` telemetry that Tasmota publishes.
 
 use super::mqtt::{Broker, Connection, Message};
-use crate::text::moment::format_time;
 use std::f64::consts::TAU;
 use std::io;
-use weir_core::rng::Rng;
+use weir_admin::text::moment::format_time;
+use weir_protocol::rng::Rng;
 
 /// The Kafka topics with live readings: the default topic, and that of a rule.
 pub const TOPICS: [&str; 2] = ["sensors", "tasmota"];

@@ -4,16 +4,16 @@
 use super::mqtt::{Broker, Connection, Message, PUBACK, SUBACK};
 use super::nursery::{Device, FREEZER_TOPIC, HOUR_MS, PARTITIONS, TOPICS, connect_tasmota};
 use super::world::Addresses;
-use crate::admin::configs::Change;
-use crate::admin::records::produce_batch;
-use crate::admin::topics::{self, Alteration, NewTopic};
 use crate::cli::http::LIMITS;
 use crate::cli::{Failure, Outcome};
 use std::io;
-use weir_bridge::client::Client;
-use weir_bridge::client::partition_of_key;
-use weir_bridge::http::{Method, Request};
-use weir_core::batch::Builder;
+use weir_admin::configs::Change;
+use weir_admin::records::produce_batch;
+use weir_admin::topics::{self, Alteration, NewTopic};
+use weir_client::Client;
+use weir_client::partition_of_key;
+use weir_net::http::{Method, Request};
+use weir_protocol::batch::Builder;
 
 const HISTORY_MS: i64 = 24 * HOUR_MS;
 const HISTORY_STEP_MS: i64 = 5 * 60_000;

@@ -5,14 +5,14 @@ use super::ledger::Id;
 use super::mqtt::{Broker, Connection, KEEP_ALIVE, Message, PUBACK, PUBCOMP, PUBREC, Packet};
 use super::nursery::Device;
 use super::world::{Phase, Shared};
-use crate::text::moment::Moment;
 use futures_lite::FutureExt;
 use smol::Timer;
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::time::{Duration, Instant};
-use weir_bridge::client::OwnedRecord;
+use weir_admin::text::moment::Moment;
+use weir_client::OwnedRecord;
 
 /// The maximum number of unacknowledged readings. A sensor that has this many takes no more.
 const IN_FLIGHT_MAX: usize = 64;

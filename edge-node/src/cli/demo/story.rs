@@ -11,15 +11,15 @@ use super::stage::{STEP_TIMEOUT, Stage};
 use super::view::story::STEPS;
 use super::world::{Phase, Shared, Story, World, failed, until};
 use super::{centre, scene, view};
-use crate::admin::topics::{self, NewTopic};
 use crate::cli::{DemoArgs, Failure, Outcome};
-use crate::text::moment::Moment;
-use crate::text::units::format_count;
 use futures_lite::FutureExt;
 use smol::{LocalExecutor, Task, Timer};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use weir_bridge::client::EARLIEST;
+use weir_admin::text::moment::Moment;
+use weir_admin::text::units::format_count;
+use weir_admin::topics::{self, NewTopic};
+use weir_client::EARLIEST;
 
 /// The story is told at full length if `--seconds` allows this many.
 const FULL_SECONDS: u64 = 60;

@@ -6,7 +6,7 @@ use smol::Timer;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use weir_bridge::client::{Client, FetchFrom};
+use weir_client::{Client, FetchFrom};
 
 /// The interval at which conditions are checked.
 pub const TICK: Duration = Duration::from_millis(50);

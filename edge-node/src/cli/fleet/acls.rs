@@ -1,14 +1,14 @@
 //! `weir fleet acls`: prints or creates the ACLs of sites and operators.
 
 use super::centre::{complete, load};
-use crate::admin::fleet::acls::{self, Grant, Role};
 use crate::cli::acls::{command as kafka_acls, plain_lines};
 use crate::cli::args::fleet::{AclsArgs, Centre};
 use crate::cli::output::{print, print_json, tell_folded};
 use crate::cli::{Failure, Outcome};
-use crate::text::counted;
 use serde::Serialize;
-use weir_bridge::mirror::Route;
+use weir_admin::fleet::acls::{self, Grant, Role};
+use weir_admin::text::counted;
+use weir_mirror::Route;
 
 /// Warnings often repeat for each site.
 const WARNINGS_MAX: usize = 3;

@@ -1,6 +1,5 @@
 //! Connects to the central cluster with the login that the options, a login file or a mirror give.
 
-use crate::admin;
 use crate::cli::Failure;
 use crate::cli::args::fleet::Centre;
 use crate::cli::args::{KafkaTarget, Login};
@@ -8,10 +7,10 @@ use crate::cli::connect::{is_authorization_failure, run};
 use crate::config::{self, Config};
 use std::path::Path;
 use std::time::Duration;
-use weir_bridge::client::{Bootstrap, Client, ErrorKind, Sasl, Settings};
-use weir_bridge::mirror::{Direction, Route};
-use weir_core::auth::scram::Mechanism;
-use weir_core::error::ErrorCode;
+use weir_client::{Bootstrap, Client, ErrorKind, Sasl, Settings};
+use weir_mirror::{Direction, Route};
+use weir_protocol::auth::scram::Mechanism;
+use weir_protocol::error::ErrorCode;
 
 impl Centre {
     pub fn client(&self) -> Result<Client, Failure> {
@@ -100,14 +99,14 @@ pub fn load(path: &Path, site: Option<&str>) -> Result<Config, Failure> {
 /// Runs an operation until it completes or the user interrupts it.
 pub fn complete<T>(
     client: &Client,
-    operation: impl Future<Output = admin::Result<T>>,
+    operation: impl Future<Output = weir_admin::Result<T>>,
 ) -> Result<T, Failure> {
     run(async { operation.await.map_err(|error| failure(client, error)) })
 }
 
 /// Converts an error, adding advice in terms of the command's options.
-fn failure(client: &Client, error: admin::Error) -> Failure {
-    let admin::Error::Kafka(kafka) = &error else { return error.into() };
+fn failure(client: &Client, error: weir_admin::Error) -> Failure {
+    let weir_admin::Error::Kafka(kafka) = &error else { return error.into() };
     let Settings { bootstrap, sasl, .. } = client.settings();
     let is_default = matches!(bootstrap, Bootstrap::Tcp(all) if *all == ["127.0.0.1:9092"]);
     let advice = match kafka.kind {

@@ -1,13 +1,13 @@
 //! `weir fleet list` and `weir fleet show`.
 
 use super::centre::complete;
-use crate::admin::fleet::{self, Filter, Listing, Site};
 use crate::cli::args::fleet::Centre;
 use crate::cli::output::{Table, folded, plain, print, print_json, screen};
 use crate::cli::{Failure, Outcome};
-use crate::text::counted;
-use crate::text::moment::format_time;
 use std::io::{self, BufWriter, ErrorKind, Write};
+use weir_admin::fleet::{self, Filter, Listing, Site};
+use weir_admin::text::counted;
+use weir_admin::text::moment::format_time;
 
 const HEADS: [&str; 8] = ["SITE", "STATE", "SEEN", "BEHIND", "LOSS IN", "CARD", "CLOCK", "VERSION"];
 /// Names of up to this length always share a line with their figures.

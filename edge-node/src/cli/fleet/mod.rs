@@ -8,10 +8,10 @@ mod serve;
 use super::args::fleet::{Centre, Fleet, FleetArgs, Names};
 use super::output::{lines, plain, print, print_done, print_json};
 use super::{Failure, Outcome};
-use crate::admin::fleet::{self, Filter, Initialized};
-use crate::text::counted;
 use centre::complete;
 use std::path::Path;
+use weir_admin::fleet::{self, Filter, Initialized};
+use weir_admin::text::counted;
 
 /// The limit for a list of names.
 const NAMES_BYTES_MAX: u64 = 16 << 20;
@@ -110,5 +110,5 @@ impl Names {
 /// Reads a file, or standard input for `-`.
 fn read_text(path: &Path) -> Result<String, Failure> {
     let failed = |why: String| Failure::Usage(format!("cannot read {}: {why}", path.display()));
-    weir_bridge::text::read_input(path, NAMES_BYTES_MAX).map_err(failed)
+    weir_net::text::read_input(path, NAMES_BYTES_MAX).map_err(failed)
 }

@@ -9,8 +9,8 @@ use crate::gateway::guard::Guard;
 use crate::gateway::{logins, sockets};
 use crate::{http, tls};
 use log::warn;
-use weir_bridge::auth::files::{Files, Settings};
-use weir_core::auth::Permission;
+use weir_net::auth::files::{Files, Settings};
+use weir_protocol::auth::Permission;
 
 const LISTEN: Style = Style { schemes: &["http", "https"], port: Some(8090), every: true };
 

@@ -3,13 +3,13 @@
 use super::Medium;
 use crate::cli::output::{print, print_json, tell};
 use crate::cli::{Failure, Outcome};
-use crate::text::units::{format_bytes, format_count};
 use bytes::Bytes;
 use serde::Serialize;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::os::unix::fs::FileExt;
-use weir_core::log::inspect::{Checked, Overview, check, repair};
-use weir_core::log::{Damage, Io, IoResult, OpenError};
+use weir_admin::text::units::{format_bytes, format_count};
+use weir_log::inspect::{Checked, Overview, check, repair};
+use weir_log::{Damage, Io, IoResult, OpenError};
 
 /// The result of a check.
 #[derive(Serialize)]

@@ -6,13 +6,13 @@ use super::args::{FormatArgs, Log, LogArgs};
 use super::output::{Table, print, print_json};
 use super::{Failure, Outcome};
 use crate::storage::{self, Formatting};
-use crate::text::moment::format_time;
-use crate::text::units::format_bytes;
 use bytes::Bytes;
 use std::fs::File;
 use std::path::PathBuf;
-use weir_core::log::OpenError;
-use weir_core::log::inspect::{Item, Overview, overview, walk};
+use weir_admin::text::moment::format_time;
+use weir_admin::text::units::format_bytes;
+use weir_log::OpenError;
+use weir_log::inspect::{Item, Overview, overview, walk};
 
 pub fn command(log: Log) -> Outcome {
     match log {

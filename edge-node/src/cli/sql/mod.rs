@@ -9,7 +9,6 @@ mod table;
 
 use super::args::sql::SqlArgs;
 use super::{Failure, Outcome};
-use crate::admin::sql::{self, Event};
 use futures_lite::FutureExt;
 use printer::{Format, Printer};
 use signal_hook::consts::SIGINT;
@@ -19,8 +18,8 @@ use std::io::{self, IsTerminal, Read};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
-use weir_bridge::http::{Method, Request, StreamedResponse};
-use weir_bridge::query;
+use weir_admin::sql::{self, Event};
+use weir_net::http::{Method, Request, StreamedResponse};
 
 /// The gateway sends a line at least every 10 seconds while a result is open, but an election may
 /// delay a change.
@@ -87,7 +86,7 @@ impl Runner<'_> {
 
     /// Runs statements until one fails or is interrupted.
     fn run(&mut self, source: &Source) -> Result<Ending, Failure> {
-        let pieces = query::split(source.text());
+        let pieces = weir_sql::split(source.text());
         for piece in &pieces {
             sql::check_length(piece).map_err(|error| source.failure(&error))?;
         }
@@ -114,7 +113,7 @@ impl Runner<'_> {
     async fn execute(&mut self, statement: &str) -> Result<(), Stop> {
         let path = if self.args.follow { "/api/v1/sql?follow=1" } else { "/api/v1/sql" };
         let body = serde_json::json!({ "sql": statement }).to_string();
-        let request = Request::new(Method::POST, path).body(weir_bridge::http::JSON, body);
+        let request = Request::new(Method::POST, path).body(weir_net::http::JSON, body);
         let target = &self.args.target;
         let response = async { Ok(target.stream(request, READ_TIMEOUT).await?) };
         let mut response = self.interrupted().or(response).await?;
@@ -189,7 +188,7 @@ impl Runner<'_> {
     }
 }
 
-fn lost(error: &weir_bridge::http::Error) -> Failure {
+fn lost(error: &weir_net::http::Error) -> Failure {
     Failure::Failed(format!(
         "the result was cut off: {error}. The gateway may have stopped, or the output was not \
          read for 30 seconds"

@@ -1,14 +1,14 @@
 //! Prints results as a table, JSON Lines or CSV, and notes and progress on standard error.
 
 use super::table::Table;
-use crate::admin::records::csv_cell;
-use crate::admin::sql::{self, Column, Event, Progress};
 use crate::cli::Outcome;
 use crate::cli::output::{plain, print, tell, tell_folded};
-use crate::text::counted;
-use crate::text::units::format_count;
 use serde_json::json;
 use std::io::{self, IsTerminal};
+use weir_admin::records::csv_cell;
+use weir_admin::sql::{self, Column, Event, Progress};
+use weir_admin::text::counted;
+use weir_admin::text::units::format_count;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {

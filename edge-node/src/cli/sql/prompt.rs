@@ -10,7 +10,6 @@ use rustyline::{Behavior, Config, DefaultEditor};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use weir_bridge::query;
 
 const HISTORY_ENTRIES_MAX: usize = 1_000;
 const HELP: &str = "\
@@ -80,7 +79,7 @@ fn read_statements(editor: &mut DefaultEditor) -> Result<Option<String>, Failure
             "help" | "?" | "\\?" if text.is_empty() => tell(HELP),
             _ => text += &format!("{line}\n"),
         }
-        match query::split(&text).last() {
+        match weir_sql::split(&text).last() {
             Some(last) if last.is_terminated => return Ok(Some(text)),
             Some(_) => {}
             None => text.clear(),

@@ -1,13 +1,13 @@
 //! The text of a script, and error messages that point into it.
 
-use crate::admin::sql::Error;
 use crate::cli::Failure;
 use crate::cli::output::plain;
 use std::fs::File;
 use std::path::Path;
 use unicode_width::UnicodeWidthStr;
-use weir_bridge::query::{self, Position};
-use weir_bridge::text;
+use weir_admin::sql::Error;
+use weir_net::text;
+use weir_sql::Position;
 
 const SCRIPT_BYTES_MAX: u64 = 16 << 20;
 /// The characters of a long line that are shown before an error's position, and from it on.
@@ -26,7 +26,7 @@ impl Source {
     }
 
     pub fn from_argument(text: &str) -> Result<Source, Failure> {
-        if !query::split(text).is_empty() && (!text.starts_with('-') || text.contains('\n')) {
+        if !weir_sql::split(text).is_empty() && (!text.starts_with('-') || text.contains('\n')) {
             return Ok(Source::new(text));
         }
         // A misspelt option looks like a comment.

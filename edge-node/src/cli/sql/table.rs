@@ -3,9 +3,9 @@
 //! The first rows decide the layout. A later value that is wider widens its column from there on,
 //! and no value is ever truncated.
 
-use crate::admin::sql::{self, Column};
 use crate::cli::output::plain;
 use unicode_width::UnicodeWidthStr;
+use weir_admin::sql::{self, Column};
 
 /// One very long value must not push the next column off the screen in all rows.
 const WIDTH_MAX: usize = 120;

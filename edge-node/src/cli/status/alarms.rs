@@ -5,9 +5,9 @@ use crate::cli::args::HttpTarget;
 use crate::cli::output::{print_folded, print_json};
 use crate::status::alarms::{Alarm, Alarms};
 use crate::status::excerpt;
-use crate::text::moment::format_time;
-use crate::text::units::format_age;
 use std::time::Duration;
+use weir_admin::text::moment::format_time;
+use weir_admin::text::units::format_age;
 
 const PATH: &str = "/api/v1/alarms";
 const LINE_CHARACTERS_MAX: usize = 1_000;

@@ -5,11 +5,11 @@ use crate::cli::args::{HttpTarget, StatusArgs};
 use crate::cli::output::{Table, plain, print_folded, print_json};
 use crate::cli::{Failure, Outcome};
 use crate::status::{Status, health, log_free_bytes};
-use crate::text::units::{format_age, format_bytes, format_count};
 use serde::Deserialize;
 use serde_json::json;
 use std::thread;
 use std::time::Duration;
+use weir_admin::text::units::{format_age, format_bytes, format_count};
 
 /// Fails if any gateway does not respond. A gateway's problems do not affect the exit code.
 pub fn command(args: &StatusArgs) -> Outcome {

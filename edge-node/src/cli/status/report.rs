@@ -3,13 +3,12 @@
 use crate::cli::output::{Table, plain};
 use crate::status::health::{self, Problem};
 use crate::status::{GroupLag, Status, TopicTotals, direction_name, log_bytes, log_free_bytes};
-use crate::text::counted;
-use crate::text::units::{format_age, format_bytes, format_count, format_time_lag};
 use std::time::Duration;
-use weir_bridge::mirror::MonthStatus;
-use weir_bridge::mqtt;
-use weir_bridge::query::Counters;
-use weir_core::log::{Stats, YEAR_SECONDS};
+use weir_admin::text::counted;
+use weir_admin::text::units::{format_age, format_bytes, format_count, format_time_lag};
+use weir_log::{Stats, YEAR_SECONDS};
+use weir_mirror::MonthStatus;
+use weir_sql::Counters;
 
 /// Beyond this many years, something other than wear ends a card's life.
 const LIFETIME_YEARS_MAX: f64 = 100.0;
@@ -211,7 +210,7 @@ fn log_details(out: &mut Lines, log: &Stats) {
 }
 
 /// MQTT delivery and the subscribers that lag; nothing if MQTT delivery is unused.
-fn subscribers(out: &mut Lines, mqtt: &mqtt::Status) {
+fn subscribers(out: &mut Lines, mqtt: &weir_mqtt::Status) {
     if [mqtt.subscribers, mqtt.delivered, mqtt.retained] == [0; 3] {
         return;
     }
@@ -241,7 +240,7 @@ fn subscribers(out: &mut Lines, mqtt: &mqtt::Status) {
     }
 }
 
-fn subjects(out: &mut Lines, mqtt: &mqtt::Status) {
+fn subjects(out: &mut Lines, mqtt: &weir_mqtt::Status) {
     for status in &mqtt.subjects {
         let encoded = counted(status.encoded as usize, "message");
         let dead_letters = counted(status.dead_letters as usize, "dead letter");
@@ -249,7 +248,7 @@ fn subjects(out: &mut Lines, mqtt: &mqtt::Status) {
     }
 }
 
-fn sources(out: &mut Lines, mqtt: &mqtt::Status) {
+fn sources(out: &mut Lines, mqtt: &weir_mqtt::Status) {
     for source in &mqtt.sources {
         let state = match (source.standby, source.connected) {
             (true, _) => "standby",

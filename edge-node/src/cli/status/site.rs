@@ -1,8 +1,8 @@
 //! The line of `weir status` that shows a named site and its fleet reports.
 
-use crate::text::units::format_age;
 use std::time::Duration;
-use weir_bridge::fleet::{State, Status};
+use weir_admin::text::units::format_age;
+use weir_mirror::fleet::{State, Status};
 
 pub fn line(fleet: &Status) -> String {
     let age = |seconds| format_age(Duration::from_secs(seconds));

@@ -14,9 +14,9 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
-use weir_bridge::tls::{MaybeTls, Session};
 use weir_core::peer::HANDSHAKE_BYTES_MAX;
-use weir_core::wire::Frame;
+use weir_net::tls::{MaybeTls, Session};
+use weir_protocol::wire::Frame;
 
 /// The most encrypted bytes to buffer: about as much as the socket accepts in one write.
 const UNSENT_BYTES_MAX: usize = 256 << 10;

@@ -20,12 +20,12 @@ use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::time::Duration;
-use weir_bridge::LocalNode;
-use weir_core::limits::FRAME_BYTES_MAX;
+use weir_client::LocalNode;
 use weir_core::peer::TLS_VERSION;
 use weir_core::peer::handshake::Purpose;
-use weir_core::types::NodeId;
-use weir_core::wire::Frame;
+use weir_protocol::limits::FRAME_BYTES_MAX;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::Frame;
 
 /// The idle timeout. Weir's own clients abandon an idle connection sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(600);

@@ -18,7 +18,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 use weir_core::peer::HANDSHAKE_BYTES_MAX;
 use weir_core::peer::handshake::{Handshake, Hello, Purpose, Step};
-use weir_core::wire::Frame;
+use weir_protocol::wire::Frame;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;

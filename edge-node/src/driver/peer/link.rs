@@ -24,7 +24,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 use weir_core::peer::handshake::Hello;
 use weir_core::peer::{self, BadFrame, Kind, Message, PEER_FRAME_BYTES_MAX};
-use weir_core::wire::Frame;
+use weir_protocol::wire::Frame;
 
 /// The queue size above which messages that may be lost are dropped.
 const QUEUE_LOSABLE_BYTES_MAX: usize = 1 << 20;

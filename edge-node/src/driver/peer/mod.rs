@@ -42,13 +42,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use tls::Keys;
-use weir_bridge::listen::Listener;
-use weir_bridge::text::tidied_secret;
-use weir_core::limits::BROKERS_MAX;
 use weir_core::node::Input;
 use weir_core::peer::handshake::{Handshake, Hello, Purpose};
 use weir_core::peer::{Message, TLS_VERSION};
-use weir_core::types::NodeId;
+use weir_net::listen::Listener;
+use weir_net::text::tidied_secret;
+use weir_protocol::limits::BROKERS_MAX;
+use weir_protocol::types::NodeId;
 
 /// The most concurrent handshakes, which bounds the memory that unauthenticated peers can use.
 const GREETING_MAX: usize = 16;

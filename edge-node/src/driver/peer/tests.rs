@@ -8,9 +8,9 @@ use crate::driver::memory::{Opened, To};
 use bytes::Bytes;
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use weir_core::limits::FRAME_BYTES_MAX;
 use weir_core::peer::{Kind, VERSION};
-use weir_core::wire::Frame;
+use weir_protocol::limits::FRAME_BYTES_MAX;
+use weir_protocol::wire::Frame;
 
 const SECRET: &[u8] = b"thirty-two bytes of good secret!";
 const CLUSTER: [u8; 16] = [9; 16];

@@ -42,7 +42,7 @@ impl Keys {
         if !has_aes {
             cipher_suites.reverse();
         }
-        let provider = CryptoProvider::clone(&weir_bridge::tls::provider());
+        let provider = CryptoProvider::clone(&weir_net::tls::provider());
         let provider = Arc::new(CryptoProvider { cipher_suites, ..provider });
         let mut dialer = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?

@@ -7,7 +7,6 @@ mod sensors;
 mod summary;
 
 use super::observer::Observer;
-use crate::admin::cluster;
 use crate::config::Config;
 use crate::status::Status;
 use crate::status::growth::{self, Growth};
@@ -21,10 +20,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use summary::Summary;
-use weir_bridge::LocalNode;
-use weir_bridge::client::{self, Bootstrap, Client};
-use weir_bridge::fleet::{Observation, Reporter, Settings};
-use weir_bridge::mirror::{Route, State};
+use weir_admin::cluster;
+use weir_client::LocalNode;
+use weir_client::{Bootstrap, Client};
+use weir_mirror::fleet::{Observation, Reporter, Settings};
+use weir_mirror::{Route, State};
 
 /// A gateway that has had no controller for this long reports by itself, because the gateway that
 /// should report may be dead. An election is much shorter.
@@ -154,8 +154,8 @@ async fn run(config: &Config, observer: &Observer, port: Arc<dyn LocalNode>, end
     let Some((settings, route)) = reporting(config) else { return };
     let local = Bootstrap::Local(port.clone());
     let client = || {
-        let settings = client::Settings::new(local.clone(), "weir-fleet");
-        Client::new(client::Settings { retry_for: SITE_TIMEOUT, ..settings })
+        let settings = weir_client::Settings::new(local.clone(), "weir-fleet");
+        Client::new(weir_client::Settings { retry_for: SITE_TIMEOUT, ..settings })
     };
     let handle = observer.fleet().clone();
     let mut reporter = Reporter::new(settings.clone(), route.clone(), local.clone(), handle);

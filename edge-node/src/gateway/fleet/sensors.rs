@@ -5,21 +5,20 @@
 //! its longest recent pause. `fleet.sensor_timeout` sets a fixed time instead, and then one reading
 //! that is not retained is enough.
 
-use crate::admin;
-use crate::admin::readings::{name_of, sensor_topics};
-use crate::admin::records::{Offsets, offsets_at, partitions_of};
 use crate::gateway::observer::Observer;
-use crate::text::moment::Moment;
 use smol::Timer;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use weir_bridge::client::{Client, FetchFrom, LATEST, OwnedRecord};
-use weir_bridge::fleet::Settings;
-use weir_bridge::fleet::record::SILENT_NAMES_MAX;
-use weir_bridge::mirror::HEADER_CLUSTER;
+use weir_admin::readings::{name_of, sensor_topics};
+use weir_admin::records::{Offsets, offsets_at, partitions_of};
+use weir_admin::text::moment::Moment;
+use weir_client::{Client, FetchFrom, LATEST, OwnedRecord};
+use weir_mirror::HEADER_CLUSTER;
+use weir_mirror::fleet::Settings;
+use weir_mirror::fleet::record::SILENT_NAMES_MAX;
 
 /// With both limits reached, the table takes 3 MB.
 const SENSORS_MAX: usize = 10_000;
@@ -95,7 +94,12 @@ impl Sensors {
         }
     }
 
-    async fn read(&mut self, client: &Client, observer: &Observer, now: i64) -> admin::Result<()> {
+    async fn read(
+        &mut self,
+        client: &Client,
+        observer: &Observer,
+        now: i64,
+    ) -> weir_admin::Result<()> {
         let queries = observer.bridge().queries().status();
         let mut topics = sensor_topics(client).await?;
         topics.retain(|it| !it.ends_with(".rejected") && queries.iter().all(|q| q.output != *it));

@@ -3,8 +3,8 @@
 use super::sensors::Counts;
 use crate::status::health::{self, Severity};
 use crate::status::{Status, log_bytes, log_free_bytes};
-use weir_bridge::fleet::record::{self, Certificate, Problem, Report};
-use weir_bridge::mirror::{Direction, State};
+use weir_mirror::fleet::record::{self, Certificate, Problem, Report};
+use weir_mirror::{Direction, State};
 
 #[derive(Default)]
 pub struct Summary {

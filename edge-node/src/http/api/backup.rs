@@ -5,8 +5,8 @@ use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, error, json};
 use crate::storage::backup::Manifest;
 use crate::storage::{length, read_up_to};
-use crate::text::moment::Moment;
-use weir_core::log::inspect::bytes_of;
+use weir_admin::text::moment::Moment;
+use weir_log::inspect::bytes_of;
 
 /// The largest piece of a backup. Each piece is held in memory until it has been sent.
 pub const PIECE_BYTES: u32 = 1 << 20;

@@ -1,11 +1,11 @@
 //! The site's gateways, voters and partitions, as in `weir cluster`.
 
-use crate::admin::partitions::{self, Election};
-use crate::admin::{cluster, quorum};
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, done, error, json};
 use serde_json::json;
 use std::time::Duration;
+use weir_admin::partitions::{self, Election};
+use weir_admin::{cluster, quorum};
 
 /// The time allowed for an observer to catch up before it becomes a voter.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);

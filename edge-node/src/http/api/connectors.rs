@@ -1,10 +1,10 @@
 //! The connectors of a Kafka Connect cluster, as in `weir connector`.
 
-use crate::admin::connectors::{Error, Worker};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, Response, done, error, json};
 use serde_json::json;
+use weir_admin::connectors::{Error, Worker};
 
 pub async fn list(call: Call) -> Reply {
     Ok(json(&json!(worker(call.state())?.list().await?)))

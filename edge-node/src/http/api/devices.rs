@@ -1,14 +1,14 @@
 //! MQTT clients and retained messages, as in `weir device`.
 
-use crate::admin::devices::{
-    self, Broker, Error, LIMIT_MAX, NewMessage, RetainedSearch, Search, parse_state,
-};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
 use crate::http::request::Query;
 use crate::http::response::{Reply, Response, done, error, json};
 use base64ct::{Base64, Encoding};
+use weir_admin::devices::{
+    self, Broker, Error, LIMIT_MAX, NewMessage, RetainedSearch, Search, parse_state,
+};
 
 const LIMIT_DEFAULT: usize = 100;
 

@@ -2,8 +2,6 @@
 //! client has received the previous one.
 
 use super::records::busy;
-use crate::admin;
-use crate::admin::records::{Encoder, Export, ExportFormat, Fields, Scan};
 use crate::http::connection::Connection;
 use crate::http::dispatch::Call;
 use crate::http::look::Turn;
@@ -12,6 +10,7 @@ use futures_lite::stream;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use weir_admin::records::{Encoder, Export, ExportFormat, Fields, Scan};
 
 /// The memory of one download for putting the records of all partitions in time order.
 const QUEUES_BYTES_MAX: usize = 4 << 20;
@@ -67,7 +66,7 @@ impl Download {
     }
 
     /// Appends the next chunk to `out`. Returns `None` if the request gets no turn.
-    async fn next_chunk(&mut self, mut out: Vec<u8>) -> admin::Result<Option<Vec<u8>>> {
+    async fn next_chunk(&mut self, mut out: Vec<u8>) -> weir_admin::Result<Option<Vec<u8>>> {
         let state = self.connection.state();
         let Some(_turn) = Turn::wait(state).await else { return Ok(None) };
         self.is_complete = self.export.next_chunk(&state.client, &mut out).await?;

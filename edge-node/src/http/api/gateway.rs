@@ -8,7 +8,6 @@ use crate::status::history::Span;
 use serde_json::json;
 use smol::Timer;
 use std::time::{Duration, Instant};
-use weir_bridge::mirror;
 
 /// The time that a request waits for a mirror to pause or resume, so that the next status shows it.
 const MIRROR_WAIT: Duration = Duration::from_secs(3);
@@ -79,8 +78,8 @@ async fn set_paused(call: &Call, is_paused: bool) -> Reply {
         let status = bridge.mirror_status();
         let route = status.routes.iter().find(|route| route.name == *name);
         route.is_none_or(|route| match route.state {
-            mirror::State::Standby => true,
-            mirror::State::Paused => is_paused,
+            weir_mirror::State::Standby => true,
+            weir_mirror::State::Paused => is_paused,
             _ => !is_paused,
         })
     };

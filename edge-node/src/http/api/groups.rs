@@ -1,9 +1,9 @@
 //! Consumer groups, as in `weir group`.
 
-use crate::admin::groups::{self, Reset, ResetTo};
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, done, error, json};
 use serde_json::json;
+use weir_admin::groups::{self, Reset, ResetTo};
 
 /// Returns the new offsets. With `preview`, they are not committed.
 pub async fn reset(call: Call) -> Reply {

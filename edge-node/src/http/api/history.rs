@@ -4,23 +4,23 @@
 //! continues where the last one stopped, and a page hands its work over to its event stream.
 
 use super::schemas::{decoder, schemas};
-use crate::admin::history::{
-    DAY_MS, Findings, HOUR_MS, History, Position, Progress, Request, Row, Span,
-};
-use crate::admin::{Error, Result};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
 use crate::http::look::Turn;
 use crate::http::request::Query;
 use crate::http::response::{Reply, error, json};
-use crate::text::lossy;
-use crate::text::moment::Moment;
 use serde_json::json;
 use smol::lock::{Mutex, MutexGuard};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use weir_admin::history::{
+    DAY_MS, Findings, HOUR_MS, History, Position, Progress, Request, Row, Span,
+};
+use weir_admin::text::lossy;
+use weir_admin::text::moment::Moment;
+use weir_admin::{Error, Result};
 
 /// The values of the parameter `range`.
 pub const RANGES: [(&str, Span); 3] =

@@ -1,13 +1,13 @@
 //! `weir mirror verify` and `weir mirror offsets`. A job that takes longer than a request should is
 //! answered with status 202 and an id to poll.
 
-use crate::admin::mirror::{self, Polled, Task};
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, error, json};
-use crate::text::moment::Moment;
 use std::time::Duration;
-use weir_bridge::client::{Bootstrap, Meter};
-use weir_bridge::mirror::audit::{Access, Destination, Move, Verify};
+use weir_admin::mirror::{self, Polled, Task};
+use weir_admin::text::moment::Moment;
+use weir_client::{Bootstrap, Meter};
+use weir_mirror::audit::{Access, Destination, Move, Verify};
 
 /// Both are well below the timeouts of the command line and of reverse proxies.
 const FIRST_WAIT: Duration = Duration::from_secs(3);

@@ -1,14 +1,14 @@
 //! Reads and writes records, as `weir consume` and `weir produce` do.
 
 use super::export;
-use crate::admin::records::{
-    self, ExportFormat, NewRecord, Page, Reader, Record, Scan, Span, put_json,
-};
 use crate::http::dispatch::Call;
 use crate::http::look::{self, Turn};
 use crate::http::response::{Reply, Response, done, error};
 use serde_json::json;
-use weir_bridge::client::EARLIEST;
+use weir_admin::records::{
+    self, ExportFormat, NewRecord, Page, Reader, Record, Scan, Span, put_json,
+};
+use weir_client::EARLIEST;
 
 /// One page of records, or a download if `format` is given.
 pub async fn read(call: Call) -> Reply {

@@ -1,13 +1,13 @@
 //! The schema registry, as in `weir schema`, and the decoders that use it.
 
-use crate::admin::records::Decoder;
-use crate::admin::schemas::{NewSchema, OFF, Reference, Schemas, parse_type};
 use crate::http::State;
 use crate::http::dispatch::Call;
 use crate::http::login::Access;
 use crate::http::response::{Reply, Response, error, json};
 use serde_json::json;
-use weir_bridge::schema::rest::Rights;
+use weir_admin::records::Decoder;
+use weir_admin::schemas::{NewSchema, OFF, Reference, Schemas, parse_type};
+use weir_schema::rest::Rights;
 
 pub async fn list(call: Call) -> Reply {
     Ok(json(&of(&call)?.list().await?))

@@ -3,13 +3,13 @@
 //! The response is held back until a result begins or the script ends, so that an error up to that
 //! point gets its status code. Either way, the last line is `done` or `error`.
 
-use crate::admin::sql::{Error, Event, Script};
 use crate::http::dispatch::{Call, authenticate};
 use crate::http::response::{Reply, Response};
 use futures_lite::future::yield_now;
 use futures_lite::{FutureExt, stream};
 use std::time::{Duration, Instant};
-use weir_bridge::query::Options;
+use weir_admin::sql::{Error, Event, Script};
+use weir_sql::Options;
 
 const CONTENT_TYPE: &str = "application/x-ndjson";
 /// The longest time that a response is held back. Proxies give up after a minute.

@@ -1,9 +1,9 @@
 //! Topics and their configs, as in `weir topic`.
 
-use crate::admin::configs::{self, Change, Resource};
-use crate::admin::topics::{self, Alteration, NewTopic};
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, done, json};
+use weir_admin::configs::{self, Change, Resource};
+use weir_admin::topics::{self, Alteration, NewTopic};
 
 pub async fn configs(call: Call) -> Reply {
     Ok(json(&configs::overrides(call.client(), Resource::Topic(&call.name)).await?))

@@ -1,13 +1,13 @@
 //! Users and ACLs, as in `weir user` and `weir acl`.
 
-use crate::admin::acls::{self, Acls, Check, Resources, Row, Selection};
-use crate::admin::users::NewUser;
-use crate::admin::{self, users};
 use crate::http::dispatch::Call;
 use crate::http::login::NOT_PRIVATE;
 use crate::http::request::Query;
 use crate::http::response::{Reply, Response, done, done_with, error, json};
-use weir_core::auth::Permission;
+use weir_admin::acls::{self, Acls, Check, Resources, Row, Selection};
+use weir_admin::users;
+use weir_admin::users::NewUser;
+use weir_protocol::auth::Permission;
 
 pub async fn list(call: Call) -> Reply {
     Ok(json(&users::list(call.client()).await?))
@@ -62,7 +62,7 @@ fn password(call: &Call) -> Result<&str, Response> {
 }
 
 /// Selects ACLs with the terms of `weir acl`: `operation=read&topic=sensors`.
-fn selection(user: &str, query: &Query) -> admin::Result<Selection> {
+fn selection(user: &str, query: &Query) -> weir_admin::Result<Selection> {
     let resources = Resources {
         topic: query.list("topic"),
         mqtt: query.list("mqtt"),
@@ -77,7 +77,7 @@ fn selection(user: &str, query: &Query) -> admin::Result<Selection> {
     // A misspelt "deny" must not become the default, which is to allow.
     let permission = |text: &str| {
         let message = || format!("permission must be allow or deny, not {text:?}");
-        Permission::named(text).ok_or_else(|| admin::Error::Invalid(message()))
+        Permission::named(text).ok_or_else(|| weir_admin::Error::Invalid(message()))
     };
     let mut selection = Selection::parse(user, &operations, &resources)?;
     selection.permission = query.get("permission").map(permission).transpose()?;

@@ -4,9 +4,9 @@ use super::parts::{table, time};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::alarms::{Alarm, Alarms};
-use crate::text::units::format_age;
 use maud::{Markup, html};
 use std::time::Duration;
+use weir_admin::text::units::format_age;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     // Collecting the status updates the alarms.

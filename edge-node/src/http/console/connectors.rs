@@ -2,10 +2,10 @@
 
 use super::parts::{button, field, required, table};
 use super::{Context, Part, Parts};
-use crate::admin::connectors::Connector;
 use crate::http::api::connectors::worker;
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
+use weir_admin::connectors::Connector;
+use weir_client::escaped;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     if let Some(name) = context.query.get("name") {

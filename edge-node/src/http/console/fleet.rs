@@ -2,13 +2,13 @@
 
 use super::parts::{facts, field, table, time};
 use super::{answer, files, name};
-use crate::admin::fleet::{Filter, Listing, Overview, Site};
 use crate::http::request::Query;
 use crate::http::response::Response;
-use crate::text::units::format_count;
 use maud::{DOCTYPE, Markup, html};
 use std::rc::Rc;
-use weir_bridge::client::escaped;
+use weir_admin::fleet::{Filter, Listing, Overview, Site};
+use weir_admin::text::units::format_count;
+use weir_client::escaped;
 
 const SITES_PER_PAGE: usize = 100;
 /// The interval at which a browser without JavaScript reloads the page.

@@ -4,12 +4,12 @@
 use super::overview::trends::{self, Trends};
 use super::parts::{field, required, table};
 use super::{Context, Part, Parts};
-use crate::admin::groups::{self, Reset, ResetTo, Summary};
 use crate::http::status::Snapshot;
 use crate::status::{GroupLag, Status};
-use crate::text::units::{format_count, format_time_lag};
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
+use weir_admin::groups::{self, Reset, ResetTo, Summary};
+use weir_admin::text::units::{format_count, format_time_lag};
+use weir_client::escaped;
 use weir_core::node::{GroupStatus, MemberStatus, OffsetStatus};
 
 pub async fn page(context: &mut Context<'_>) -> Parts {

@@ -7,12 +7,12 @@ use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::rates::{Counter, Rates};
 use crate::status::{Status, direction_name, health};
-use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
-use weir_bridge::client::escaped;
-use weir_bridge::mirror::{MonthStatus, RouteStatus, State, rights};
-use weir_bridge::sink::SinkStatus;
+use weir_admin::text::units::{format_age, format_bytes, format_count};
+use weir_client::escaped;
+use weir_mirror::{MonthStatus, RouteStatus, State, rights};
+use weir_sink::SinkStatus;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let snapshot = Snapshot::current(context.state).await;

@@ -35,9 +35,9 @@ use super::login::{Access, NO_STATUS};
 use super::request::Query;
 use super::response::{Response, html};
 use super::status::Snapshot;
-use crate::text::units::format_age;
 use maud::{DOCTYPE, Markup, html as markup};
 use std::time::Duration;
+use weir_admin::text::units::format_age;
 use weir_core::node::Phase;
 
 /// Forbids external resources and inline scripts, so a device's payload can never run as code.

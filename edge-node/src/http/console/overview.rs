@@ -9,10 +9,10 @@ use crate::http::status::Snapshot;
 use crate::status::health::{self, Problem, Severity};
 use crate::status::rates::{Counter, Rates};
 use crate::status::{Status, excerpt, log_bytes, log_free_bytes};
-use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
 use trends::Trends;
+use weir_admin::text::units::{format_age, format_bytes, format_count};
 
 const DAY_SECONDS: u64 = 86_400;
 const PROBLEMS_MAX: usize = 8;

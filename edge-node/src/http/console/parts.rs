@@ -1,9 +1,9 @@
 //! Building blocks of the pages: tables, lists and form fields.
 
-use crate::text::moment::format_time;
-use crate::text::units::{format_age, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
+use weir_admin::text::moment::format_time;
+use weir_admin::text::units::{format_age, format_count};
 
 /// A table. A head that starts with `#` marks a numeric column; `rows` holds the `tr` elements.
 pub fn table(label: &str, heads: &[&str], rows: Markup) -> Markup {

@@ -5,17 +5,17 @@
 
 use super::parts::{button, checkbox, rate, table};
 use super::{Context, Memory, Part, Parts, files, render};
-use crate::admin::sql::{self, Column, Event};
 use crate::http::api::sql::Session;
 use crate::http::dispatch::Call;
 use crate::http::response::{Reply, error, redirect};
 use crate::http::status::Snapshot;
 use crate::status::Status;
-use crate::text::counted;
-use crate::text::units::{format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::{Duration, Instant};
-use weir_bridge::query::{Options, QueryState, QueryStatus};
+use weir_admin::sql::{self, Column, Event};
+use weir_admin::text::counted;
+use weir_admin::text::units::{format_bytes, format_count};
+use weir_sql::{Options, QueryState, QueryStatus};
 
 const ROWS_MAX: u64 = 200;
 /// The limits of a page without JavaScript, which cannot show anything before it is complete.

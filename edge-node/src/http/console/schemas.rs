@@ -2,12 +2,12 @@
 
 use super::parts::{checkbox, choice, facts, field, required, table};
 use super::{Context, Part, Parts};
-use crate::admin::schemas::{Details, OFF, Version, type_name};
 use crate::http::api::schemas::schemas;
 use crate::http::request::Query;
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
-use weir_bridge::schema::format::SchemaType;
+use weir_admin::schemas::{Details, OFF, Version, type_name};
+use weir_client::escaped;
+use weir_schema::format::SchemaType;
 
 const TYPES: [(&str, &str); 3] =
     [("avro", "Avro"), ("protobuf", "Protobuf"), ("json", "JSON Schema")];

@@ -2,9 +2,9 @@
 
 use super::topic::change_config;
 use super::{Context, Part, Parts};
-use crate::admin::configs;
 use crate::http::status::Snapshot;
 use maud::html;
+use weir_admin::configs;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     if context.memory.is_stream {

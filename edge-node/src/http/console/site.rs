@@ -2,9 +2,9 @@
 
 use super::parts::{button, button_of, checkbox, field, required, table};
 use super::{Context, Part, Parts};
-use crate::admin::cluster::{self, Gateway, Status};
-use crate::admin::partitions::Reassignment;
 use maud::{Markup, html};
+use weir_admin::cluster::{self, Gateway, Status};
+use weir_admin::partitions::Reassignment;
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let site = cluster::status(&context.state.client).await.map_err(|error| error.to_string())?;

@@ -7,10 +7,10 @@ pub use records::Tail;
 
 use super::parts::{field, required, table};
 use super::{Context, Part, Parts};
-use crate::admin::configs::{self, Resource, Setting};
-use crate::admin::topics;
 use maud::{Markup, html};
-use weir_bridge::client::{Topic, escaped};
+use weir_admin::configs::{self, Resource, Setting};
+use weir_admin::topics;
+use weir_client::{Topic, escaped};
 
 pub async fn page(context: &mut Context<'_>) -> Parts {
     let name = context.query.get("name").ok_or("No topic was specified.")?;

@@ -4,10 +4,10 @@ use super::parts::{field, rate, required, table};
 use super::{Context, Part, Parts};
 use crate::http::status::Snapshot;
 use crate::status::{Status, TopicTotals};
-use crate::text::units::{format_age, format_bytes, format_count};
 use maud::{Markup, html};
 use std::time::Duration;
-use weir_bridge::client::escaped;
+use weir_admin::text::units::{format_age, format_bytes, format_count};
+use weir_client::escaped;
 use weir_core::node::TopicStatus;
 
 const ROWS: usize = 50;

@@ -2,13 +2,12 @@
 
 use super::parts::{checkbox, choice, field, password, required, table};
 use super::{Context, Part, Parts};
-use crate::admin;
-use crate::admin::acls::{
+use maud::{Markup, html};
+use weir_admin::acls::{
     self, Acls, Check, Resources, Selection, kind, operation_name, permission, user,
 };
-use crate::admin::users::{self, User};
-use maud::{Markup, html};
-use weir_core::auth::{
+use weir_admin::users::{self, User};
+use weir_protocol::auth::{
     ACL_FILE, Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType,
 };
 
@@ -167,7 +166,7 @@ fn remove(acl: &Acl) -> Markup {
 }
 
 /// Evaluates the form for checking a permission.
-async fn verdict(context: &Context<'_>, user: &str) -> admin::Result<String> {
+async fn verdict(context: &Context<'_>, user: &str) -> weir_admin::Result<String> {
     let value = |name: &str| context.query.get(name).map(String::from);
     let mut resources = Resources::default();
     let names = Vec::from_iter(value("resource"));

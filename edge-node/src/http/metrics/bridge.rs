@@ -2,8 +2,7 @@
 
 use super::Page;
 use crate::status::Status;
-use weir_bridge::mirror::{Direction, RouteStatus, State};
-use weir_bridge::mqtt;
+use weir_mirror::{Direction, RouteStatus, State};
 
 pub fn mqtt(page: &mut Page, status: &Status) {
     let Some(mqtt) = &status.mqtt else { return };
@@ -55,8 +54,8 @@ pub fn mqtt(page: &mut Page, status: &Status) {
     sources(page, &mqtt.sources);
 }
 
-fn subjects(page: &mut Page, subjects: &[mqtt::SubjectStatus]) {
-    let mut count = |name, help, value: fn(&mqtt::SubjectStatus) -> u64| {
+fn subjects(page: &mut Page, subjects: &[weir_mqtt::SubjectStatus]) {
+    let mut count = |name, help, value: fn(&weir_mqtt::SubjectStatus) -> u64| {
         let mut counter = page.counter(name, help);
         for status in subjects {
             counter.with(&[("subject", &status.subject)], value(status));
@@ -67,13 +66,13 @@ fn subjects(page: &mut Page, subjects: &[mqtt::SubjectStatus]) {
     count("weir_mqtt_dead_letters_total", help, |it| it.dead_letters);
 }
 
-fn sources(page: &mut Page, sources: &[mqtt::SourceStatus]) {
+fn sources(page: &mut Page, sources: &[weir_mqtt::SourceStatus]) {
     let help = "1 while a source is connected. Absent on standby gateways.";
     let mut connected = page.gauge("weir_mqtt_source_connected", help);
     for source in sources.iter().filter(|source| !source.standby) {
         connected.with(&[("source", &source.name)], u8::from(source.connected));
     }
-    let mut count = |name, help, value: fn(&mqtt::SourceStatus) -> u64| {
+    let mut count = |name, help, value: fn(&weir_mqtt::SourceStatus) -> u64| {
         let mut counter = page.counter(name, help);
         for source in sources {
             counter.with(&[("source", &source.name)], value(source));
@@ -91,7 +90,7 @@ fn sources(page: &mut Page, sources: &[mqtt::SourceStatus]) {
 }
 
 /// Subscribers, and the messages delivered to them or dropped.
-fn subscribers(page: &mut Page, mqtt: &mqtt::Status) {
+fn subscribers(page: &mut Page, mqtt: &weir_mqtt::Status) {
     page.gauge("weir_mqtt_subscribers", "Clients with subscriptions, online or offline.")
         .is(mqtt.subscribers);
     page.gauge("weir_mqtt_retained_topics", "MQTT topics with a retained message.")

@@ -3,9 +3,9 @@
 //! While the centre cannot be read, no site has any series, so none appears silent or well.
 
 use super::Page;
-use crate::admin::fleet::{Filter, Kind, Overview, Site};
 use std::fmt::Display;
-use weir_bridge::fleet::record::Report;
+use weir_admin::fleet::{Filter, Kind, Overview, Site};
+use weir_mirror::fleet::record::Report;
 
 /// A metric's name and help text, and its value for a site.
 type Gauge = (&'static str, &'static str, fn(&Site) -> Option<f64>);

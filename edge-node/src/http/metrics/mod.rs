@@ -8,8 +8,8 @@ mod site;
 
 use crate::status::Status;
 use std::fmt::{Display, Write};
-use weir_core::log::{Pressure, Stats};
 use weir_core::node::{OffsetStatus, Phase};
+use weir_log::{Pressure, Stats};
 
 pub fn render(status: &Status) -> String {
     let mut page = Page::default();
@@ -440,11 +440,11 @@ mod tests {
         let mut node = weir_core::node::Status::default();
         node.log.cap_per_second = Some(20);
         node.log.forecast_days = Some(3_000);
-        let behind = |client_id: &str| weir_bridge::mqtt::Behind {
+        let behind = |client_id: &str| weir_mqtt::Behind {
             client_id: client_id.into(),
             ..Default::default()
         };
-        let mqtt = weir_bridge::mqtt::Status {
+        let mqtt = weir_mqtt::Status {
             behind: vec![behind("panel"), behind("\"hall\"\n")],
             ..Default::default()
         };

@@ -3,8 +3,8 @@
 
 use super::Page;
 use crate::status::Status;
-use weir_bridge::query::{QueryState, QueryStatus};
-use weir_bridge::sink::{SinkState, SinkStatus};
+use weir_sink::{SinkState, SinkStatus};
+use weir_sql::{QueryState, QueryStatus};
 
 pub fn queries(page: &mut Page, status: &Status) {
     use QueryState::{Denied, Failed, Paused, Running, Starting, Waiting};

@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::status::Status;
-use weir_bridge::fleet::State;
+use weir_mirror::fleet::State;
 
 pub fn reports(page: &mut Page, status: &Status) {
     let Some(fleet) = &status.fleet else { return };

@@ -5,7 +5,7 @@ use crate::gateway::guard::Sender;
 use http::request::Parts;
 use http::{Method, Version};
 use std::str::FromStr;
-use weir_bridge::client::escaped;
+use weir_client::escaped;
 
 const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
@@ -46,10 +46,10 @@ impl Query {
         self.get(name).is_some_and(|value| !OFF.iter().any(|off| off.eq_ignore_ascii_case(value)))
     }
 
-    pub fn number<T: FromStr>(&self, name: &str) -> crate::admin::Result<Option<T>> {
+    pub fn number<T: FromStr>(&self, name: &str) -> weir_admin::Result<Option<T>> {
         let parse = |value: &str| {
             let message = || format!("{name} must be a whole number in range, not {value:?}");
-            value.trim().parse().map_err(|_| crate::admin::Error::Invalid(message()))
+            value.trim().parse().map_err(|_| weir_admin::Error::Invalid(message()))
         };
         self.get(name).map(parse).transpose()
     }

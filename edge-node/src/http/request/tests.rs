@@ -13,8 +13,8 @@ use std::io::{self, Read};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use weir_core::limits::BEFORE_LOGIN_BYTES_MAX;
-use weir_core::rng::Rng;
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
+use weir_protocol::rng::Rng;
 
 /// A client that sends its input 1 KiB at a time.
 struct Client<'a> {

@@ -4,7 +4,7 @@ use super::{Alarm, Alarms, VERSION};
 use crate::status::clock::Now;
 use crate::status::health::{self, Problem, Severity};
 use crate::status::{Kind, Status, excerpt};
-use weir_bridge::mirror::State;
+use weir_mirror::State;
 
 pub const ALARMS_MAX: usize = 100;
 const SUMMARY_CHARACTERS_MAX: usize = 300;

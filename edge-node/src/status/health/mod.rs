@@ -6,16 +6,16 @@
 mod uplink;
 
 use super::{Kind, Status};
-use crate::text::counted;
-use crate::text::units::{format_age, format_count};
 use crate::tls::Expiry;
 use std::time::Duration;
-use weir_bridge::mirror::State;
-use weir_bridge::mqtt::SourceStatus;
-use weir_bridge::query::{QueryState, QueryStatus};
-use weir_bridge::sink::{SinkState, SinkStatus};
-use weir_core::log::{Pressure, Stats};
+use weir_admin::text::counted;
+use weir_admin::text::units::{format_age, format_count};
 use weir_core::node::Phase;
+use weir_log::{Pressure, Stats};
+use weir_mirror::State;
+use weir_mqtt::SourceStatus;
+use weir_sink::{SinkState, SinkStatus};
+use weir_sql::{QueryState, QueryStatus};
 
 /// A log that will be full sooner than this is reported.
 const FULL_WITHIN_SECONDS: u64 = 86_400;

@@ -1,10 +1,10 @@
 //! The health rules for the link to the centre: mirrors, data budgets and fleet reports.
 
 use super::{Findings, UPGRADE, clause, count, reason};
-use crate::text::units::{format_age, format_bytes};
 use std::time::Duration;
-use weir_bridge::fleet;
-use weir_bridge::mirror::{MonthStatus, RouteStatus, State};
+use weir_admin::text::units::{format_age, format_bytes};
+use weir_mirror::fleet;
+use weir_mirror::{MonthStatus, RouteStatus, State};
 
 /// Unsent records that will be deleted sooner than this are a warning, and then critical.
 const LOSS_WARNING_SECONDS: u64 = 3 * 86_400;

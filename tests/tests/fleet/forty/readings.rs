@@ -6,8 +6,8 @@ use crate::harness::{LIMIT, centre};
 use serde_json::Value;
 use std::ops::Range;
 use std::time::Duration;
-use weir_bridge::client::{Acks, OwnedRecord};
-use weir_core::batch::{Builder, Codec, ProducerStamp, seal};
+use weir_client::{Acks, OwnedRecord};
+use weir_protocol::batch::{Builder, Codec, ProducerStamp, seal};
 use weir_tests::{Gateway, numbered, wait_for, wait_within};
 
 const READINGS_PER_BATCH: usize = 10;

@@ -2,9 +2,9 @@
 
 use super::{await_problem, has, newest, poll, readings, route};
 use crate::harness::{centre, named};
-use weir_bridge::client::NewTopic;
-use weir_bridge::fleet::record::{TOPIC, TOPIC_CONFIGS};
-use weir_core::error::ErrorCode;
+use weir_client::NewTopic;
+use weir_mirror::fleet::record::{TOPIC, TOPIC_CONFIGS};
+use weir_protocol::error::ErrorCode;
 use weir_tests::tools::{command, run_with_input};
 use weir_tests::{Gateway, release_binary, say};
 

@@ -10,9 +10,9 @@ use crate::harness::{LIMIT, named};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use std::fs;
 use std::time::Duration;
-use weir_bridge::client::Acks;
-use weir_bridge::fleet::record::{Report, Severity, TOPIC, parse};
-use weir_core::batch::Builder;
+use weir_client::Acks;
+use weir_mirror::fleet::record::{Report, Severity, TOPIC, parse};
+use weir_protocol::batch::Builder;
 use weir_tests::tools::signal;
 use weir_tests::{Gateway, free_port, numbered, wait_for};
 

@@ -1,7 +1,7 @@
 //! The status record as untrusted input.
 
 use bytes::Bytes;
-use weir_bridge::fleet::record::{
+use weir_mirror::fleet::record::{
     Invalid, Problem, Report, Severity, Signed, SiteKey, VALUE_BYTES_MAX, decode, parse,
 };
 

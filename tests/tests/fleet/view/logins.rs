@@ -3,7 +3,7 @@
 use super::{DAY_MS, now_ms, report, send, states, weir_fleet, with_shifted_clock};
 use crate::harness::centre;
 use serde_json::json;
-use weir_bridge::fleet::record::TOPIC;
+use weir_mirror::fleet::record::TOPIC;
 use weir_tests::{folder, tools};
 
 #[test]

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
-use weir_bridge::fleet::record::TOPIC;
+use weir_mirror::fleet::record::TOPIC;
 use weir_tests::pki::Pki;
 use weir_tests::tools::{Background, command, python, run, run_for, run_with_input};
 use weir_tests::{cache, root, skipped, wait_for};

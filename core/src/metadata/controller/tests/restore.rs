@@ -1,7 +1,7 @@
 //! Leader epochs and in-sync sets after a restore, and after each start of a lone replica.
 
 use super::*;
-use crate::types::WallTime;
+use weir_protocol::types::WallTime;
 
 const NEW_YEAR_2026_MS: i64 = 1_767_225_600_000;
 

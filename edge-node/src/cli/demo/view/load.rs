@@ -4,8 +4,8 @@ use super::terminal::{BOLD, CYAN, DIM, Line, RESET, Rank};
 use super::{Sample, chart_row, latency};
 use crate::cli::demo::load::TOPIC;
 use crate::cli::demo::world::World;
-use crate::text::units::{format_bytes, format_count};
 use std::collections::VecDeque;
+use weir_admin::text::units::{format_bytes, format_count};
 
 pub fn screen(world: &World, samples: &VecDeque<Sample>) -> Vec<Line> {
     let (ledger, sample) = (&world.ledger, samples.back().copied().unwrap_or_default());

@@ -6,11 +6,11 @@ mod terminal;
 
 use super::ledger::{Latencies, Reads};
 use super::world::{Phase, Shared, World, until};
-use crate::text::units::format_count;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
 use std::time::{Duration, Instant};
 use terminal::{GREEN, RED, RESET, Terminal};
+use weir_admin::text::units::format_count;
 
 const FRAME_INTERVAL: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,9 +4,9 @@ use super::terminal::{BOLD, CYAN, DIM, GREEN, Line, RED, RESET, Rank, YELLOW};
 use super::{Sample, chart_row};
 use crate::cli::demo::world::{Phase, Story, World};
 use crate::cli::output::folded;
-use crate::text::counted;
-use crate::text::units::{format_age, format_count};
 use std::collections::VecDeque;
+use weir_admin::text::counted;
+use weir_admin::text::units::{format_age, format_count};
 
 /// The title and the caption of each step. A caption fits two lines.
 pub const STEPS: [(&str, &str); 6] = [

@@ -2,8 +2,8 @@
 
 use super::*;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use weir_bridge::{LocalNode, MemoryConnection};
-use weir_core::wire::Frame;
+use weir_client::{LocalNode, MemoryConnection};
+use weir_protocol::wire::Frame;
 
 const TLS: u8 = 0x16;
 

@@ -1,12 +1,12 @@
 //! The page of one MQTT device: its session, messages and recent events, and the actions on it.
 
 use super::{confirmation, link, messages, publish_form};
-use crate::admin::devices::{self, Details, NAME_CHARS_MAX, State, age, display_name, printable};
 use crate::http::api::devices::broker;
 use crate::http::console::parts::{facts, table, time};
 use crate::http::console::{Context, Part, Parts};
-use crate::text::units::format_count;
 use maud::{Markup, html};
+use weir_admin::devices::{self, Details, NAME_CHARS_MAX, State, age, display_name, printable};
+use weir_admin::text::units::format_count;
 
 pub(in crate::http::console) async fn page(context: &mut Context<'_>) -> Parts {
     let client_id = context.query.get("id").unwrap_or_default();

@@ -8,14 +8,14 @@ pub(super) use retained::page as retained_page;
 
 use super::parts::{choice, field, table, time};
 use super::{Context, Part, Parts, record};
-use crate::admin::devices::{
-    self, Device, Error, Group, Message, NAME_CHARS_MAX, State, age, display_name, printable,
-};
 use crate::http::api::devices::{broker, search};
 use crate::http::request::Query;
-use crate::text::units::{format_bytes, format_count};
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
+use weir_admin::devices::{
+    self, Device, Group, Message, NAME_CHARS_MAX, State, age, display_name, printable,
+};
+use weir_admin::text::units::{format_bytes, format_count};
+use weir_client::escaped;
 
 /// The rows of each state when all states are shown, and when only one is.
 const OVERVIEW_ROWS: usize = 25;
@@ -208,11 +208,5 @@ fn confirmation(
                 a href=(back) { "Cancel" }
             }
         }
-    }
-}
-
-impl From<Error> for String {
-    fn from(error: Error) -> String {
-        error.message().into()
     }
 }

@@ -1,13 +1,13 @@
 //! The page of the retained messages. It reads them from flash, so it does not update by itself.
 
 use super::{confirmation, message_facts, messages};
-use crate::admin::devices::{Broker, NAME_CHARS_MAX, RetainedSearch, cursor, printable};
 use crate::http::api::devices::broker;
 use crate::http::console::parts::field;
 use crate::http::console::{Context, Part, Parts, record};
-use crate::text::units::format_bytes;
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
+use weir_admin::devices::{Broker, NAME_CHARS_MAX, RetainedSearch, cursor, printable};
+use weir_admin::text::units::format_bytes;
+use weir_client::escaped;
 
 const ROWS_MAX: usize = 50;
 
@@ -25,7 +25,7 @@ pub(in crate::http::console) async fn page(context: &mut Context<'_>) -> Parts {
 
 async fn list(context: &Context<'_>, broker: &Broker<'_>) -> Result<Markup, String> {
     let typed = context.query.get("filter").unwrap_or_default().trim();
-    let is_filter = typed.contains(['+', '#']) && weir_bridge::filter_is_valid(typed);
+    let is_filter = typed.contains(['+', '#']) && weir_net::filter_is_valid(typed);
     let (filter, text) = if is_filter { (typed, "") } else { ("", typed) };
     let after = context.query.get("after").map(String::from);
     let search =

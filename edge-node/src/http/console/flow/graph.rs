@@ -6,13 +6,13 @@ use super::{Node, Stage, link};
 use crate::status::health::{Problem, Severity};
 use crate::status::rates::{Counter, Rates};
 use crate::status::{GroupLag, Kind, Status, TopicTotals, mirror_backlog, sink_backlog};
-use crate::text::units::{format_bytes, format_count};
 use std::collections::BTreeMap;
-use weir_bridge::client::TopicFilter;
-use weir_bridge::mirror::{Direction, RouteStatus, State};
-use weir_bridge::mqtt::{SourceStatus, Wiring, settings};
-use weir_bridge::query::QueryState;
-use weir_bridge::sink::SinkState;
+use weir_admin::text::units::{format_bytes, format_count};
+use weir_client::TopicFilter;
+use weir_mirror::{Direction, RouteStatus, State};
+use weir_mqtt::{SourceStatus, Wiring, settings};
+use weir_sink::SinkState;
+use weir_sql::QueryState;
 
 /// Weights that outrank any count of records, which adds at most 64.
 const CONFIGURED: u32 = 200;

@@ -5,7 +5,7 @@
 
 use super::graph::each;
 use super::{GROUP, Node, STAGES, Stage};
-use crate::text::units::format_count;
+use weir_admin::text::units::format_count;
 
 /// The most nodes in a column, including the one that stands for all the others.
 const NODES_MAX: usize = 7;

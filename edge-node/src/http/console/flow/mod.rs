@@ -13,11 +13,11 @@ use super::alarms::badge;
 use crate::status::health::{Problem, Severity};
 use crate::status::rates::Rates;
 use crate::status::{Status, excerpt};
-use crate::text::abridged;
 use layout::Column;
 use maud::{Markup, html};
-use weir_bridge::client::escaped;
-use weir_bridge::mqtt::settings;
+use weir_admin::text::abridged;
+use weir_client::escaped;
+use weir_mqtt::settings;
 
 const STAGES: [Stage; 5] =
     [Stage::Inputs, Stage::Rules, Stage::Topics, Stage::Queries, Stage::Outputs];

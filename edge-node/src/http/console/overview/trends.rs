@@ -6,7 +6,7 @@ use crate::status::history::{Span, Values};
 use crate::status::{Kind, Status, excerpt};
 use maud::{Markup, html};
 use std::cmp::Reverse;
-use weir_bridge::client::escaped;
+use weir_client::escaped;
 
 const LABEL_CHARACTERS_MAX: usize = 32;
 

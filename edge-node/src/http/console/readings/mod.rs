@@ -4,16 +4,16 @@ mod tree;
 
 use super::parts::{ago, checkbox, choice, field, table};
 use super::{Context, Part, Parts};
-use crate::admin::readings::{Coverage, Field, Search, Summary, View, excerpt, printable};
-use crate::admin::records::PAGE_TIME;
 use crate::http::browse;
 use crate::http::request::Query;
-use crate::text::counted;
-use crate::text::units::{format_age, format_count};
 use maud::{Markup, html};
 use std::ops::Range;
 use std::time::Duration;
-use weir_bridge::client::escaped;
+use weir_admin::readings::{Coverage, Field, Search, Summary, View, excerpt, printable};
+use weir_admin::records::PAGE_TIME;
+use weir_admin::text::counted;
+use weir_admin::text::units::{format_age, format_count};
+use weir_client::escaped;
 
 /// The most rows of a list, or of one branch, on a page.
 const ROWS_MAX: usize = 100;

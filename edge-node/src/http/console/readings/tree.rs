@@ -7,13 +7,13 @@
 //! `from=ID-N` for a branch that is shown from its sensor `N`.
 
 use super::{ROWS_MAX, pager, sensor_row, shown_name};
-use crate::admin::readings::View;
 use crate::http::request::Query;
-use crate::text::counted;
-use crate::text::units::format_count;
 use maud::{Markup, PreEscaped, html};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
+use weir_admin::readings::View;
+use weir_admin::text::counted;
+use weir_admin::text::units::format_count;
 
 /// A branch this deep lists its sensors without further branches.
 const DEPTH_MAX: usize = 6;

@@ -6,12 +6,12 @@ pub use value::{brief, excerpt, full};
 
 use super::parts::{table, time};
 use super::{Context, Part, Parts};
-use crate::admin::readings;
-use crate::admin::records::{Filter, Reader, Record, Span, Start};
 use crate::http::look::{self, Turn};
-use crate::text::counted;
 use maud::{Markup, html};
-use weir_bridge::client::{EARLIEST, escaped};
+use weir_admin::readings;
+use weir_admin::records::{Filter, Reader, Record, Span, Start};
+use weir_admin::text::counted;
+use weir_client::{EARLIEST, escaped};
 
 const HEADERS_MAX: usize = 500;
 const NAME_CHARS_MAX: usize = 120;
@@ -50,7 +50,7 @@ pub async fn page(context: &mut Context<'_>) -> Parts {
     if context.memory.is_stream {
         return Ok(Vec::new());
     }
-    let failed = |error: crate::admin::Error| error.to_string();
+    let failed = |error: weir_admin::Error| error.to_string();
     let partition = query.number("partition").map_err(failed)?.unwrap_or(0);
     let offset: i64 = query.number("offset").map_err(failed)?.ok_or("No offset was specified.")?;
     let _turn = Turn::wait(state).await.ok_or(Turn::BUSY.trim_end())?;

@@ -1,10 +1,10 @@
 //! Renders payloads as highlighted JSON, as text or in hexadecimal, with a limit on their size.
 
-use crate::admin::records::{is_unprintable, json};
-use crate::text::counted;
 use maud::{Markup, PreEscaped, Render, html};
 use std::borrow::Cow;
 use std::fmt::Write;
+use weir_admin::records::{is_unprintable, json};
+use weir_admin::text::counted;
 
 const BRIEF_CHARS: usize = 400;
 const BRIEF_BINARY_BYTES: usize = 32;

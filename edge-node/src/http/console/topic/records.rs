@@ -1,15 +1,15 @@
 //! The records on a topic's page: the filter form, the links to exports, and the list.
 
-use crate::admin::records::{Direction, Listing, Row, Scan, Start};
-use crate::admin::{self, Error};
 use crate::http::console::parts::{choice, field, table, time};
 use crate::http::console::{Context, record};
 use crate::http::look::{self, Turn};
 use crate::http::request::Query;
-use crate::text::counted;
-use crate::text::units::format_count;
 use maud::{Markup, html};
-use weir_bridge::client::{EARLIEST, escaped};
+use weir_admin::Error;
+use weir_admin::records::{Direction, Listing, Row, Scan, Start};
+use weir_admin::text::counted;
+use weir_admin::text::units::format_count;
+use weir_client::{EARLIEST, escaped};
 
 /// The parameters that select records wherever the list starts.
 const FILTERS: [&str; 6] = ["where", "search", "sensor", "until", "partition", "raw"];
@@ -84,7 +84,7 @@ pub async fn list(context: &mut Context<'_>, name: &str) -> Result<Markup, Strin
     Ok(markup)
 }
 
-fn start(context: &Context<'_>, name: &str) -> admin::Result<Listing> {
+fn start(context: &Context<'_>, name: &str) -> weir_admin::Result<Listing> {
     // The form also sends its empty fields.
     let query = Query::parse(context.query.encoded().as_bytes());
     let scan = look::scan(name, &query, look::decoder(context.state, context.access, &query))?;

@@ -1,0 +1,169 @@
+//! Creates and deletes topics, and adds partitions.
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig,
+};
+use weir_protocol::wire::topics::{
+    CreatableTopic, CreatableTopicConfig, CreatePartitionsRequest, CreatePartitionsTopic,
+    CreateTopicsRequest, DeleteTopicsRequest,
+};
+
+use super::error::{Error, Result};
+use super::{Broker, Client};
+
+/// A topic to be created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewTopic {
+    pub name: String,
+    /// -1 is the cluster's default.
+    pub partitions: i32,
+    /// -1 is the cluster's default.
+    pub replication_factor: i16,
+    /// Kafka's topic configs by name.
+    pub configs: Vec<(String, String)>,
+}
+
+const TIMEOUT_MS: i32 = 30_000;
+
+/// Kafka's `ConfigResource.Type.TOPIC`.
+const RESOURCE_TOPIC: i8 = 2;
+
+impl Client {
+    /// Sets one config of a topic, and leaves the others as they are.
+    pub async fn set_config(&self, topic: &str, name: &str, value: String) -> Result<()> {
+        /// Kafka's `OpType.SET`.
+        const SET: i8 = 0;
+        let config = IncrementalAlterableConfig {
+            name: name.into(),
+            config_operation: SET,
+            value: Some(value),
+        };
+        let request = IncrementalAlterConfigsRequest {
+            resources: vec![IncrementalAlterConfigsResource {
+                resource_type: RESOURCE_TOPIC,
+                resource_name: topic.into(),
+                configs: vec![config],
+            }],
+            validate_only: false,
+        };
+        let response = self.request(Broker::Controller, &request).await?;
+        let mut results = response.responses.iter();
+        results
+            .try_for_each(|it| Error::check(it.error_code, || format!("setting {name} of {topic}")))
+    }
+
+    /// Creates a topic. Fails with `TOPIC_ALREADY_EXISTS` if it exists.
+    pub async fn create_topic(&self, topic: &NewTopic) -> Result<()> {
+        let configs = topic.configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.clone(),
+            value: Some(value.clone()),
+        });
+        let request = CreateTopicsRequest {
+            topics: vec![CreatableTopic {
+                name: topic.name.clone(),
+                num_partitions: topic.partitions,
+                replication_factor: topic.replication_factor,
+                assignments: Vec::new(),
+                configs: configs.collect(),
+            }],
+            timeout_ms: TIMEOUT_MS,
+            validate_only: false,
+        };
+        self.retry(Broker::Controller, async || {
+            let response = self.request(Broker::Controller, &request).await?;
+            for answer in response.topics {
+                let name = &topic.name;
+                let context = || explained(format!("creating topic {name}"), &answer.error_message);
+                Error::check(answer.error_code, context)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn delete_topic(&self, name: &str) -> Result<()> {
+        let request = DeleteTopicsRequest {
+            topic_names: vec![name.to_string()],
+            timeout_ms: TIMEOUT_MS,
+            ..Default::default()
+        };
+        self.retry(Broker::Controller, async || {
+            let response = self.request(Broker::Controller, &request).await?;
+            for answer in response.responses {
+                // This code is retriable for a producer, but final here.
+                if answer.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                    return Ok(Err(answer.error_code));
+                }
+                Error::check(answer.error_code, || format!("deleting topic {name}"))?;
+            }
+            Ok(Ok(()))
+        })
+        .await?
+        .or_else(|code| Error::check(code, || format!("deleting topic {name}")))
+    }
+
+    /// Returns a topic config such as `cleanup.policy`, or `None` if the broker reports no value.
+    pub async fn topic_config(&self, topic: &str, config: &str) -> Result<Option<String>> {
+        self.config(RESOURCE_TOPIC, topic, config).await
+    }
+
+    pub(super) async fn config(
+        &self,
+        resource_type: i8,
+        name: &str,
+        config: &str,
+    ) -> Result<Option<String>> {
+        let request = DescribeConfigsRequest {
+            resources: vec![DescribeConfigsResource {
+                resource_type,
+                resource_name: name.to_string(),
+                configuration_keys: Some(vec![config.to_string()]),
+            }],
+            ..Default::default()
+        };
+        self.retry(Broker::Any, async || {
+            let response = self.request(Broker::Any, &request).await?;
+            let mut value = None;
+            for answer in response.results {
+                Error::check(answer.error_code, || format!("reading {config} of {name}"))?;
+                let found = answer.configs.into_iter().find(|found| found.name == config);
+                value = found.and_then(|found| found.value);
+            }
+            Ok(value)
+        })
+        .await
+    }
+
+    /// Increases a topic's number of partitions to `count`.
+    pub async fn create_partitions(&self, name: &str, count: i32) -> Result<()> {
+        let request = CreatePartitionsRequest {
+            topics: vec![CreatePartitionsTopic {
+                name: name.to_string(),
+                count,
+                assignments: None,
+            }],
+            timeout_ms: TIMEOUT_MS,
+            validate_only: false,
+        };
+        self.retry(Broker::Controller, async || {
+            let response = self.request(Broker::Controller, &request).await?;
+            for answer in response.results {
+                let what = format!("increasing topic {name} to {count} partitions");
+                Error::check(answer.error_code, || explained(what, &answer.error_message))?;
+            }
+            Ok(())
+        })
+        .await?;
+        self.forget(Broker::Leader(name, 0));
+        Ok(())
+    }
+}
+
+fn explained(what: String, message: &Option<String>) -> String {
+    match message {
+        Some(message) => format!("{what}: {message}"),
+        None => what,
+    }
+}

@@ -1,0 +1,419 @@
+//! Consumes topics, either as a member of a consumer group or with manually assigned partitions.
+//!
+//! [`Consumer::poll`] joins the group, sends heartbeats and fetches. There is no background task,
+//! so a caller that stops polling for longer than the session timeout loses its partitions. It uses
+//! the classic group protocol with the eager range assignor; the group leader checks for new
+//! partitions.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::consumer_protocol::{
+    self, ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition,
+};
+use weir_protocol::wire::group::JoinGroupResponse;
+
+use super::assignor;
+use super::error::{Error, ErrorKind, Result};
+use super::fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST};
+use super::group::{CommittedOffset, GroupTimeouts, Membership};
+use super::handling::{Asked, Handling};
+use super::records::{Batch, Batches, OwnedRecord, decode_records};
+use super::{Broker, Client};
+use weir_net::runtime;
+
+#[derive(Clone, Debug)]
+pub struct ConsumerSettings {
+    pub session_timeout: Duration,
+    pub rebalance_timeout: Duration,
+    pub heartbeat_interval: Duration,
+    /// The start of a partition without a committed offset: [`EARLIEST`] or [`LATEST`].
+    pub reset_to: i64,
+    /// Makes the membership static (KIP-345).
+    pub instance_id: Option<String>,
+    pub limits: FetchLimits,
+}
+
+impl Default for ConsumerSettings {
+    fn default() -> ConsumerSettings {
+        ConsumerSettings {
+            session_timeout: Duration::from_secs(10),
+            rebalance_timeout: Duration::from_secs(30),
+            heartbeat_interval: Duration::from_secs(2),
+            reset_to: LATEST,
+            instance_id: None,
+            limits: FetchLimits::default(),
+        }
+    }
+}
+
+/// Records of one partition, in order.
+#[derive(Clone, Debug)]
+pub struct Polled {
+    pub topic: String,
+    pub partition: i32,
+    pub high_watermark: i64,
+    pub records: Vec<OwnedRecord>,
+}
+
+pub struct Consumer {
+    client: Client,
+    settings: ConsumerSettings,
+    group: Option<Group>,
+    /// The next offset of each assigned partition, in fetch order.
+    positions: Vec<FetchFrom>,
+    /// The offsets to commit, if they differ from `positions`.
+    processed: Option<Vec<FetchFrom>>,
+}
+
+struct Group {
+    topics: Vec<String>,
+    member: Membership,
+    joined: bool,
+    heartbeat_due: Instant,
+    /// On the group leader: the partition counts that it assigned, and the time of the next check.
+    divided: Option<(BTreeMap<String, i32>, Instant)>,
+}
+
+/// The interval at which the group leader checks for new partitions.
+const TOPICS_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Consumer {
+    /// Creates a group member, which joins on the first poll.
+    pub fn in_group(
+        client: Client,
+        group: &str,
+        topics: Vec<String>,
+        settings: ConsumerSettings,
+    ) -> Consumer {
+        let mut member = Membership::outside(group);
+        member.instance_id = settings.instance_id.clone();
+        let group =
+            Group { topics, member, joined: false, heartbeat_due: runtime::now(), divided: None };
+        Consumer { client, settings, group: Some(group), positions: Vec::new(), processed: None }
+    }
+
+    /// Creates a consumer without a group, which starts at the given offsets.
+    pub fn of_partitions(
+        client: Client,
+        from: Vec<FetchFrom>,
+        settings: ConsumerSettings,
+    ) -> Consumer {
+        Consumer { client, settings, group: None, positions: from, processed: None }
+    }
+
+    /// The assigned partitions and the next offset of each.
+    pub fn positions(&self) -> &[FetchFrom] {
+        &self.positions
+    }
+
+    /// Replaces the partitions and their offsets.
+    pub fn seek(&mut self, positions: Vec<FetchFrom>) {
+        self.positions = positions;
+    }
+
+    /// Sets the offsets that later commits use instead of the polled positions.
+    pub fn set_processed(&mut self, offsets: Vec<FetchFrom>) {
+        self.processed = Some(offsets);
+    }
+
+    /// The generation id, which changes with each rebalance. It is -1 outside a group.
+    pub fn generation(&self) -> i32 {
+        let group = self.group.as_ref().filter(|group| group.joined);
+        group.map_or(-1, |group| group.member.generation_id)
+    }
+
+    /// Joins the group or keeps the membership alive, without fetching.
+    pub async fn rest(&mut self) -> Result<()> {
+        match &self.group {
+            Some(group) if !group.joined => self.join().await,
+            _ => self.stay().await.map(drop),
+        }
+    }
+
+    /// Returns new records, waiting at most `limits.max_wait`. The result is also empty when a
+    /// rebalance starts.
+    pub async fn poll(&mut self) -> Result<Vec<Polled>> {
+        if let Some(group) = &self.group
+            && !group.joined
+        {
+            self.join().await?;
+        }
+        if self.group.is_some() && !self.stay().await? {
+            return Ok(Vec::new());
+        }
+        if self.positions.is_empty() {
+            runtime::sleep(self.settings.limits.max_wait.min(Duration::from_millis(500))).await;
+            return Ok(Vec::new());
+        }
+        let mut polled = Vec::new();
+        let fetched = match self.client.fetch(&self.positions, self.settings.limits).await {
+            Ok(fetched) => fetched,
+            Err(error) if error.is_retriable() => {
+                log::debug!("retrying: {error}");
+                runtime::sleep(Duration::from_millis(200)).await;
+                return Ok(Vec::new());
+            }
+            Err(error) => return Err(error),
+        };
+        for fetched in fetched {
+            if let Some(records) = self.take(fetched).await? {
+                polled.push(records);
+            }
+        }
+        // Rotate the fetch order, so that a busy partition cannot starve the others.
+        if !self.positions.is_empty() {
+            self.positions.rotate_left(1);
+        }
+        Ok(polled)
+    }
+
+    /// Commits the polled positions, or those of [`Consumer::set_processed`].
+    pub async fn commit(&mut self) -> Result<()> {
+        let Some(group) = &self.group else { return Ok(()) };
+        let offsets: Vec<CommittedOffset> = self
+            .processed
+            .as_ref()
+            .unwrap_or(&self.positions)
+            .iter()
+            .map(|at| CommittedOffset {
+                topic: at.topic.clone(),
+                partition: at.partition,
+                offset: at.offset,
+                leader_epoch: -1,
+                metadata: String::new(),
+            })
+            .collect();
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        self.client.commit_as(&group.member, &offsets).await
+    }
+
+    /// Leaves the group, so that it rebalances without waiting for the session timeout. Does not
+    /// commit.
+    pub async fn close(self) -> Result<()> {
+        match self.group {
+            Some(group) if group.joined && group.member.instance_id.is_none() => {
+                self.client.leave(&group.member).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn take(&mut self, fetched: Fetched) -> Result<Option<Polled>> {
+        let (topic, partition) = (fetched.topic.clone(), fetched.partition);
+        let ours = |at: &&mut FetchFrom| at.topic == topic && at.partition == partition;
+        let Some(position) = self.positions.iter_mut().find(ours) else { return Ok(None) };
+        match fetched.error_code {
+            ErrorCode::NONE => {}
+            ErrorCode::OFFSET_OUT_OF_RANGE => {
+                position.offset = reset(&self.client, position, self.settings.reset_to).await?;
+                return Ok(None);
+            }
+            code if Handling::of(Asked::Fetch, code).repeats() => {
+                runtime::sleep(Duration::from_millis(100)).await;
+                return Ok(None);
+            }
+            code => {
+                let kind = ErrorKind::Code(code);
+                return Err(Error::new(kind, format!("fetching {topic}-{partition}")));
+            }
+        }
+        let mut records = Vec::new();
+        for batch in Batches::new(&fetched) {
+            let header = match batch? {
+                Batch::Data(header, batch) => {
+                    records.extend(decode_records(&header, &batch, position.offset)?);
+                    header
+                }
+                Batch::Skipped(header) => header,
+            };
+            position.offset = position.offset.max(header.last_offset().0 + 1);
+        }
+        let high_watermark = fetched.high_watermark;
+        Ok((!records.is_empty()).then_some(Polled { topic, partition, high_watermark, records }))
+    }
+
+    /// Sends a heartbeat if one is due, and checks for new partitions. If a rebalance is needed,
+    /// commits the positions and returns false; the next poll then rejoins.
+    async fn stay(&mut self) -> Result<bool> {
+        let Some(group) = &mut self.group else { return Ok(true) };
+        let grown = match &mut group.divided {
+            Some((counts, due)) if runtime::now() >= *due => {
+                *due = runtime::now() + TOPICS_INTERVAL;
+                partition_counts(&self.client, &counts_topics(counts, &group.topics)).await?
+                    != *counts
+            }
+            _ => false,
+        };
+        if !grown {
+            if runtime::now() < group.heartbeat_due {
+                return Ok(true);
+            }
+            group.heartbeat_due = runtime::now() + self.settings.heartbeat_interval;
+            match self.client.heartbeat(&group.member).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.is_retriable() => return Ok(true),
+                Err(error) => forgive(&mut group.member, error)?,
+            }
+        }
+        group.joined = false;
+        if let Err(error) = self.commit().await {
+            log::debug!("the group rebalanced before the offsets were committed: {error}");
+        }
+        self.positions.clear();
+        Ok(false)
+    }
+
+    async fn join(&mut self) -> Result<()> {
+        let client = self.client.clone();
+        let Some(group) = &mut self.group else { return Ok(()) };
+        let to = group.member.group.clone();
+        let settings = &self.settings;
+        let assigned = client
+            .retry(Broker::Group(&to), async || {
+                loop {
+                    match join_once(&client, group, settings).await {
+                        Ok(assigned) => return Ok(assigned),
+                        Err(error) => forgive(&mut group.member, error)?,
+                    }
+                }
+            })
+            .await?;
+        group.joined = true;
+        group.heartbeat_due = runtime::now() + settings.heartbeat_interval;
+        let committed = client.committed(&to, Some(&assigned), true).await?;
+        let mut positions = Vec::new();
+        for (topic, partition) in assigned {
+            let found = committed.iter().find(|c| c.topic == topic && c.partition == partition);
+            let offset = match found {
+                Some(committed) => committed.offset,
+                None => {
+                    let wanted = [(topic.clone(), partition, settings.reset_to)];
+                    client.list_offsets(&wanted).await?[0].offset
+                }
+            };
+            positions.push(FetchFrom { topic, partition, offset });
+        }
+        self.positions = positions;
+        Ok(())
+    }
+}
+
+/// Returns the offset to resume at after OFFSET_OUT_OF_RANGE. The error lacks the log start offset,
+/// so that is looked up: a consumer that fell behind retention skips no remaining record.
+async fn reset(client: &Client, from: &FetchFrom, reset_to: i64) -> Result<i64> {
+    let FetchFrom { topic, partition, offset } = from;
+    let find = async |time| {
+        Ok::<i64, Error>(client.list_offsets(&[(topic.clone(), *partition, time)]).await?[0].offset)
+    };
+    let start = find(EARLIEST).await?;
+    let (next, why) = match *offset < start {
+        true => (start, "has been deleted"),
+        false => (find(reset_to).await?, "is beyond the end of the log"),
+    };
+    log::warn!("{topic}-{partition}: offset {offset} {why}; resuming at {next}");
+    Ok(next)
+}
+
+/// Sends JoinGroup and SyncGroup, and returns this member's partitions.
+async fn join_once(
+    client: &Client,
+    group: &mut Group,
+    settings: &ConsumerSettings,
+) -> Result<Vec<(String, i32)>> {
+    let timeouts =
+        GroupTimeouts { session: settings.session_timeout, rebalance: settings.rebalance_timeout };
+    let subscription = consumer_protocol::encode(
+        &ConsumerProtocolSubscription { topics: group.topics.clone(), ..Default::default() },
+        1,
+    );
+    let mut answer =
+        client.join(&group.member, timeouts, assignor::NAME, subscription.clone()).await?;
+    if answer.error_code == ErrorCode::MEMBER_ID_REQUIRED {
+        group.member.member_id = answer.member_id;
+        answer = client.join(&group.member, timeouts, assignor::NAME, subscription).await?;
+        Error::check(answer.error_code, || format!("joining group {}", group.member.group))?;
+    }
+    group.member.member_id = answer.member_id.clone();
+    group.member.generation_id = answer.generation_id;
+    group.divided = None;
+    let mut assignments = Vec::new();
+    if answer.leader == answer.member_id && !answer.skip_assignment {
+        let (counts, divided) = divide(client, &answer).await?;
+        assignments = divided;
+        group.divided = Some((counts, runtime::now() + TOPICS_INTERVAL));
+    }
+    let assignment = client.sync(&group.member, timeouts, assignor::NAME, assignments).await?;
+    if assignment.is_empty() {
+        return Ok(Vec::new());
+    }
+    let assignment: ConsumerProtocolAssignment = consumer_protocol::decode(assignment)
+        .map_err(|_| Error::new(ErrorKind::Malformed, "the group's assignment"))?;
+    let partitions = assignment.assigned_partitions.into_iter();
+    Ok(partitions
+        .flat_map(|t| t.partitions.into_iter().map(move |p| (t.topic.clone(), p)))
+        .collect())
+}
+
+/// Assigns the partitions to the members, as the group leader.
+async fn divide(
+    client: &Client,
+    answer: &JoinGroupResponse,
+) -> Result<(BTreeMap<String, i32>, Vec<(String, bytes::Bytes)>)> {
+    let mut subscriptions = BTreeMap::new();
+    for member in &answer.members {
+        let subscription: ConsumerProtocolSubscription =
+            consumer_protocol::decode(member.metadata.clone()).map_err(|_| {
+                let id = &member.member_id;
+                Error::new(ErrorKind::Malformed, format!("the subscription of member {id}"))
+            })?;
+        subscriptions.insert(member.member_id.clone(), subscription.topics);
+    }
+    let mut topics: Vec<String> = subscriptions.values().flatten().cloned().collect();
+    topics.sort();
+    topics.dedup();
+    let counts = partition_counts(client, &topics).await?;
+    let assignment = assignor::range(&subscriptions, &counts);
+    let encoded = assignment.into_iter().map(|(member, topics)| {
+        let partitions = topics.into_iter();
+        let assignment = ConsumerProtocolAssignment {
+            assigned_partitions: partitions
+                .map(|(topic, partitions)| TopicPartition { topic, partitions })
+                .collect(),
+            user_data: None,
+        };
+        (member, consumer_protocol::encode(&assignment, 1))
+    });
+    Ok((counts, encoded.collect()))
+}
+
+/// Returns each topic's number of partitions, which is 0 if it does not exist.
+async fn partition_counts(client: &Client, topics: &[String]) -> Result<BTreeMap<String, i32>> {
+    let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+    let cluster = client.cluster(Some(&names)).await?;
+    let count = |topic: &super::Topic| topic.partitions.len() as i32;
+    Ok(cluster.topics.iter().map(|topic| (topic.name.clone(), count(topic))).collect())
+}
+
+fn counts_topics(counts: &BTreeMap<String, i32>, subscribed: &[String]) -> Vec<String> {
+    let mut topics: Vec<String> = counts.keys().chain(subscribed).cloned().collect();
+    topics.sort();
+    topics.dedup();
+    topics
+}
+
+/// Prepares the member to rejoin after a rebalance or an eviction. Returns any other error.
+pub fn forgive(member: &mut Membership, error: Error) -> Result<()> {
+    match error.code() {
+        Some(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),
+        Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION) => {
+            member.member_id.clear();
+            member.generation_id = -1;
+            Ok(())
+        }
+        _ => Err(error),
+    }
+}

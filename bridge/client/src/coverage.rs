@@ -1,0 +1,33 @@
+//! The interface through which a mirror learns which records a query has summarised.
+
+use super::{Client, Error};
+use std::ops::Range;
+use std::pin::Pin;
+use weir_protocol::types::TopicId;
+
+/// How far the final results of a windowed table cover its input, as of its last commit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    pub input: String,
+    pub input_id: TopicId,
+    /// The topic of the results.
+    pub output: String,
+    /// The window size. A result's timestamp is the start of its window.
+    pub size_ms: i64,
+    /// Whether records are assigned to windows by their own timestamps, and not by a field.
+    pub uses_record_time: bool,
+    /// For each input partition, the offsets that the query has read without a gap and whose
+    /// windows have all been committed to `output`.
+    pub covered: Vec<Range<i64>>,
+}
+
+/// The result of a lookup. The inner error says why the table cannot be used for thinning.
+pub type PendingCoverage<'a> =
+    Pin<Box<dyn Future<Output = Result<Result<Coverage, String>, Error>> + 'a>>;
+
+/// Implemented by the SQL engine, on which the mirror does not depend.
+pub trait CoverageLookup {
+    /// Returns the coverage of a table over one stream with tumbling or hopping windows and
+    /// `EMIT FINAL`.
+    fn get<'a>(&'a self, client: &'a Client, name: &'a str) -> PendingCoverage<'a>;
+}

@@ -1,0 +1,99 @@
+//! The errors of the Kafka client.
+
+use std::fmt;
+
+use weir_protocol::error::ErrorCode;
+
+use super::handling::{Asked, Handling};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    pub kind: ErrorKind,
+    /// The operation and its target, for log messages.
+    pub context: String,
+    /// The records that caused a batch to be rejected, if the broker reports them (KIP-467).
+    pub records: Vec<RecordError>,
+}
+
+/// A record that a broker has rejected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordError {
+    /// The zero-based index in the batch.
+    pub index: i32,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The connection failed or closed before the response. The request may have taken effect.
+    Network,
+    /// No response arrived in time. The request may have taken effect.
+    TimedOut,
+    /// The broker and this client have no version of the API in common.
+    Unsupported,
+    /// The response violates the protocol.
+    Malformed,
+    /// A login or certificate was rejected, or a file that it needs is missing. An operator must
+    /// correct this.
+    Login,
+    /// The broker returned an error code.
+    Code(ErrorCode),
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    pub fn new(kind: ErrorKind, context: impl Into<String>) -> Error {
+        Error { kind, context: context.into(), records: Vec::new() }
+    }
+
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self.kind {
+            ErrorKind::Code(code) => Some(code),
+            _ => None,
+        }
+    }
+
+    /// Whether the same request may succeed later without an operator's help.
+    pub fn is_retriable(&self) -> bool {
+        match self.kind {
+            ErrorKind::Network | ErrorKind::TimedOut => true,
+            ErrorKind::Unsupported | ErrorKind::Malformed | ErrorKind::Login => false,
+            ErrorKind::Code(code) => code.is_retriable(),
+        }
+    }
+
+    /// Classifies the error. Without a request kind, only Kafka's retriable flag counts.
+    pub fn handling(&self, asked: Option<Asked>) -> Handling {
+        match (self.kind, asked) {
+            (ErrorKind::Code(code), Some(asked)) => Handling::of(asked, code),
+            _ if self.is_retriable() => Handling::Refresh,
+            _ => Handling::Fatal,
+        }
+    }
+
+    /// Converts an error code to a result. `context` is called only for an error.
+    pub fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+        match code {
+            ErrorCode::NONE => Ok(()),
+            code => Err(Error::new(ErrorKind::Code(code), context())),
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let context = &self.context;
+        match self.kind {
+            ErrorKind::Network | ErrorKind::Login => write!(f, "{context}"),
+            ErrorKind::TimedOut => write!(f, "{context}: timed out"),
+            ErrorKind::Unsupported => {
+                write!(f, "{context}: the broker does not support this request")
+            }
+            ErrorKind::Malformed => write!(f, "{context}: the response is malformed"),
+            ErrorKind::Code(code) => write!(f, "{context}: {code}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

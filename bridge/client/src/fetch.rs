@@ -1,0 +1,305 @@
+//! Fetches record batches from partition leaders, and lists offsets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::Records;
+use weir_protocol::wire::fetch::{
+    AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData,
+};
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
+use super::error::{Error, ErrorKind, Result};
+use super::handling::{Asked, Handling};
+use super::{Broker, Client};
+
+/// The special timestamp that selects the log start offset.
+pub const EARLIEST: i64 = -2;
+/// The special timestamp that selects the last stable offset.
+pub const LATEST: i64 = -1;
+
+/// Fetches see committed transactions only.
+const READ_COMMITTED: i8 = 1;
+
+/// Kafka's replica ids for ListOffsets. A consumer gets the end of the records that it may read,
+/// and a debugging client gets the leader's log end offset.
+const CONSUMER: i32 = -1;
+const DEBUGGING: i32 = -2;
+
+/// A partition and the next offset to fetch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FetchFrom {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct FetchLimits {
+    /// The longest time that a broker waits for `min_bytes` to become available.
+    pub max_wait: Duration,
+    pub min_bytes: i32,
+    /// Size limits for a response and for each partition in it. The first batch may exceed them.
+    pub max_bytes: i32,
+    pub partition_max_bytes: i32,
+}
+
+impl Default for FetchLimits {
+    fn default() -> FetchLimits {
+        FetchLimits {
+            max_wait: Duration::from_millis(500),
+            min_bytes: 1,
+            max_bytes: 1 << 20,
+            partition_max_bytes: 1 << 20,
+        }
+    }
+}
+
+/// One partition of a fetch response.
+#[derive(Clone, Debug)]
+pub struct Fetched {
+    pub topic: String,
+    pub partition: i32,
+    pub error_code: ErrorCode,
+    pub high_watermark: i64,
+    pub last_stable_offset: i64,
+    pub log_start_offset: i64,
+    pub aborted_transactions: Vec<AbortedTransaction>,
+    /// Record batches. The first may start before the fetch offset, and the last may be truncated.
+    pub records: Bytes,
+}
+
+/// One partition of a ListOffsets response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffsetAt {
+    pub topic: String,
+    pub partition: i32,
+    pub error_code: ErrorCode,
+    pub timestamp: i64,
+    pub offset: i64,
+}
+
+impl Client {
+    /// Fetches partitions from their leaders, with one concurrent request per broker. A partition's
+    /// error is returned in its [`Fetched`], and invalidates stale metadata.
+    pub async fn fetch(&self, from: &[FetchFrom], limits: FetchLimits) -> Result<Vec<Fetched>> {
+        self.fetch_by_id(&BTreeMap::new(), from, limits).await
+    }
+
+    /// Like [`Client::fetch`], but identifies topics by id (KIP-516), so that a recreated topic
+    /// returns `UNKNOWN_TOPIC_ID`. Uses names if `ids` lacks any of the topics, or if the broker is
+    /// older than Kafka 3.1.
+    pub async fn fetch_by_id(
+        &self,
+        ids: &BTreeMap<String, TopicId>,
+        from: &[FetchFrom],
+        limits: FetchLimits,
+    ) -> Result<Vec<Fetched>> {
+        let id = |topic: &str| ids.get(topic).copied().unwrap_or(TopicId::NONE);
+        let by_id = from.iter().all(|want| id(&want.topic) != TopicId::NONE);
+        let mut leaders: BTreeMap<i32, Vec<&FetchFrom>> = BTreeMap::new();
+        let mut fetched = Vec::new();
+        let partitions: Vec<_> = from.iter().map(|f| (f.topic.as_str(), f.partition)).collect();
+        for (want, leader) in from.iter().zip(self.leaders(&partitions).await?) {
+            match leader {
+                Ok(leader) => leaders.entry(leader).or_default().push(want),
+                Err(error) => {
+                    let code = error.code().unwrap_or(ErrorCode::LEADER_NOT_AVAILABLE);
+                    fetched.push(Fetched::failed(want, code));
+                }
+            }
+        }
+        let requests = leaders.into_iter().map(async |(leader, wants)| {
+            let request = fetch_request(&wants, id, limits);
+            let to = Broker::Node(leader);
+            let response = self.request_in(to, &request, by_id, limits.max_wait).await;
+            let response = response.and_then(|response| {
+                Error::check(response.error_code, || format!("fetching from node {leader}"))?;
+                Ok(response)
+            });
+            (wants, response)
+        });
+        let responses = join_all(requests).await;
+        let one_works = responses.iter().any(|(_, response)| response.is_ok());
+        for (wants, response) in responses {
+            let response = match response {
+                Ok(response) => response,
+                // One broker is unavailable. Return the records of the others.
+                Err(error) if one_works => {
+                    log::debug!("{error}");
+                    let code = error.code().unwrap_or(ErrorCode::NETWORK_EXCEPTION);
+                    fetched.extend(wants.into_iter().map(|want| Fetched::failed(want, code)));
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            for mut topic in response.responses {
+                if topic.topic_id != TopicId::NONE {
+                    let named = wants.iter().find(|want| id(&want.topic) == topic.topic_id);
+                    topic.topic = named.map_or(String::new(), |want| want.topic.clone());
+                }
+                for partition in topic.partitions {
+                    if Handling::of(Asked::Fetch, partition.error_code) == Handling::Refresh {
+                        self.forget(Broker::Leader(&topic.topic, partition.partition_index));
+                    }
+                    fetched.push(Fetched::new(topic.topic.clone(), partition));
+                }
+            }
+        }
+        Ok(fetched)
+    }
+
+    /// Returns, for each partition, the first offset at or after a timestamp, which may be
+    /// [`EARLIEST`] or [`LATEST`]. The offset is -1 if there is no such record.
+    pub async fn list_offsets(&self, wanted: &[(String, i32, i64)]) -> Result<Vec<OffsetAt>> {
+        let mut found = Vec::new();
+        for (topic, partition, timestamp) in wanted {
+            let to = Broker::Leader(topic, *partition);
+            let one = self.retry(to, async || {
+                self.list_offset_once(CONSUMER, topic, *partition, *timestamp).await
+            });
+            found.push(one.await?);
+        }
+        Ok(found)
+    }
+
+    /// The offset of a partition's oldest record.
+    pub async fn log_start(&self, topic: &str, partition: i32) -> Result<i64> {
+        let found = self.list_offsets(&[(topic.into(), partition, EARLIEST)]).await?;
+        Ok(found.first().map_or(0, |found| found.offset.max(0)))
+    }
+
+    /// The leader's log end offset, including records that are not replicated yet.
+    pub async fn log_end(&self, topic: &str, partition: i32) -> Result<i64> {
+        let to = Broker::Leader(topic, partition);
+        let asked = async || self.list_offset_once(DEBUGGING, topic, partition, LATEST).await;
+        Ok(self.retry(to, asked).await?.offset)
+    }
+
+    async fn list_offset_once(
+        &self,
+        replica_id: i32,
+        topic: &str,
+        partition: i32,
+        at: i64,
+    ) -> Result<OffsetAt> {
+        let request = ListOffsetsRequest {
+            replica_id,
+            isolation_level: READ_COMMITTED,
+            topics: vec![ListOffsetsTopic {
+                name: topic.to_string(),
+                partitions: vec![ListOffsetsPartition {
+                    partition_index: partition,
+                    timestamp: at,
+                    ..Default::default()
+                }],
+            }],
+            timeout_ms: self.settings().request_timeout.as_millis() as i32,
+        };
+        let response = self.request(Broker::Leader(topic, partition), &request).await?;
+        let mut answers = response.topics.into_iter().flat_map(|t| t.partitions);
+        let context = || format!("listing offsets of {topic}-{partition}");
+        let answer = answers.next().ok_or_else(|| Error::new(ErrorKind::Malformed, context()))?;
+        Error::check(answer.error_code, context)?;
+        Ok(OffsetAt {
+            topic: topic.to_string(),
+            partition,
+            error_code: answer.error_code,
+            timestamp: answer.timestamp,
+            offset: answer.offset,
+        })
+    }
+}
+
+impl Fetched {
+    fn failed(want: &FetchFrom, error_code: ErrorCode) -> Fetched {
+        Fetched {
+            topic: want.topic.clone(),
+            partition: want.partition,
+            error_code,
+            high_watermark: -1,
+            last_stable_offset: -1,
+            log_start_offset: -1,
+            aborted_transactions: Vec::new(),
+            records: Bytes::new(),
+        }
+    }
+
+    pub(crate) fn new(topic: String, partition: PartitionData) -> Fetched {
+        Fetched {
+            topic,
+            partition: partition.partition_index,
+            error_code: partition.error_code,
+            high_watermark: partition.high_watermark,
+            last_stable_offset: partition.last_stable_offset,
+            log_start_offset: partition.log_start_offset,
+            aborted_transactions: partition.aborted_transactions.unwrap_or_default(),
+            records: one_piece(&partition.records),
+        }
+    }
+}
+
+fn one_piece(records: &Records) -> Bytes {
+    match records.pieces() {
+        [] => Bytes::new(),
+        [one] => one.clone(),
+        pieces => pieces.concat().into(),
+    }
+}
+
+fn fetch_request(
+    wants: &[&FetchFrom],
+    id: impl Fn(&str) -> TopicId,
+    limits: FetchLimits,
+) -> FetchRequest {
+    let mut topics: Vec<FetchTopic> = Vec::new();
+    for want in wants {
+        let partition = FetchPartition {
+            partition: want.partition,
+            fetch_offset: want.offset,
+            partition_max_bytes: limits.partition_max_bytes,
+            ..Default::default()
+        };
+        // Keep the order, because brokers fill a response in the order of the request.
+        match topics.last_mut() {
+            Some(last) if last.topic == want.topic => last.partitions.push(partition),
+            _ => topics.push(FetchTopic {
+                topic: want.topic.clone(),
+                topic_id: id(&want.topic),
+                partitions: vec![partition],
+            }),
+        }
+    }
+    FetchRequest {
+        max_wait_ms: limits.max_wait.as_millis() as i32,
+        min_bytes: limits.min_bytes,
+        max_bytes: limits.max_bytes,
+        isolation_level: READ_COMMITTED,
+        topics,
+        ..Default::default()
+    }
+}
+
+/// Runs futures concurrently, and returns their results in order.
+pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut running: Vec<_> = futures.into_iter().map(|f| (Box::pin(f), None)).collect();
+    std::future::poll_fn(|context| {
+        let mut waiting = false;
+        for (future, output) in &mut running {
+            if output.is_none() {
+                match future.as_mut().poll(context) {
+                    std::task::Poll::Ready(value) => *output = Some(value),
+                    std::task::Poll::Pending => waiting = true,
+                }
+            }
+        }
+        if waiting { std::task::Poll::Pending } else { std::task::Poll::Ready(()) }
+    })
+    .await;
+    running.into_iter().map(|(_, output)| output.expect("every future has ended")).collect()
+}

@@ -1,0 +1,143 @@
+//! The task of a connection: writes request frames and hands each response to its caller.
+
+use std::collections::BTreeMap;
+use std::io::IoSlice;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use async_channel::{Receiver, Sender};
+use bytes::Bytes;
+use futures_lite::io::BufReader;
+use futures_lite::{AsyncRead, AsyncReadExt, AsyncWriteExt, FutureExt};
+use weir_protocol::limits::FRAME_BYTES_MAX;
+use weir_protocol::wire::Frame;
+
+use super::error::Error;
+use super::stream::{SpeaksTls, Stream, refused};
+use crate::MemoryConnection;
+
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub correlation_id: i32,
+    pub frame: Frame,
+    pub reply: Sender<Bytes>,
+}
+
+/// Requests in flight, by correlation id. Dropping a sender fails its request.
+type Pending = Arc<Mutex<BTreeMap<i32, Sender<Bytes>>>>;
+
+type Ended = std::io::Result<()>;
+
+pub(super) async fn run_tcp(
+    address: String,
+    stream: Stream,
+    outgoing: Receiver<Outgoing>,
+    stopped: impl Future<Output = Ended>,
+    why: Arc<OnceLock<Error>>,
+) {
+    let pending = Pending::default();
+    let mut writer = stream.clone();
+    let write = async {
+        while let Some(frame) = next_frame(&outgoing, &pending).await {
+            write_frame(&mut writer, &frame).await?;
+        }
+        Ok(())
+    };
+    let read = async {
+        let mut reader = BufReader::new(stream);
+        loop {
+            deliver(&pending, read_frame(&mut reader).await?.split_off(4))?;
+        }
+    };
+    let ended: Ended = write.or(read).or(stopped).await;
+    if let Err(e) = ended {
+        log::debug!("connection to {address} ended: {e}");
+        if let Some(refused) = refused(&address, &e) {
+            let _ = why.set(refused);
+        }
+    }
+    outgoing.close();
+}
+
+pub(super) async fn run_memory(
+    connection: MemoryConnection,
+    outgoing: Receiver<Outgoing>,
+    stopped: impl Future<Output = Ended>,
+) {
+    let pending = Pending::default();
+    let write = async {
+        while let Some(frame) = next_frame(&outgoing, &pending).await {
+            let sent = connection.requests.send(without_size(frame)).await;
+            sent.map_err(|_| std::io::ErrorKind::BrokenPipe)?;
+        }
+        Ok(())
+    };
+    let read = async {
+        while let Ok(frame) = connection.replies.recv().await {
+            deliver(&pending, without_size(frame))?;
+        }
+        Ok(())
+    };
+    let _ = write.or(read).or(stopped).await;
+    outgoing.close();
+}
+
+/// Registers the next request as pending, and returns its frame.
+async fn next_frame(outgoing: &Receiver<Outgoing>, pending: &Pending) -> Option<Frame> {
+    let Outgoing { correlation_id, frame, reply } = outgoing.recv().await.ok()?;
+    pending.lock().unwrap_or_else(|e| e.into_inner()).insert(correlation_id, reply);
+    Some(frame)
+}
+
+fn deliver(pending: &Pending, body: Bytes) -> std::io::Result<()> {
+    let id = body.first_chunk::<4>().map(|id| i32::from_be_bytes(*id));
+    let reply = id.and_then(|id| pending.lock().unwrap_or_else(|e| e.into_inner()).remove(&id));
+    let reply = reply
+        .ok_or_else(|| std::io::Error::other("a response with an unexpected correlation id"))?;
+    // The caller may have stopped waiting.
+    let _ = reply.try_send(body);
+    Ok(())
+}
+
+/// The first bytes of a TLS alert in any version. As a frame size they would mean 335 MB.
+const TLS_ALERT: &[u8] = &[21, 3];
+
+/// Reads a frame, including its size prefix.
+async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Bytes> {
+    let mut bytes = [0; 4];
+    reader.read_exact(&mut bytes).await?;
+    if bytes.starts_with(TLS_ALERT) {
+        return Err(std::io::Error::other(SpeaksTls));
+    }
+    let size = u32::from_be_bytes(bytes) as usize;
+    if size > FRAME_BYTES_MAX {
+        return Err(std::io::Error::other(format!("a response of {size} bytes")));
+    }
+    // Grow the buffer as data arrives, instead of trusting the announced size.
+    let mut frame = bytes.to_vec();
+    reader.take(size as u64).read_to_end(&mut frame).await?;
+    if frame.len() - bytes.len() < size {
+        return Err(std::io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(frame.into())
+}
+
+async fn write_frame(writer: &mut Stream, frame: &Frame) -> std::io::Result<()> {
+    let mut slices: Vec<IoSlice<'_>> = frame.0.iter().map(|piece| IoSlice::new(piece)).collect();
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        let written = writer.write_vectored(rest).await?;
+        if written == 0 {
+            return Err(std::io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut rest, written);
+    }
+    writer.flush().await
+}
+
+/// Returns a frame as one buffer without its size prefix, for in-memory connections and decoding.
+pub fn without_size(frame: Frame) -> Bytes {
+    match frame.0.as_slice() {
+        [one] if one.len() >= 4 => one.slice(4..),
+        pieces => Bytes::from(pieces.concat()).split_off(4.min(frame.len())),
+    }
+}

@@ -1,0 +1,499 @@
+//! The Kafka client that the bridge and the command line use, for the local node or any cluster.
+//!
+//! ```text
+//! Client         brokers, metadata, leader routing, retries     request, produce, fetch, topics, …
+//! Connection     one broker: pipelined requests, timeouts      TCP, or in memory to the local node
+//! Transaction    a transactional producer on top of a client
+//! Consumer       a member of a consumer group on top of a client
+//! ```
+//!
+//! Every request has a timeout, after which its connection is closed. Buffers grow only as data
+//! arrives, never to a size that the broker merely announces.
+
+mod admin;
+mod assignor;
+mod aws;
+mod aws_keys;
+#[cfg(feature = "testing")]
+pub mod centre;
+pub mod compress;
+mod connection;
+mod consumer;
+mod coverage;
+mod epochs;
+mod error;
+mod fetch;
+mod frames;
+mod gate;
+mod group;
+mod handling;
+pub mod headers;
+mod local;
+mod login;
+#[cfg(test)]
+mod login_tests;
+mod metadata;
+mod murmur;
+mod oauth;
+mod produce;
+mod proxy;
+pub mod read;
+mod records;
+pub mod reserved;
+mod scan;
+mod secret;
+mod selection;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod throttle;
+mod tokens;
+mod transaction;
+mod versions;
+
+pub use admin::NewTopic;
+pub use aws::{Aws, region_of};
+pub use consumer::forgive;
+pub use consumer::{Consumer, ConsumerSettings, Polled};
+pub use coverage::{Coverage, CoverageLookup, PendingCoverage};
+pub use epochs::EpochEnd;
+pub use error::{Error, ErrorKind, RecordError, Result};
+pub use fetch::join_all;
+pub use fetch::{EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, OffsetAt};
+pub use frames::without_size;
+pub use gate::{DownlinkGate, DownlinksStarting};
+pub use group::CommittedOffset;
+pub use group::{GroupTimeouts, Membership};
+pub use handling::{Asked, Handling};
+pub use local::{LocalNode, MemoryConnection, Outlooks};
+pub use login::Sasl;
+pub use metadata::{Cluster, Partition, Topic};
+pub use murmur::{murmur2, partition_of_key};
+pub use oauth::{ClientAuth, OAuth};
+pub use produce::{Acks, ProduceTimes, Produced, ToPartition};
+pub use proxy::Proxy;
+pub use records::record_timestamp;
+pub use records::{Batch, Batches, OwnedRecord, decode_records, open_section};
+pub use secret::Secret;
+pub use selection::{StartAt, TopicFilter};
+pub use stream::Stream;
+pub use transaction::{PartitionError, Transaction, TransactionalId};
+pub use weir_net::http::escaped;
+pub use weir_net::runtime::meter::Meter;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::group::FindCoordinatorRequest;
+use weir_protocol::wire::{ApiKey, Request};
+
+use connection::{Address, Answer, AnyRequest, Connection, ConnectionSettings, framed};
+use metadata::MetadataCache;
+use tokens::Tokens;
+use weir_net::runtime;
+use weir_net::runtime::tcp::Dialer;
+use weir_net::tls::client::{ClientTls, Trust};
+
+/// The initial contact with a cluster.
+#[derive(Clone)]
+pub enum Bootstrap {
+    /// The node in this process, through which the other gateways of its site are reached.
+    Local(Arc<dyn LocalNode>),
+    /// `host:port` of some brokers.
+    Tcp(Vec<String>),
+}
+
+#[derive(Clone)]
+pub struct Settings {
+    pub bootstrap: Bootstrap,
+    /// The name that brokers use for this client in logs and quotas.
+    pub client_id: String,
+    pub connect_timeout: Duration,
+    /// The time allowed for a response, in addition to any wait that the request specifies.
+    pub request_timeout: Duration,
+    /// The time for which retriable errors are retried before they are returned.
+    pub retry_for: Duration,
+    /// A connection that has been idle for longer is reopened.
+    pub idle_max: Duration,
+    /// TLS for all brokers except the local node. `None` uses plain TCP.
+    pub tls: Option<ClientTls>,
+    /// The credentials for all brokers except the local node.
+    pub sasl: Option<Sasl>,
+    /// Keeps using the bootstrap address of a single-broker cluster instead of the advertised one,
+    /// which may not resolve even on the broker's own machine.
+    pub stays_with_lone_broker: bool,
+    /// The maximum age of cached metadata. A broker's error can invalidate it earlier.
+    pub metadata_age_max: Duration,
+    /// Counts and paces all TCP connections, including those for OAuth tokens.
+    pub meter: Option<Meter>,
+    /// The HTTP proxy for the same connections.
+    pub proxy: Option<Proxy>,
+}
+
+impl Settings {
+    pub fn new(bootstrap: Bootstrap, client_id: &str) -> Settings {
+        Settings {
+            bootstrap,
+            client_id: client_id.to_string(),
+            connect_timeout: Duration::from_secs(10),
+            request_timeout: Duration::from_secs(30),
+            retry_for: Duration::from_secs(30),
+            idle_max: Duration::from_secs(240),
+            tls: None,
+            sasl: None,
+            stays_with_lone_broker: false,
+            metadata_age_max: Duration::from_secs(300),
+            meter: None,
+            proxy: None,
+        }
+    }
+}
+
+/// The destination of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Broker<'a> {
+    /// Any broker, preferably one that is already connected.
+    Any,
+    Controller,
+    Node(i32),
+    Leader(&'a str, i32),
+    /// The coordinator of a consumer group.
+    Group(&'a str),
+    /// The coordinator of a transactional id.
+    Transaction(&'a str),
+}
+
+/// A client of one cluster. Cheap to clone; clones share connections and metadata.
+#[derive(Clone)]
+pub struct Client {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    settings: Settings,
+    trust: Option<Trust>,
+    tokens: Tokens,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    slots: BTreeMap<String, Arc<Slot>>,
+    /// The index of the next bootstrap address to try.
+    bootstrap_next: usize,
+    /// The number of times that cached metadata was found to be stale.
+    forgotten: usize,
+    metadata: MetadataCache,
+    coordinators: BTreeMap<(CoordinatorKind, String), i32>,
+}
+
+/// A lazily opened connection. It is locked while connecting, so concurrent requests share it.
+type Slot = smol::lock::Mutex<Option<Arc<Connection>>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum CoordinatorKind {
+    Group = 0,
+    Transaction = 1,
+}
+
+/// The delay before the first retry. It doubles up to [`RETRY_PAUSE_MAX`].
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+impl Client {
+    pub fn new(settings: Settings) -> Client {
+        let trust = settings.tls.clone().map(Trust::new);
+        let (tokens, state) = (Tokens::default(), Mutex::default());
+        Client { inner: Arc::new(Inner { settings, trust, tokens, state }) }
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.inner.settings
+    }
+
+    /// Sends a request once. The caller must check the error codes in the response.
+    pub async fn request<R: Request + Sync>(
+        &self,
+        to: Broker<'_>,
+        request: &R,
+    ) -> Result<R::Response> {
+        self.request_held(to, request, Duration::ZERO).await
+    }
+
+    /// Like [`Client::request`], for a request that the broker may delay by up to `held`.
+    pub async fn request_held<R: Request + Sync>(
+        &self,
+        to: Broker<'_>,
+        request: &R,
+        held: Duration,
+    ) -> Result<R::Response> {
+        self.request_in(to, request, false, held).await
+    }
+
+    /// With `newest`, uses the newest version that both sides support.
+    async fn request_in<R: Request + Sync>(
+        &self,
+        to: Broker<'_>,
+        request: &R,
+        newest: bool,
+        held: Duration,
+    ) -> Result<R::Response> {
+        let frame = framed(request);
+        let request = AnyRequest { key: R::API_KEY, frame: &frame };
+        let (connection, answer) = self.exchange(to, request, newest, held).await?;
+        connection.decoded::<R>(&answer).inspect_err(|_| self.forget(to))
+    }
+
+    async fn exchange(
+        &self,
+        to: Broker<'_>,
+        request: AnyRequest<'_>,
+        newest: bool,
+        held: Duration,
+    ) -> Result<(Arc<Connection>, Answer)> {
+        let exchange = async {
+            let connection = self.connection(to).await?;
+            let answer = connection.exchange(request, newest, held).await?;
+            Ok((connection, answer))
+        };
+        // After a network failure, another broker may have taken over the role.
+        exchange.await.inspect_err(|_| self.forget(to))
+    }
+
+    /// Opens a dedicated connection to another gateway, for a caller that writes its own frames.
+    pub async fn frames(&self, node: NodeId) -> Result<MemoryConnection> {
+        let kafka = self.node_address(node.0).await?;
+        match &self.inner.settings.bootstrap {
+            Bootstrap::Local(local) => Ok(local.connect_to(node, kafka)),
+            Bootstrap::Tcp(_) => {
+                Err(Error::new(ErrorKind::Unsupported, "forwarding to another site"))
+            }
+        }
+    }
+
+    /// Retries `attempt` after retriable errors, with exponential backoff, for up to `retry_for`.
+    /// Refreshes the metadata for `to` if an error suggests that it is stale.
+    pub async fn retry<T>(
+        &self,
+        to: Broker<'_>,
+        attempt: impl AsyncFnMut() -> Result<T>,
+    ) -> Result<T> {
+        self.retry_as(to.asked(), to, attempt).await
+    }
+
+    async fn retry_as<T>(
+        &self,
+        asked: Option<Asked>,
+        to: Broker<'_>,
+        mut attempt: impl AsyncFnMut() -> Result<T>,
+    ) -> Result<T> {
+        let (start, mut pause) = (runtime::now(), RETRY_PAUSE);
+        loop {
+            match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => self.pause(error, asked, to, start, &mut pause).await?,
+            }
+        }
+    }
+
+    /// Waits before the next attempt, or returns the error if it must not be retried.
+    async fn pause(
+        &self,
+        error: Error,
+        asked: Option<Asked>,
+        to: Broker<'_>,
+        start: Instant,
+        pause: &mut Duration,
+    ) -> Result<()> {
+        let handling = error.handling(asked);
+        if !handling.repeats() || runtime::elapsed(start) + *pause > self.inner.settings.retry_for {
+            return Err(error);
+        }
+        log::debug!("retrying: {error}");
+        if handling == Handling::Refresh {
+            self.forget(to);
+        }
+        runtime::sleep(*pause).await;
+        *pause = (*pause * 2).min(RETRY_PAUSE_MAX);
+        Ok(())
+    }
+
+    /// Discards the cached metadata for a destination.
+    pub fn forget(&self, to: Broker<'_>) {
+        let mut state = self.state();
+        state.forgotten = state.forgotten.wrapping_add(1);
+        match to {
+            Broker::Any | Broker::Node(_) | Broker::Controller => state.metadata.expire(),
+            Broker::Leader(topic, _) => state.metadata.forget_topic(topic),
+            Broker::Group(group) => {
+                state.coordinators.remove(&(CoordinatorKind::Group, group.to_string()));
+            }
+            Broker::Transaction(id) => {
+                state.coordinators.remove(&(CoordinatorKind::Transaction, id.to_string()));
+            }
+        }
+    }
+
+    /// The time until no broker throttles this client any more.
+    pub fn silent_for(&self) -> Duration {
+        let slots: Vec<Arc<Slot>> = self.state().slots.values().cloned().collect();
+        let open = slots.iter().filter_map(|slot| slot.try_lock()?.clone());
+        let until = open.map(|connection| connection.silent_until());
+        until.max().map_or(Duration::ZERO, |until| until.saturating_duration_since(runtime::now()))
+    }
+
+    /// Closes all connections. The next request opens new ones.
+    pub fn disconnect(&self) {
+        self.state().slots.clear();
+    }
+
+    /// Closes all connections and discards all metadata. Keeps OAuth tokens and TLS sessions.
+    pub fn reset(&self) {
+        *self.state() = State::default();
+    }
+
+    async fn connection(&self, to: Broker<'_>) -> Result<Arc<Connection>> {
+        let node = match to {
+            Broker::Any => return self.any_connection().await,
+            Broker::Node(node) => node,
+            Broker::Controller => self.controller().await?,
+            Broker::Leader(topic, partition) => self.leader(topic, partition).await?,
+            Broker::Group(group) => self.coordinator(CoordinatorKind::Group, group).await?,
+            Broker::Transaction(id) => self.transaction_coordinator(id).await?,
+        };
+        if self.inner.settings.stays_with_lone_broker && self.is_lone_broker().await? {
+            return self.any_connection().await;
+        }
+        let local = match &self.inner.settings.bootstrap {
+            Bootstrap::Local(local) if local.node().0 == node => {
+                return self.connect(&Address::Local(local.clone())).await;
+            }
+            Bootstrap::Local(local) => Some(local.clone()),
+            Bootstrap::Tcp(_) => None,
+        };
+        let address = self.node_address(node).await?;
+        let address = match local {
+            Some(local) => Address::Peer(local, NodeId(node), address),
+            None => Address::Tcp(address),
+        };
+        self.connect(&address).await
+    }
+
+    /// Connects to the local node, else to a connected broker, else to a bootstrap address.
+    async fn any_connection(&self) -> Result<Arc<Connection>> {
+        let addresses = match &self.inner.settings.bootstrap {
+            Bootstrap::Local(node) => return self.connect(&Address::Local(node.clone())).await,
+            Bootstrap::Tcp(addresses) => addresses,
+        };
+        // Rotate after stale metadata, because a partitioned broker keeps returning it.
+        let slots: Vec<Arc<Slot>> = {
+            let state = self.state();
+            let first = state.forgotten % state.slots.len().max(1);
+            state.slots.values().cycle().skip(first).take(state.slots.len()).cloned().collect()
+        };
+        for slot in slots {
+            if let Some(connection) = slot.try_lock().as_deref().and_then(Option::as_ref)
+                && connection.is_usable(self.inner.settings.idle_max)
+            {
+                return Ok(connection.clone());
+            }
+        }
+        let mut failure = Error::new(ErrorKind::Network, "no bootstrap address is configured");
+        let known = self.state().metadata.addresses();
+        for _ in 0..addresses.len() {
+            let next = {
+                let mut state = self.state();
+                state.bootstrap_next = state.bootstrap_next.wrapping_add(1);
+                addresses[state.bootstrap_next.wrapping_sub(1) % addresses.len()].clone()
+            };
+            match self.connect(&Address::Tcp(next)).await {
+                Ok(connection) => return Ok(connection),
+                // Other brokers would reject it too, and repeated failures can cause a lockout.
+                Err(error) if error.kind == ErrorKind::Login => return Err(error),
+                Err(error) => failure = error,
+            }
+        }
+        for address in known.into_iter().filter(|known| !addresses.contains(known)) {
+            if let Ok(connection) = self.connect(&Address::Tcp(address)).await {
+                return Ok(connection);
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect(&self, address: &Address) -> Result<Arc<Connection>> {
+        let key = match address {
+            Address::Local(_) => String::new(),
+            Address::Peer(_, _, address) | Address::Tcp(address) => address.clone(),
+        };
+        let slot = self.state().slots.entry(key).or_default().clone();
+        let mut slot = slot.lock().await;
+        let settings = &self.inner.settings;
+        if let Some(connection) = slot.as_ref()
+            && connection.is_usable(settings.idle_max)
+        {
+            return Ok(connection.clone());
+        }
+        *slot = None;
+        let connection = Connection::open(address, &self.connection_settings()?).await?;
+        let connection = Arc::new(connection);
+        *slot = Some(connection.clone());
+        Ok(connection)
+    }
+
+    fn connection_settings(&self) -> Result<ConnectionSettings> {
+        let settings = &self.inner.settings;
+        let tls = self.inner.trust.as_ref().map(Trust::config).transpose();
+        let tunnel = settings.proxy.as_ref().map(Proxy::tunnel).transpose()?;
+        Ok(ConnectionSettings {
+            dialer: Dialer::new(settings.meter.clone(), tunnel),
+            client_id: settings.client_id.clone(),
+            connect_timeout: settings.connect_timeout,
+            request_timeout: settings.request_timeout,
+            tls: tls.map_err(|why| Error::new(ErrorKind::Login, why))?,
+            sasl: settings.sasl.clone(),
+            tokens: self.inner.tokens.clone(),
+        })
+    }
+
+    /// The API version that is used with a broker.
+    async fn version(&self, to: Broker<'_>, key: ApiKey) -> Result<Option<i16>> {
+        Ok(self.connection(to).await?.versions().pick(key))
+    }
+
+    /// The level of a finalized feature when the connection was opened.
+    pub async fn feature(&self, name: &str) -> Result<Option<i16>> {
+        Ok(self.any_connection().await?.versions().feature(name))
+    }
+
+    pub async fn transaction_coordinator(&self, id: &str) -> Result<i32> {
+        self.coordinator(CoordinatorKind::Transaction, id).await
+    }
+
+    async fn coordinator(&self, kind: CoordinatorKind, key: &str) -> Result<i32> {
+        let entry = (kind, key.to_string());
+        if let Some(node) = self.state().coordinators.get(&entry) {
+            return Ok(*node);
+        }
+        let request = FindCoordinatorRequest {
+            key: key.to_string(),
+            key_type: kind as i8,
+            ..Default::default()
+        };
+        let connection = self.any_connection().await?;
+        let response = connection.request(&request).await?;
+        Error::check(response.error_code, || format!("finding the coordinator of {key}"))?;
+        let address = format!("{}:{}", response.host, response.port);
+        let mut state = self.state();
+        state.metadata.learn_address(response.node_id, address);
+        state.coordinators.insert(entry, response.node_id);
+        Ok(response.node_id)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // No panic can leave the state inconsistent.
+        self.inner.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+}

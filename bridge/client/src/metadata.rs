@@ -1,0 +1,273 @@
+//! Cluster metadata, cached until a broker's response shows that it is stale.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+use weir_protocol::wire::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
+};
+
+use super::error::{Error, ErrorKind, Result};
+use super::handling::Asked;
+use super::{Bootstrap, Broker, Client};
+use weir_net::runtime;
+
+/// The most topics in the cache, which is cleared when it overflows.
+const TOPICS_MAX: usize = 10_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    pub cluster_id: Option<String>,
+    pub controller: i32,
+    /// Each broker's `host:port`, by node id.
+    pub brokers: BTreeMap<i32, String>,
+    pub topics: Vec<Topic>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    pub name: String,
+    /// [`TopicId::NONE`] from brokers older than Kafka 2.8.
+    pub id: TopicId,
+    pub is_internal: bool,
+    pub error_code: ErrorCode,
+    /// Sorted by index.
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Partition {
+    pub index: i32,
+    pub error_code: ErrorCode,
+    /// -1 if the partition has no leader.
+    pub leader: i32,
+    pub leader_epoch: i32,
+    pub replicas: Vec<i32>,
+    pub in_sync_replicas: Vec<i32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct MetadataCache {
+    brokers: BTreeMap<i32, String>,
+    /// The number of brokers in the last metadata response.
+    brokers_count: Option<usize>,
+    controller: Option<i32>,
+    /// By topic: the time of the response, and the leader of each partition.
+    topics: BTreeMap<String, (Instant, BTreeMap<i32, i32>)>,
+}
+
+impl MetadataCache {
+    pub fn expire(&mut self) {
+        self.controller = None;
+        self.topics.clear();
+    }
+
+    pub fn forget_topic(&mut self, topic: &str) {
+        self.topics.remove(topic);
+    }
+
+    pub fn learn_address(&mut self, node: i32, address: String) {
+        self.brokers.insert(node, address);
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        self.brokers.values().cloned().collect()
+    }
+
+    fn learn(&mut self, cluster: &Cluster) {
+        self.brokers = cluster.brokers.clone();
+        self.brokers_count = Some(cluster.brokers.len());
+        self.controller = (cluster.controller >= 0).then_some(cluster.controller);
+        if self.topics.len() + cluster.topics.len() > TOPICS_MAX {
+            self.topics.clear();
+        }
+        for topic in cluster.topics.iter().filter(|topic| !topic.error_code.is_error()) {
+            let leaders = topic.partitions.iter().filter(|p| p.leader >= 0);
+            let leaders = leaders.map(|p| (p.index, p.leader)).collect();
+            self.topics.insert(topic.name.clone(), (runtime::now(), leaders));
+        }
+    }
+
+    fn leader(&self, topic: &str, partition: i32, age_max: Duration) -> Option<i32> {
+        let (learnt, leaders) = self.topics.get(topic)?;
+        leaders.get(&partition).copied().filter(|_| runtime::elapsed(*learnt) < age_max)
+    }
+}
+
+impl Client {
+    /// Requests metadata for some topics or for all, without creating any. Each topic has its own
+    /// error code.
+    pub async fn cluster(&self, topics: Option<&[&str]>) -> Result<Cluster> {
+        let named = |name: &&str| MetadataRequestTopic {
+            name: Some(name.to_string()),
+            ..Default::default()
+        };
+        let request = MetadataRequest {
+            topics: topics.map(|topics| topics.iter().map(named).collect()),
+            allow_auto_topic_creation: false,
+            ..Default::default()
+        };
+        let response = self.request_any(&request).await?;
+        Error::check(response.error_code, || "requesting metadata".to_string())?;
+        let cluster = Cluster::from(response);
+        self.state().metadata.learn(&cluster);
+        Ok(cluster)
+    }
+
+    /// Requests one topic's metadata, and fails if it has an error code.
+    pub async fn topic(&self, name: &str) -> Result<Topic> {
+        let cluster = self.cluster(Some(&[name])).await?;
+        let topic = cluster.topics.into_iter().find(|topic| topic.name == name);
+        let topic = topic.ok_or_else(|| {
+            Error::new(ErrorKind::Malformed, format!("requesting the metadata of {name}"))
+        })?;
+        Error::check(topic.error_code, || format!("topic {name}"))?;
+        Ok(topic)
+    }
+
+    /// Returns the leader's node id, from the cache if possible.
+    pub async fn leader(&self, topic: &str, partition: i32) -> Result<i32> {
+        self.leaders(&[(topic, partition)]).await?.remove(0)
+    }
+
+    /// Returns the leaders' node ids, in order. One request looks up all that are not cached.
+    pub(super) async fn leaders(&self, partitions: &[(&str, i32)]) -> Result<Vec<Result<i32>>> {
+        let mut unknown: Vec<&str> = {
+            let state = self.state();
+            let known = |(topic, partition): &&(&str, i32)| {
+                state.metadata.leader(topic, *partition, self.settings().metadata_age_max).is_some()
+            };
+            partitions.iter().filter(|p| !known(p)).map(|(topic, _)| *topic).collect()
+        };
+        unknown.sort_unstable();
+        unknown.dedup();
+        let asked = match unknown.is_empty() {
+            true => Vec::new(),
+            false => self.cluster(Some(&unknown)).await?.topics,
+        };
+        let state = self.state();
+        let leaders = partitions.iter().map(|&(topic, partition)| {
+            if let Some(node) =
+                state.metadata.leader(topic, partition, self.settings().metadata_age_max)
+            {
+                return Ok(node);
+            }
+            let refused = asked.iter().find(|t| t.name == topic && t.error_code.is_error());
+            let code = refused.map_or(ErrorCode::LEADER_NOT_AVAILABLE, |t| t.error_code);
+            Err(Error::new(ErrorKind::Code(code), format!("the leader of {topic}-{partition}")))
+        });
+        Ok(leaders.collect())
+    }
+
+    pub(super) async fn controller(&self) -> Result<i32> {
+        let known = self.state().metadata.controller;
+        if let Some(node) = known {
+            return Ok(node);
+        }
+        let controller = self.cluster(Some(&[])).await?.controller;
+        if controller >= 0 {
+            return Ok(controller);
+        }
+        let code = ErrorKind::Code(ErrorCode::NOT_CONTROLLER);
+        Err(Error::new(code, "the cluster currently has no controller"))
+    }
+
+    /// Whether the cluster has only one broker. The cached addresses cannot tell, because
+    /// FindCoordinator also adds to them.
+    pub(super) async fn is_lone_broker(&self) -> Result<bool> {
+        let known = self.state().metadata.brokers_count;
+        let count = match known {
+            Some(count) => count,
+            None => self.cluster(Some(&[])).await?.brokers.len(),
+        };
+        Ok(count == 1)
+    }
+
+    pub(super) async fn node_address(&self, node: i32) -> Result<String> {
+        let known = self.state().metadata.brokers.get(&node).cloned();
+        if let Some(address) = known {
+            return Ok(address);
+        }
+        let cluster = self.cluster(Some(&[])).await?;
+        cluster.brokers.get(&node).cloned().ok_or_else(|| {
+            let code = ErrorKind::Code(ErrorCode::LEADER_NOT_AVAILABLE);
+            Error::new(code, format!("node {node} is currently not in the cluster"))
+        })
+    }
+
+    /// Bypasses [`Client::request`], which needs metadata and would make the future recursive.
+    async fn request_any(&self, request: &MetadataRequest) -> Result<MetadataResponse> {
+        let connection = self.any_connection().await?;
+        connection.request(request).await
+    }
+}
+
+impl Cluster {
+    /// Whether the local node is the serving broker with the lowest id. Always true for a client
+    /// without a local node.
+    pub fn is_first(&self, bootstrap: &Bootstrap) -> bool {
+        match bootstrap {
+            Bootstrap::Local(local) => self.brokers.keys().next() == Some(&local.node().0),
+            Bootstrap::Tcp(_) => true,
+        }
+    }
+}
+
+impl Broker<'_> {
+    /// The kind of request that goes to this destination, if it affects how errors are handled.
+    pub(super) fn asked(&self) -> Option<Asked> {
+        match self {
+            Broker::Leader(..) => Some(Asked::Fetch),
+            Broker::Group(_) => Some(Asked::Group),
+            Broker::Transaction(_) => Some(Asked::Transaction),
+            Broker::Any | Broker::Controller | Broker::Node(_) => None,
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Broker::Leader(topic, partition) => format!("{topic}-{partition}"),
+            Broker::Group(group) => format!("group {group}"),
+            Broker::Transaction(id) => format!("transactional id {id}"),
+            Broker::Node(node) => format!("node {node}"),
+            Broker::Any => "the cluster".into(),
+            Broker::Controller => "the controller".into(),
+        }
+    }
+}
+
+impl From<MetadataResponse> for Cluster {
+    fn from(response: MetadataResponse) -> Cluster {
+        let brokers = response.brokers.into_iter();
+        Cluster {
+            cluster_id: response.cluster_id,
+            controller: response.controller_id,
+            brokers: brokers.map(|b| (b.node_id, format!("{}:{}", b.host, b.port))).collect(),
+            topics: response.topics.into_iter().map(Topic::from).collect(),
+        }
+    }
+}
+
+impl From<MetadataResponseTopic> for Topic {
+    fn from(topic: MetadataResponseTopic) -> Topic {
+        let partitions = topic.partitions.into_iter().map(|p| Partition {
+            index: p.partition_index,
+            error_code: p.error_code,
+            leader: p.leader_id,
+            leader_epoch: p.leader_epoch,
+            replicas: p.replica_nodes,
+            in_sync_replicas: p.isr_nodes,
+        });
+        let mut partitions: Vec<Partition> = partitions.collect();
+        partitions.sort_by_key(|p| p.index);
+        Topic {
+            name: topic.name.unwrap_or_default(),
+            id: topic.topic_id,
+            is_internal: topic.is_internal,
+            error_code: topic.error_code,
+            partitions,
+        }
+    }
+}

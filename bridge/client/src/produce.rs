@@ -1,0 +1,240 @@
+//! Produces record batches to the leader of a partition.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
+    TopicProduceData,
+};
+
+use super::error::{Error, ErrorKind, RecordError, Result};
+use super::fetch::join_all;
+use super::handling::{Asked, Handling};
+use super::{Broker, Client, RETRY_PAUSE, RETRY_PAUSE_MAX};
+use weir_net::runtime;
+
+/// The replicas that must have a batch before it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acks {
+    Leader = 1,
+    All = -1,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Produced {
+    pub base_offset: i64,
+    /// -1 unless the topic uses `LogAppendTime`.
+    pub log_append_time_ms: i64,
+}
+
+/// A batch and its destination.
+#[derive(Clone, Debug)]
+pub struct ToPartition {
+    pub topic: String,
+    pub partition: i32,
+    pub batch: Bytes,
+}
+
+/// Time limits for producing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProduceTimes {
+    /// The time for which batches are retried after retriable errors.
+    pub repeat_for: Duration,
+    /// The time that the link needs to transfer the batches, which extends the request timeout.
+    pub carry: Duration,
+}
+
+/// The transaction that batches belong to, if any.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InTransaction<'a> {
+    pub id: Option<&'a str>,
+    /// Whether leaders add their partitions to the transaction themselves (KIP-890).
+    pub adds_partitions: bool,
+}
+
+impl Client {
+    /// Appends one batch, and retries after retriable errors. A retry may duplicate a batch that
+    /// has no producer id.
+    pub async fn produce(
+        &self,
+        topic: &str,
+        partition: i32,
+        batch: Bytes,
+        acks: Acks,
+    ) -> Result<Produced> {
+        let to = Broker::Leader(topic, partition);
+        self.retry_as(Some(Asked::Produce), to, async || {
+            self.produce_once(None, topic, partition, batch.clone(), acks).await
+        })
+        .await
+    }
+
+    /// Appends one batch, which belongs to a transaction if an id is given.
+    pub async fn produce_once(
+        &self,
+        transactional_id: Option<&str>,
+        topic: &str,
+        partition: i32,
+        batch: Bytes,
+        acks: Acks,
+    ) -> Result<Produced> {
+        let to = Broker::Leader(topic, partition);
+        let batch = ToPartition { topic: topic.to_string(), partition, batch };
+        let request = self.produce_request(transactional_id, &[&batch], acks);
+        let response = self.request(to, &request).await?;
+        self.produced(&response, &batch)
+    }
+
+    /// Appends one batch to each of several partitions, with one concurrent request per leader.
+    /// Retries after retriable errors; leaders deduplicate batches that have a producer id.
+    ///
+    /// A batch that timed out is not retried, because the link would again be too slow for it.
+    pub async fn produce_many(
+        &self,
+        transactional_id: Option<&str>,
+        batches: &[ToPartition],
+        times: ProduceTimes,
+    ) -> Vec<Result<Produced>> {
+        let transaction = InTransaction { id: transactional_id, adds_partitions: false };
+        self.produce_in(transaction, batches, times).await
+    }
+
+    pub(super) async fn produce_in(
+        &self,
+        transaction: InTransaction<'_>,
+        batches: &[ToPartition],
+        times: ProduceTimes,
+    ) -> Vec<Result<Produced>> {
+        // The previous transaction's markers are still being written. That is no fault of the
+        // partition, so it gets the time that AddPartitionsToTxn would have had.
+        let repeat_for = |error: &Error| match error.code() {
+            Some(ErrorCode::CONCURRENT_TRANSACTIONS) => {
+                times.repeat_for.max(self.settings().retry_for)
+            }
+            _ => times.repeat_for,
+        };
+        let start = runtime::now();
+        let mut pause = RETRY_PAUSE;
+        let all: Vec<&ToPartition> = batches.iter().collect();
+        let mut answers = self.produce_round(transaction, &all, times.carry).await;
+        loop {
+            let next = runtime::elapsed(start) + pause;
+            let again = |answer: &Result<Produced>| {
+                answer.as_ref().is_err_and(|error| may_repeat(error) && next <= repeat_for(error))
+            };
+            let open: Vec<usize> = (0..batches.len()).filter(|i| again(&answers[*i])).collect();
+            if open.is_empty() {
+                return answers;
+            }
+            runtime::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            let wanted: Vec<&ToPartition> = open.iter().map(|i| &batches[*i]).collect();
+            let found = self.produce_round(transaction, &wanted, times.carry).await;
+            for (index, answer) in open.into_iter().zip(found) {
+                answers[index] = answer;
+            }
+        }
+    }
+
+    /// Sends each batch once.
+    async fn produce_round(
+        &self,
+        transaction: InTransaction<'_>,
+        batches: &[&ToPartition],
+        carry: Duration,
+    ) -> Vec<Result<Produced>> {
+        let partitions: Vec<_> = batches.iter().map(|b| (b.topic.as_str(), b.partition)).collect();
+        let found = match self.leaders(&partitions).await {
+            Ok(found) => found,
+            Err(error) => return batches.iter().map(|_| Err(error.clone())).collect(),
+        };
+        let mut leaders: BTreeMap<i32, Vec<&ToPartition>> = BTreeMap::new();
+        for (batch, leader) in batches.iter().zip(&found) {
+            if let Ok(leader) = leader {
+                leaders.entry(*leader).or_default().push(batch);
+            }
+        }
+        let requests = leaders.into_iter().map(async |(leader, batches)| {
+            let request = self.produce_request(transaction.id, &batches, Acks::All);
+            let newest = transaction.adds_partitions;
+            (leader, self.request_in(Broker::Node(leader), &request, newest, carry).await)
+        });
+        let responses: BTreeMap<i32, _> = join_all(requests).await.into_iter().collect();
+        let answers = batches.iter().zip(found).map(|(batch, leader)| match &responses[&leader?] {
+            Ok(response) => self.produced(response, batch),
+            Err(error) => Err(error.clone()),
+        });
+        answers.collect()
+    }
+
+    fn produce_request(
+        &self,
+        transactional_id: Option<&str>,
+        batches: &[&ToPartition],
+        acks: Acks,
+    ) -> ProduceRequest {
+        let mut topic_data: Vec<TopicProduceData> = Vec::new();
+        for batch in batches {
+            let partition = PartitionProduceData {
+                index: batch.partition,
+                records: batch.batch.clone().into(),
+            };
+            match topic_data.iter_mut().find(|topic| topic.name == batch.topic) {
+                Some(topic) => topic.partition_data.push(partition),
+                None => topic_data.push(TopicProduceData {
+                    name: batch.topic.clone(),
+                    partition_data: vec![partition],
+                    ..Default::default()
+                }),
+            }
+        }
+        ProduceRequest {
+            transactional_id: transactional_id.map(str::to_string),
+            acks: acks as i16,
+            timeout_ms: self.settings().request_timeout.as_millis() as i32,
+            topic_data,
+        }
+    }
+
+    /// Extracts one batch's result. Fails with `Malformed` if the response omits its partition.
+    fn produced(&self, response: &ProduceResponse, batch: &ToPartition) -> Result<Produced> {
+        let (topic, partition) = (&batch.topic, batch.partition);
+        let answers = response.responses.iter().filter(|answer| answer.name == *topic);
+        let mut answers = answers.flat_map(|answer| &answer.partition_responses);
+        let answer = answers.find(|answer| answer.index == partition).ok_or_else(|| {
+            Error::new(ErrorKind::Malformed, format!("producing to {topic}-{partition}"))
+        })?;
+        if Handling::of(Asked::Produce, answer.error_code) == Handling::Refresh {
+            self.forget(Broker::Leader(topic, partition));
+        }
+        Error::check(answer.error_code, || refusal(topic, answer)).map_err(|error| {
+            let records = answer.record_errors.iter().map(|record| RecordError {
+                index: record.batch_index,
+                message: record.batch_index_error_message.clone().unwrap_or_default(),
+            });
+            Error { records: records.collect(), ..error }
+        })?;
+        Ok(Produced {
+            base_offset: answer.base_offset,
+            log_append_time_ms: answer.log_append_time_ms,
+        })
+    }
+}
+
+/// Whether a retry of the same batch may succeed.
+fn may_repeat(error: &Error) -> bool {
+    error.kind != ErrorKind::TimedOut && error.handling(Some(Asked::Produce)).repeats()
+}
+
+/// Describes a rejected batch, with the broker's error message if there is one.
+fn refusal(topic: &str, answer: &PartitionProduceResponse) -> String {
+    let partition = answer.index;
+    let record = answer.record_errors.iter().find_map(|e| e.batch_index_error_message.as_ref());
+    match record.or(answer.error_message.as_ref()) {
+        Some(message) => format!("producing to {topic}-{partition}: {message}"),
+        None => format!("producing to {topic}-{partition}"),
+    }
+}

@@ -1,0 +1,26 @@
+//! The topics that MQTT rules and mirrors must leave alone.
+//!
+//! These are the gateway's internal topics, and `_schemas` if this process runs a schema registry.
+//! Without one, `_schemas` is an ordinary topic that may belong to another registry.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub use weir_protocol::types::SCHEMAS;
+
+/// The topic that sites report to. It is not reserved, but holds no readings.
+pub const FLEET_STATUS: &str = "weir.fleet.status";
+
+/// The topic in which downward routes commit their positions, together with the records they copy.
+pub const DOWNWARD_POSITIONS: &str = "__mirrors_down";
+
+/// Set once, before MQTT and the mirrors start.
+static HAS_REGISTRY: AtomicBool = AtomicBool::new(false);
+
+pub fn reserve_schemas() {
+    HAS_REGISTRY.store(true, Ordering::Release);
+}
+
+pub fn is_reserved(topic: &str) -> bool {
+    weir_protocol::types::is_reserved(topic)
+        || topic == SCHEMAS && HAS_REGISTRY.load(Ordering::Acquire)
+}

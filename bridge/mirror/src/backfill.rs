@@ -1,0 +1,258 @@
+//! `order = "live-first"`: lets new records overtake a backlog, and sends that backlog afterwards.
+//!
+//! Both lanes share the route's producer, and a partition has one committed position that covers
+//! both ([`super::progress`]). So fencing, restores and copied cards work as they do for one lane.
+//! The lanes alternate, and a backfill transaction is kept short because new records wait for it.
+//!
+//! A jump is saved at the site before any later record is sent. Otherwise a position that is later
+//! recovered from the target's records would hide the backlog.
+
+use std::time::{Duration, Instant};
+
+use super::backlog::{offsets, sizes, wanted};
+use super::discover::concerns_topic;
+use super::position::Format;
+use super::progress::{Lane, Progress};
+use super::reader::{Key, Load, Pace, ReadPartition, Reader};
+use super::session::{Ended, Session};
+use super::settings::{Order, TRANSACTION_BYTES_MIN};
+use super::writer::Writer;
+use weir_client::{EARLIEST, LATEST, Topic};
+
+/// A smaller backlog crosses even a slow link in seconds, and stays in order.
+const BACKLOG_BYTES_MIN: i64 = 64 << 10;
+
+/// Amount of the newest records that stays in the live lane. It covers the records written between
+/// the link's return and the route's next attempt.
+const NEWEST_BYTES: i64 = 32 << 10;
+
+/// Assumed record size, if the source does not report the size of a partition.
+const RECORD_BYTES: i64 = 100;
+
+/// Size of a lane's first batch set, while the link's speed is unknown.
+const FIRST_LOAD_BYTES: usize = 64 << 10;
+
+/// Target duration of a transaction in either lane.
+const TRANSACTION_TIME: Duration = Duration::from_millis(1_500);
+
+/// Time that the live lane may lag before it jumps again. The wait grows with the number of backlog
+/// ranges, so that a permanently slow link does not exhaust them.
+const BEHIND_FOR: Duration = Duration::from_secs(2);
+
+/// The state of the backfill lane in one session.
+pub(super) struct Backfilling {
+    pub reader: Reader,
+    live_bytes: usize,
+    backfill_bytes: usize,
+    /// Duration of the fastest transaction so far, which is mostly round trips.
+    quickest: Duration,
+    /// Start of the period in which every batch set of the live lane has been full.
+    behind_since: Option<Instant>,
+}
+
+impl Backfilling {
+    pub fn new(live: &Reader) -> Backfilling {
+        Backfilling {
+            reader: Reader { lane: Lane::Backfill, partitions: Vec::new(), ..live.clone() },
+            live_bytes: FIRST_LOAD_BYTES,
+            backfill_bytes: FIRST_LOAD_BYTES,
+            quickest: Duration::MAX,
+            behind_since: None,
+        }
+    }
+
+    /// Adjusts a lane's size limit after one of its batch sets was committed.
+    pub fn arrived(&mut self, load: &Load, took: Duration, bytes_max: usize) {
+        self.quickest = self.quickest.min(took);
+        let wanted = TRANSACTION_TIME.max(self.quickest * 2);
+        let factor = match load.is_full {
+            true => wanted.div_duration_f64(took.max(Duration::from_millis(1))).clamp(0.25, 2.0),
+            // The link may have become slower since it was last busy.
+            false => 0.75,
+        };
+        let bytes = match load.lane {
+            Lane::Live => &mut self.live_bytes,
+            Lane::Backfill => &mut self.backfill_bytes,
+        };
+        let least = if load.is_full { TRANSACTION_BYTES_MIN } else { FIRST_LOAD_BYTES.min(*bytes) };
+        *bytes = ((*bytes as f64 * factor) as usize).max(least).min(bytes_max);
+        if load.lane == Lane::Live {
+            let since = self.behind_since.unwrap_or_else(|| Instant::now() - took);
+            self.behind_since = load.is_full.then_some(since);
+        }
+    }
+}
+
+impl Writer {
+    pub fn has_backlog(&self) -> bool {
+        self.written.values().any(|written| !written.position.progress.backlog.is_empty())
+    }
+}
+
+impl Session<'_> {
+    /// Reads the next batch set of the backfill lane, without waiting.
+    pub async fn read_backfill(&mut self, bytes_max: usize) -> Result<Load, Ended> {
+        let (reader, written) = (&mut self.backfilling.reader, &self.writer.written);
+        let oldest = |key: &Key| written.get(key)?.position.progress.backlog.first().cloned();
+        for live in self.reader.partitions.iter().filter(|live| oldest(&live.key).is_some()) {
+            if reader.partitions.iter().all(|known| known.key != live.key) {
+                let refused = self.route.refused(Lane::Backfill, &live.key);
+                reader.partitions.push(ReadPartition { refused, gap: None, ..live.clone() });
+            }
+        }
+        reader.partitions.retain_mut(|partition| {
+            let range = oldest(&partition.key);
+            range
+                .map(|range| (partition.position, partition.end) = (range.start, range.end))
+                .is_some()
+        });
+        let (bytes, idle) = (self.backfilling.backfill_bytes.min(bytes_max), Duration::ZERO);
+        let load = reader.next_load(Pace { bytes, idle, linger: idle, is_hurried: &|| true }).await;
+        self.reader.is_outdated |= std::mem::take(&mut reader.is_outdated);
+        load.map_err(Ended::Source)
+    }
+
+    /// Whether the live lane has lagged for long enough to jump again.
+    pub fn is_overtaking_due(&self) -> bool {
+        let written = self.writer.written.values();
+        let ranges = written.map(|it| it.position.progress.backlog.len() as u32).max().unwrap_or(0);
+        let since = self.backfilling.behind_since.filter(|_| self.may_overtake());
+        since.is_some_and(|since| since.elapsed() >= BEHIND_FOR * (1 + ranges * ranges))
+    }
+
+    /// Size limit of the live lane's next batch set.
+    pub fn live_bytes(&self) -> usize {
+        match self.may_overtake() {
+            true => self.backfilling.live_bytes.min(self.route.settings.transaction_bytes),
+            false => self.route.load_bytes,
+        }
+    }
+
+    pub fn may_overtake(&self) -> bool {
+        self.route.settings.order == Order::LiveFirst
+            && self.writer.format == Format::Two
+            && self.rollback.is_none()
+    }
+
+    /// Moves the live lane to the newest records, if the backlog is large. Call it between batch
+    /// sets.
+    pub async fn overtake(&mut self) -> Result<(), Ended> {
+        self.backfilling.behind_since = None;
+        if !self.may_overtake() {
+            return Ok(());
+        }
+        let source = self.reader.source.clone();
+        let topics = wanted(&self.route.filter, source.cluster(None).await.map_err(Ended::Source)?);
+        let ends = offsets(&source, &topics, LATEST).await;
+        let (starts, sizes) =
+            (offsets(&source, &topics, EARLIEST).await, sizes(&source, &topics).await);
+        let mut waiting = Vec::new();
+        for (key, written) in &self.writer.written {
+            let name = (key.0.to_string(), key.1);
+            let (Some(start), Some(end)) = (starts.get(&name), ends.get(&name)) else { continue };
+            let count = end - written.position.progress.position.max(*start);
+            let record_bytes =
+                sizes.get(&name).map_or(RECORD_BYTES, |size| (size / (end - start).max(1)).max(1));
+            if count > 0 {
+                waiting.push((key.clone(), *end, count, record_bytes));
+            }
+        }
+        if waiting.iter().map(|(.., count, bytes)| count * bytes).sum::<i64>() < BACKLOG_BYTES_MIN {
+            return Ok(());
+        }
+        let share = NEWEST_BYTES / waiting.len() as i64;
+        for topic in &topics {
+            // A backlog must not be mixed with the records of another topic.
+            let backfill = Lane::Backfill.topic(&topic.name);
+            let jumps = waiting.iter().filter(|(key, ..)| *key.0 == *topic.name);
+            let jumps = jumps.filter_map(|(key, end, count, bytes)| {
+                let newest = (share / bytes).max(1);
+                (*count > newest).then(|| (key.clone(), end - newest))
+            });
+            let jumps: Vec<(Key, i64)> = jumps.collect();
+            let is_free = topics.iter().all(|other| other.name != backfill)
+                && self.has_room_for_ranges(topic, jumps.len());
+            if !jumps.is_empty() && is_free && self.ensure_backfill(topic).await? {
+                self.jump(topic, jumps).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn jump(&mut self, topic: &Topic, jumps: Vec<(Key, i64)>) -> Result<(), Ended> {
+        let Some(before) = self.route.store.topic(&topic.name) else { return Ok(()) };
+        let name = self.backfill_topic(&topic.name);
+        let ask = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
+        let mut asked: Vec<_> = jumps.iter().map(ask).collect();
+        // In a shared topic, all of them go to the same partition.
+        asked.dedup();
+        let target_ends = match self.writer.target.list_offsets(&asked).await {
+            Err(error) if concerns_topic(&error) => return Ok(()),
+            found => found.map_err(Ended::Target)?,
+        };
+        let (mut record, mut moved) = (before.clone(), Vec::new());
+        for ((key, position), target_end) in jumps.into_iter().zip(target_ends.iter().cycle()) {
+            let mut progress = self.writer.written[&key].position.progress.clone();
+            if progress.backlog.is_empty() {
+                record.backfills.entry(key.1).or_default().target_start = target_end.offset;
+            }
+            progress.overtake(position);
+            record.set_progress(key.1, &progress);
+            moved.push((key, progress));
+        }
+        self.route.store.set_topic(&topic.name, record);
+        if !self.route.save().await {
+            self.route.store.set_topic(&topic.name, before);
+            return Ok(());
+        }
+        let count: i64 = moved.iter().map(|(_, progress)| progress.backlog_count()).sum();
+        let route = &self.route.settings.name;
+        log::info!("mirror {route}: sending new records first; {count} older ones go to {name}");
+        for (key, progress) in moved {
+            self.reader.read_again(
+                &key,
+                progress.position,
+                self.route.refused(Lane::Live, &key),
+                None,
+            );
+            if let Some(written) = self.writer.written.get_mut(&key) {
+                (written.position.progress, written.position.epoch) = (progress, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a topic's backfill topic if it is missing. Returns whether the target has it.
+    pub async fn ensure_backfill(&mut self, topic: &Topic) -> Result<bool, Ended> {
+        match self.ensure_target(topic, Lane::Backfill).await {
+            Ok(_) => Ok(true),
+            Err(error) if concerns_topic(&error) => {
+                let reason = format!("{error}; new records of {} cannot go first", topic.name);
+                log::warn!("mirror {}: {reason}", self.route.settings.name);
+                self.route.handle.update(|status| status.last_error = Some(reason));
+                Ok(false)
+            }
+            Err(error) => Err(Ended::Target(error)),
+        }
+    }
+
+    /// Advances `progress` by the backlog records that reached the backfill topic after the last
+    /// save.
+    pub async fn recover_backfill(
+        &self,
+        key: &Key,
+        from: i64,
+        progress: &mut Progress,
+    ) -> Result<(), Ended> {
+        match self.recover(key, Lane::Backfill, from).await {
+            Ok(found) => progress.advance(Lane::Backfill, found.unwrap_or(0)),
+            Err(Ended::Target(error)) if concerns_topic(&error) => {}
+            Err(ended) => return Err(ended),
+        }
+        Ok(())
+    }
+
+    fn backfill_topic(&self, topic: &str) -> String {
+        Lane::Backfill.topic(&format!("{}{topic}", self.route.settings.prefix))
+    }
+}

@@ -1,0 +1,302 @@
+//! Measures a route's backlog using only the source, so that the lag is known while the link is
+//! down, while the route is paused, and right after startup.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use weir_protocol::wire::log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+
+use super::settings::Route;
+use super::status::RouteHandle;
+use super::store::RouteStore;
+use weir_client::TopicFilter;
+use weir_client::{
+    Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
+    Topic,
+};
+use weir_net::runtime::wall_ms;
+
+/// Minimum interval between measurements. Measuring is also limited to a twentieth of the time,
+/// which matters on a gateway with thousands of partitions.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const LOOK_SHARE: u32 = 20;
+
+/// Maximum number of partitions whose oldest record is read per measurement. The rest follow in
+/// later ones.
+const READS_MAX: usize = 50;
+
+/// Kafka's `READ_COMMITTED`.
+const READ_COMMITTED: i8 = 1;
+
+type Key = (String, i32);
+
+pub(super) struct Backlog {
+    source: Client,
+    filter: TopicFilter,
+    /// Prefix of the topic names on the target.
+    prefix: String,
+    store: RouteStore,
+    handle: RouteHandle,
+    others: Vec<Other>,
+    /// Positions that have not moved since the last measurement, by partition, each with the
+    /// timestamp of its record once that has been read.
+    oldest: RefCell<BTreeMap<Key, (i64, Option<i64>)>>,
+}
+
+/// Another route to the same target.
+struct Other {
+    name: String,
+    filter: TopicFilter,
+    /// Whether one route's filter matches a pattern of the other, so that they overlap regardless
+    /// of which topics exist.
+    overlaps: bool,
+}
+
+/// Returns the other routes that have the same target and direction.
+fn others(route: &Route, routes: &[Route]) -> Vec<Other> {
+    let same_target = |other: &&Route| {
+        other.name != route.name
+            && other.direction == route.direction
+            && other.bootstrap.iter().any(|at| route.bootstrap.contains(at))
+    };
+    let takes =
+        |filter: &TopicFilter, route: &Route| route.topics.iter().any(|t| filter.matches(t));
+    let other = |other: &Route| {
+        let (own, filter) = (route.filter().ok()?, other.filter().ok()?);
+        let overlaps = takes(&own, other) || takes(&filter, route);
+        Some(Other { name: other.name.clone(), filter, overlaps })
+    };
+    routes.iter().filter(same_target).filter_map(other).collect()
+}
+
+impl Backlog {
+    /// `source` must not be used for long-polling fetches.
+    pub fn new(
+        source: Client,
+        route: &Route,
+        routes: &[Route],
+        store: RouteStore,
+        handle: RouteHandle,
+    ) -> Backlog {
+        Backlog {
+            source,
+            filter: route.filter().unwrap_or_default(),
+            prefix: route.prefix.clone(),
+            store,
+            handle,
+            others: others(route, routes),
+            oldest: RefCell::default(),
+        }
+    }
+
+    /// Keeps the status up to date. Never returns.
+    pub async fn watch(&self) {
+        loop {
+            let start = Instant::now();
+            if self.handle.is_ours()
+                && let Err(error) = self.look().await
+            {
+                log::debug!("mirror: measuring the backlog: {error}");
+            }
+            let wait = (start.elapsed() * LOOK_SHARE).max(LOOK_INTERVAL);
+            smol::Timer::after(wait).await;
+        }
+    }
+
+    /// Updates the status of every partition.
+    pub async fn look(&self) -> Result<()> {
+        let topics = wanted(&self.filter, self.source.cluster(None).await?);
+        let ends = offsets(&self.source, &topics, LATEST).await;
+        let (mut rows, mut waiting) = (Vec::new(), BTreeMap::new());
+        let mut before = BTreeMap::new();
+        self.handle.update(|status| {
+            for row in std::mem::take(&mut status.partitions) {
+                before.insert((row.topic.clone(), row.partition), row);
+            }
+            for topic in &topics {
+                for partition in &topic.partitions {
+                    let key = (topic.name.clone(), partition.index);
+                    let place = self.store.place(&topic.name, topic.id, partition.index);
+                    let mut row = before.remove(&key).unwrap_or_default();
+                    (row.topic, row.partition) = key.clone();
+                    row.target_topic = format!("{}{}", self.prefix, topic.name);
+                    row.source_end = ends.get(&key).copied().unwrap_or(row.source_end);
+                    let progress = self.store.progress(&topic.name, topic.id, partition.index);
+                    row.moved(&progress, place.target_next);
+                    if row.lag > 0 {
+                        waiting.insert(key, progress.oldest_unsent());
+                    }
+                    rows.push(row);
+                }
+            }
+            rows.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+            status.partitions = rows;
+            status.sum_up();
+        });
+        self.tell_overlaps(&topics);
+        self.measure(&topics, waiting).await
+    }
+
+    fn tell_overlaps(&self, topics: &[Topic]) {
+        for other in &self.others {
+            let both = topics.iter().find(|topic| other.filter.matches(&topic.name));
+            if both.is_none() && !other.overlaps {
+                continue;
+            }
+            self.handle.update(|status| {
+                if status.overlaps.contains(&other.name) {
+                    return;
+                }
+                status.overlaps.push(other.name.clone());
+                let example =
+                    both.map_or(String::new(), |topic| format!(" (for example {})", topic.name));
+                log::warn!(
+                    "mirror {}: route {} sends some of the same topics to the same \
+                     target{example}: their records are sent twice",
+                    status.name,
+                    other.name
+                );
+            });
+        }
+    }
+
+    /// Estimates the size and age of the records that have been waiting since the last measurement
+    /// or longer.
+    async fn measure(&self, topics: &[Topic], waiting: BTreeMap<Key, i64>) -> Result<()> {
+        let mut oldest = std::mem::take(&mut *self.oldest.borrow_mut());
+        oldest.retain(|key, (position, _)| waiting.get(key) == Some(position));
+        let unread: Vec<Key> = oldest
+            .iter()
+            .filter(|(_, (_, time))| time.is_none())
+            .map(|(key, _)| key.clone())
+            .take(READS_MAX)
+            .collect();
+        for key in unread {
+            if let Some(entry) = oldest.get_mut(&key) {
+                entry.1 = self.time_at(&key, entry.0).await?;
+            }
+        }
+        let sizes = match oldest.is_empty() {
+            true => BTreeMap::new(),
+            false => sizes(&self.source, topics).await,
+        };
+        let starts = match oldest.is_empty() {
+            true => BTreeMap::new(),
+            false => offsets(&self.source, topics, EARLIEST).await,
+        };
+        let now_ms = wall_ms();
+        self.handle.update(|status| {
+            for row in &mut status.partitions {
+                let key = (row.topic.clone(), row.partition);
+                let time = oldest.get(&key).and_then(|(_, time)| *time).filter(|time| *time >= 0);
+                row.oldest_waiting_ms = time.map(|time| (now_ms - time).max(0) as u64);
+                let start = starts.get(&key).copied().unwrap_or(0);
+                let size = sizes.get(&key).copied().unwrap_or(0);
+                let share = row.lag as f64 / (row.source_end - start).max(1) as f64;
+                row.bytes_waiting = (size as f64 * share.clamp(0.0, 1.0)) as u64;
+            }
+            status.sum_up();
+        });
+        for (key, position) in waiting {
+            oldest.entry(key).or_insert((position, None));
+        }
+        *self.oldest.borrow_mut() = oldest;
+        Ok(())
+    }
+
+    /// Returns the base timestamp of the first batch at or after an offset.
+    async fn time_at(&self, key: &Key, offset: i64) -> Result<Option<i64>> {
+        let from = [FetchFrom { topic: key.0.clone(), partition: key.1, offset }];
+        let limits = FetchLimits {
+            max_wait: Duration::ZERO,
+            min_bytes: 0,
+            max_bytes: 1,
+            partition_max_bytes: 1,
+        };
+        let fetched = self.source.fetch(&from, limits).await?;
+        let first = fetched.first().and_then(|fetched| Batches::new(fetched).next());
+        Ok(match first {
+            Some(Ok(Batch::Data(header, _))) => Some(header.base_timestamp),
+            _ => None,
+        })
+    }
+}
+
+/// Selects the topics of a cluster that a route mirrors.
+pub(super) fn wanted(filter: &TopicFilter, cluster: Cluster) -> Vec<Topic> {
+    let wanted = |t: &Topic| filter.matches(&t.name) && !t.is_internal && !t.error_code.is_error();
+    cluster.topics.into_iter().filter(wanted).collect()
+}
+
+/// Lists the log start offsets or last stable offsets of all partitions of `topics`, with one
+/// request per leader. Unavailable partitions are omitted.
+pub(super) async fn offsets(client: &Client, topics: &[Topic], at: i64) -> BTreeMap<Key, i64> {
+    let mut found = BTreeMap::new();
+    for (leader, topics) in by_leader(topics) {
+        let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic {
+            name,
+            partitions: partitions
+                .into_iter()
+                .map(|partition_index| ListOffsetsPartition {
+                    partition_index,
+                    timestamp: at,
+                    ..Default::default()
+                })
+                .collect(),
+        });
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            isolation_level: READ_COMMITTED,
+            topics: topics.collect(),
+            timeout_ms: client.settings().request_timeout.as_millis() as i32,
+        };
+        let response = match client.request(Broker::Node(leader), &request).await {
+            Ok(response) => response,
+            Err(error) => {
+                log::debug!("mirror: {error}");
+                continue;
+            }
+        };
+        for topic in response.topics {
+            for answer in topic.partitions.iter().filter(|answer| !answer.error_code.is_error()) {
+                found.insert((topic.name.clone(), answer.partition_index), answer.offset);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the size in bytes of each partition on its leader.
+pub(super) async fn sizes(client: &Client, topics: &[Topic]) -> BTreeMap<Key, i64> {
+    let mut found = BTreeMap::new();
+    for (leader, topics) in by_leader(topics) {
+        let topic = |(topic, partitions)| DescribableLogDirTopic { topic, partitions };
+        let request =
+            DescribeLogDirsRequest { topics: Some(topics.into_iter().map(topic).collect()) };
+        let Ok(response) = client.request(Broker::Node(leader), &request).await else { continue };
+        for topic in response.results.into_iter().flat_map(|result| result.topics) {
+            for partition in topic.partitions {
+                found.insert(
+                    (topic.name.clone(), partition.partition_index),
+                    partition.partition_size,
+                );
+            }
+        }
+    }
+    found
+}
+
+fn by_leader(topics: &[Topic]) -> BTreeMap<i32, BTreeMap<String, Vec<i32>>> {
+    let mut leaders: BTreeMap<i32, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
+    for topic in topics {
+        for partition in topic.partitions.iter().filter(|partition| partition.leader >= 0) {
+            let topics = leaders.entry(partition.leader).or_default();
+            topics.entry(topic.name.clone()).or_default().push(partition.index);
+        }
+    }
+    leaders
+}

@@ -1,0 +1,123 @@
+//! The signing key of a site, and the rest of its reporter's persistent state.
+//!
+//! ```text
+//! key in __mirrors   value
+//! fleet <name>       version 1, then an Identity in postcard
+//! ```
+//!
+//! The topic is replicated, so all gateways of a site report as one member, and it is internal, so
+//! no ACL gives a client access to it. Each name has its own key: cards that were copied from a
+//! booted image and then named do not share one.
+
+use std::time::Duration;
+
+use ring::rand::SystemRandom;
+use serde::{Deserialize, Serialize};
+use weir_protocol::batch::Builder;
+
+use crate::STORE_TOPIC;
+use weir_client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
+use weir_net::runtime::{self, wall_ms};
+
+const VERSION: u8 = 1;
+
+/// A site without a leader for the topic must not delay a report for longer than this.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub seed: [u8; 32],
+    /// Time at which the centre received the first report.
+    pub since_ms: Option<i64>,
+    /// Whether a report has announced that the data budget is spent.
+    pub is_over_budget: bool,
+}
+
+pub(super) struct IdentityStore {
+    client: Client,
+    key: String,
+    offset: Option<i64>,
+    current: Option<Identity>,
+    has_unsaved: bool,
+}
+
+impl IdentityStore {
+    pub fn new(local: Bootstrap, site: &str) -> IdentityStore {
+        let settings = Settings { retry_for: TIMEOUT, ..Settings::new(local, "weir-fleet") };
+        let (client, key) = (Client::new(settings), format!("fleet {site}"));
+        IdentityStore { client, key, offset: None, current: None, has_unsaved: false }
+    }
+
+    pub fn current(&self) -> Option<Identity> {
+        self.current
+    }
+
+    /// Reads any identity that another gateway has written.
+    pub async fn refresh(&mut self) -> Result<(), String> {
+        let mut latest = None;
+        let take = |record: OwnedRecord| {
+            if record.key.as_deref() == Some(self.key.as_bytes()) {
+                latest = record.value;
+            }
+        };
+        let read = self.client.read_to_end(STORE_TOPIC, 0, self.offset, take);
+        let offset = within_timeout(read).await?;
+        if let Some(value) = latest {
+            let identity = value.strip_prefix(&[VERSION]).map(postcard::from_bytes);
+            let identity = identity.and_then(Result::ok).ok_or("a newer release has written it")?;
+            (self.current, self.has_unsaved) = (Some(identity), false);
+        }
+        self.offset = Some(offset);
+        Ok(())
+    }
+
+    /// Returns the identity, after creating it if the site has none.
+    pub async fn get_or_create(&mut self) -> Result<Identity, String> {
+        if self.current.is_none() {
+            self.refresh().await.map_err(|why| format!("cannot read the site's key: {why}"))?;
+        }
+        if let Some(identity) = self.current {
+            return Ok(identity);
+        }
+        let seed = random()?;
+        let identity = Identity { seed, since_ms: None, is_over_budget: false };
+        self.write(&identity).await.map_err(|why| format!("cannot store the site's key: {why}"))?;
+        Ok(*self.current.insert(identity))
+    }
+
+    /// Changes the identity. If it cannot be saved, the next call tries again.
+    pub async fn update(&mut self, identity: Identity) {
+        self.has_unsaved |= self.current.replace(identity) != Some(identity);
+        if self.has_unsaved {
+            match self.write(&identity).await {
+                Ok(()) => self.has_unsaved = false,
+                Err(why) => log::debug!("fleet: cannot save the reporter's state: {why}"),
+            }
+        }
+    }
+
+    async fn write(&self, identity: &Identity) -> Result<(), String> {
+        let value = postcard::to_extend(identity, vec![VERSION]).expect("a record has a size");
+        let mut batch = Builder::new();
+        batch.push(wall_ms(), Some(self.key.as_bytes()), Some(&value), &[]);
+        let batch = batch.build(None).into();
+        within_timeout(self.client.produce(STORE_TOPIC, 0, batch, Acks::All)).await.map(drop)
+    }
+}
+
+/// Draws from the kernel's generator, so that two copies of a card get different bytes.
+pub(super) fn random() -> Result<[u8; 32], String> {
+    let bytes = ring::rand::generate(&SystemRandom::new());
+    Ok(bytes.map_err(|_| "cannot read random numbers")?.expose())
+}
+
+async fn within_timeout<T>(
+    request: impl Future<Output = weir_client::Result<T>>,
+) -> Result<T, String> {
+    let timeout = async {
+        runtime::sleep(TIMEOUT).await;
+        Err(format!("{STORE_TOPIC} is not available"))
+    };
+    let request = async { request.await.map_err(|error| error.to_string()) };
+    futures_lite::future::or(Box::pin(request), timeout).await
+}

@@ -1,0 +1,162 @@
+//! Copies the fetched records of one partition into the open transaction.
+//!
+//! A copy has the record's key, value and headers, followed by `weir.copied_to` and the origin
+//! headers. The node marks its batch like any Kafka client's, so `mqtt.*` headers prove nothing.
+//!
+//! No gap markers are written, because a downlink would send them to devices as commands.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use weir_protocol::batch::{self, Header, Record};
+
+use super::expiry::{Clocks, Timing, lifetime};
+use super::writer::{NewRecord, Writer};
+use crate::rebatch::loops::{self, HEADER_COPIED_TO};
+use crate::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::headers;
+use weir_client::{Batch, Batches, Fetched, Result, Topic, open_section, record_timestamp};
+use weir_net::runtime::wall_ms;
+
+/// The context in which a partition is copied.
+pub(super) struct Copier<'a> {
+    pub source: &'a Topic,
+    pub partition: i32,
+    pub local_topic: &'a str,
+    /// The cluster ids of both sides.
+    pub centre: &'a str,
+    pub site: &'a str,
+    pub expire_after: Option<Duration>,
+    pub clocks: Clocks,
+    /// Whether an upward route writes the topic without transactions.
+    pub has_plain_writer: bool,
+    /// Whether the local topic has rejected a timestamp.
+    pub checks_timestamps: bool,
+}
+
+/// The result for one partition, which holds once the transaction is committed.
+#[derive(Debug, Default)]
+pub(super) struct Copied {
+    /// The next offset at the centre.
+    pub position: i64,
+    pub records: u64,
+    pub loops: u64,
+    pub expired: u64,
+    pub gaps: u64,
+    /// A description of the first gap.
+    pub gap: Option<String>,
+    /// Why the response could not be read to its end.
+    pub error: Option<String>,
+}
+
+impl Copied {
+    pub fn note_gap(&mut self, describe: impl FnOnce() -> String) {
+        self.gaps += 1;
+        self.gap.get_or_insert_with(describe);
+    }
+}
+
+impl Copier<'_> {
+    pub async fn copy(&self, writer: &mut Writer, fetched: &Fetched) -> Result<Copied> {
+        let position = writer.committed().offset(self.source, self.partition);
+        let mut copied = Copied { position, ..Copied::default() };
+        for batch in Batches::new(fetched) {
+            let header = match batch {
+                Ok(Batch::Data(header, bytes)) => {
+                    self.batch(writer, (&header, &bytes), &mut copied).await?;
+                    header
+                }
+                Ok(Batch::Skipped(header)) => header,
+                Err(error) => {
+                    copied.error = Some(error.to_string());
+                    break;
+                }
+            };
+            copied.position = copied.position.max(header.last_offset().0.saturating_add(1));
+        }
+        writer.flush((self.local_topic, self.partition)).await?;
+        Ok(copied)
+    }
+
+    async fn batch(
+        &self,
+        writer: &mut Writer,
+        (header, bytes): (&Header, &Bytes),
+        copied: &mut Copied,
+    ) -> Result<()> {
+        let section = match open_section(header, bytes, SECTION_BYTES_MAX) {
+            Ok(section) => section,
+            Err(error) => {
+                copied.note_gap(|| format!("skipped {}", error.context));
+                return Ok(());
+            }
+        };
+        for record in batch::records(&section, header.records_count) {
+            let Ok(record) = record else {
+                let offset = header.base_offset;
+                copied.note_gap(|| format!("the batch at offset {offset} is damaged"));
+                break;
+            };
+            let offset = header.base_offset.0.saturating_add(record.offset_delta.into());
+            if offset < copied.position {
+                continue;
+            }
+            let timestamp = record_timestamp(header, record.timestamp_delta);
+            let timing = self.clocks.timing(timestamp, lifetime(&record, self.expire_after));
+            if self.is_own(header, &record) {
+                copied.loops += 1;
+            } else if loops::is_marker(&record) {
+                copied.note_gap(|| format!("skipped the gap marker at offset {offset}"));
+            } else if let Some(timing) = timing {
+                match self.record(writer, &record, (offset, timestamp), timing).await? {
+                    None => copied.records += 1,
+                    Some(why) => copied.note_gap(|| format!("skipped offset {offset}: {why}")),
+                }
+            } else {
+                copied.expired += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an upward route of this site wrote the record. The headers alone do not show that,
+    /// because applications copy them.
+    fn is_own(&self, header: &Header, record: &Record<'_>) -> bool {
+        (header.is_transactional() || self.has_plain_writer && header.producer_id >= 0)
+            && loops::was_sent_by(record, self.site, (&self.source.name, self.partition))
+    }
+
+    /// Returns why the record cannot be stored, if so.
+    async fn record(
+        &self,
+        writer: &mut Writer,
+        record: &Record<'_>,
+        (offset, timestamp): (i64, i64),
+        mut timing: Timing,
+    ) -> Result<Option<&'static str>> {
+        let limits = writer.prepare(self.local_topic, self.source).await?;
+        if self.checks_timestamps && !limits.accepts_timestamp(timing.timestamp, wall_ms()) {
+            timing = timing.restamped(wall_ms());
+        }
+        let expiry = timing.expiry_seconds.map(|seconds| seconds.to_string());
+        let original = (timing.timestamp != timestamp).then(|| timestamp.to_string());
+        let (partition, offset) = (self.partition.to_string(), offset.to_string());
+        let added = [
+            (headers::EXPIRY, expiry.as_deref()),
+            (HEADER_COPIED_TO, Some(self.local_topic)),
+            (HEADER_CLUSTER, Some(self.centre)),
+            (HEADER_TOPIC, Some(self.source.name.as_str())),
+            (HEADER_PARTITION, Some(partition.as_str())),
+            (HEADER_OFFSET, Some(offset.as_str())),
+            (HEADER_TIMESTAMP, original.as_deref()),
+        ];
+        let added = added.into_iter().filter_map(|(name, it)| Some((name, Some(it?.as_bytes()))));
+        let is_replaced = |name: &str| name == headers::EXPIRY && expiry.is_some();
+        let kept = record.headers.iter().filter(|(name, _)| !is_replaced(name));
+        let headers: Vec<_> = kept.chain(added).collect();
+        let (key, value) = (record.key, record.value);
+        let copy = NewRecord { timestamp: timing.timestamp, key, value, headers: &headers };
+        writer.append((self.local_topic, self.partition), limits, copy).await
+    }
+}

@@ -1,0 +1,241 @@
+//! Stores one fetch response in one local transaction, and reports the records that were skipped.
+
+use std::time::Duration;
+
+use weir_protocol::batch;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::Ended;
+use super::copy::{Copied, Copier};
+use super::expiry::{Clocks, lifetime};
+use super::positions::{Positions, Progress};
+use super::session::{Key, Session};
+use super::writer::Writer;
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{
+    Batch, Batches, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, Topic, open_section,
+};
+use weir_net::runtime::wall_ms;
+
+/// Time after connecting for which the route waits for a clock that is evidently behind to be set.
+/// NTP usually reaches its servers at the same time as the route reaches the centre.
+const CLOCK_SET_WITHIN: Duration = Duration::from_secs(20);
+const CLOCK_POLL: Duration = Duration::from_millis(500);
+
+impl Session<'_> {
+    /// Returns whether any position has moved.
+    pub async fn store(&mut self, response: Vec<Fetched>) -> Result<bool, Ended> {
+        let (mut results, mut with_records) = (Vec::new(), Vec::new());
+        for fetched in response {
+            let key = (fetched.topic.clone(), fetched.partition);
+            let topic = self.topics.get(&key.0);
+            let is_known = |topic: &&Topic| topic.partitions.iter().any(|it| it.index == key.1);
+            let Some(topic) = topic.filter(is_known) else { continue };
+            match fetched.error_code {
+                ErrorCode::NONE if fetched.records.is_empty() => {
+                    self.unblock(&key);
+                    self.ends.insert(key, fetched.last_stable_offset);
+                }
+                ErrorCode::NONE => {
+                    self.ends.insert(key, fetched.last_stable_offset);
+                    with_records.push(fetched);
+                }
+                ErrorCode::OFFSET_OUT_OF_RANGE => {
+                    let copied = self.reposition(topic, key.1).await.map_err(Ended::Centre)?;
+                    results.push((key, copied));
+                }
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
+                    self.block(key, "it requires the Read permission at the centre".into(), false);
+                }
+                code => self.block(key, format!("the centre: {code}"), code.is_retriable()),
+            }
+        }
+        let clocks = self.clocks(&with_records).await?;
+        self.inbound.downlinks.opened().await;
+        for fetched in &with_records {
+            let key = (fetched.topic.clone(), fetched.partition);
+            match self.copy(fetched, clocks).await {
+                Ok(copied) => results.push((key, copied)),
+                Err(error) => return self.rejected(key, error).await.map(|()| false),
+            }
+        }
+        self.commit(results).await
+    }
+
+    async fn copy(&mut self, fetched: &Fetched, clocks: Clocks) -> Result<Copied, Error> {
+        let (inbound, name) = (&*self.inbound, fetched.topic.as_str());
+        let copier = Copier {
+            source: &self.topics[name],
+            partition: fetched.partition,
+            local_topic: &inbound.local_name(name),
+            centre: &self.centre,
+            site: &inbound.site,
+            expire_after: inbound.route.expire_after,
+            clocks,
+            has_plain_writer: inbound.upward.writers(name).any(|(up, _)| !up.transactional),
+            checks_timestamps: inbound.rejects_timestamps.contains(name),
+        };
+        copier.copy(self.writer, fetched).await
+    }
+
+    /// Aborts the transaction, and lets the other partitions continue without the one that failed.
+    async fn rejected(&mut self, key: Key, error: Error) -> Result<(), Ended> {
+        match error.code() {
+            None | Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH) => {
+                return Err(Ended::Local(error));
+            }
+            Some(ErrorCode::INVALID_TIMESTAMP) => {
+                self.inbound.rejects_timestamps.insert(key.0.clone());
+            }
+            Some(_) => {}
+        }
+        self.inbound.check_site().await.map_err(|_| Ended::Local(error.clone()))?;
+        let writer = Writer::open(&self.inbound.local, &self.inbound.route).await;
+        *self.writer = writer.map_err(Ended::Local)?;
+        self.block(key, format!("the gateway: {error}"), false);
+        Ok(())
+    }
+
+    async fn commit(&mut self, results: Vec<(Key, Copied)>) -> Result<bool, Ended> {
+        let (mut changes, committed) = (Positions::default(), self.writer.committed());
+        for ((name, partition), copied) in &results {
+            let topic = &self.topics[name];
+            if copied.position != committed.offset(topic, *partition) {
+                let offsets = committed.of(topic).map(|it| it.offsets.clone()).unwrap_or_default();
+                let progress = Progress { id: topic.id, offsets, is_own: false };
+                let progress = changes.topics.entry(name.clone()).or_insert(progress);
+                progress.advance(*partition, copied.position);
+            }
+        }
+        let has_moved = !changes.is_empty();
+        self.writer.commit(changes).await.map_err(Ended::Local)?;
+        self.inbound.handle.update(|status| status.transactions += u64::from(has_moved));
+        for (key, copied) in results {
+            self.report(&key, &copied);
+            match copied.error {
+                Some(error) => self.block(key, error, false),
+                None => self.unblock(&key),
+            }
+        }
+        Ok(has_moved)
+    }
+
+    fn report(&mut self, key: &Key, copied: &Copied) {
+        let (route, (topic, partition)) = (&self.inbound.route.name, key);
+        if copied.expired > 0 {
+            log::warn!(
+                "mirror {route}: {} records of {topic}-{partition} before offset {} had expired \
+                 and were dropped. If they were recent, check the gateway's clock",
+                copied.expired,
+                copied.position
+            );
+        }
+        let gap = copied.gap.as_ref().map(|gap| match copied.gaps {
+            1 => format!("{topic}-{partition}: {gap}"),
+            gaps => format!("{topic}-{partition}: {gap} (and {} more)", gaps - 1),
+        });
+        if let Some(gap) = &gap {
+            log::warn!("mirror {route}: {gap}");
+            *self.inbound.gaps.entry(key.clone()).or_default() += copied.gaps;
+        }
+        self.inbound.handle.update(|status| {
+            status.records += copied.records;
+            status.loops += copied.loops;
+            status.expired += copied.expired;
+            status.gaps += copied.gaps;
+            status.last_error = gap.or(status.last_error.take());
+        });
+    }
+
+    /// Finds the position at which to resume when the centre no longer has the current one.
+    async fn reposition(&self, topic: &Topic, partition: i32) -> Result<Copied, Error> {
+        let from = self.writer.committed().offset(topic, partition);
+        let wanted = [EARLIEST, LATEST].map(|at| (topic.name.clone(), partition, at));
+        let found = self.inbound.centre.list_offsets(&wanted).await?;
+        let (start, end) = (found[0].offset, found[1].offset);
+        let mut copied = Copied { position: from, ..Copied::default() };
+        if from < start {
+            copied.position = start;
+            let last = start - 1;
+            copied.note_gap(|| {
+                format!("the centre deleted offsets {from} to {last} before they were mirrored")
+            });
+        } else if from > end && end >= 0 {
+            // Without topic ids, a shorter log most likely belongs to a new topic.
+            let resume = if topic.id == TopicId::NONE { start } else { end };
+            copied.position = resume;
+            copied.note_gap(|| format!("the centre has no offset {from}; resuming at {resume}"));
+        } else {
+            copied.error = Some(format!("the centre rejects offset {from} as out of range"));
+        }
+        Ok(copied)
+    }
+
+    /// Compares the gateway's clock with the newest records, if any of these can expire.
+    async fn clocks(&mut self, response: &[Fetched]) -> Result<Clocks, Ended> {
+        let mut newest = -1;
+        if response.iter().any(|fetched| self.can_expire(fetched)) {
+            for fetched in response {
+                newest = newest.max(self.newest_timestamp(fetched).await.map_err(Ended::Centre)?);
+            }
+        }
+        loop {
+            let clocks = Clocks::new(wall_ms(), newest);
+            if !clocks.is_gateway_behind() {
+                return Ok(clocks);
+            }
+            if self.started.elapsed() >= CLOCK_SET_WITHIN {
+                if std::mem::replace(&mut self.has_warned_of_clock, true) {
+                    return Ok(clocks);
+                }
+                log::warn!(
+                    "mirror {}: the gateway's clock is more than an hour behind the records at \
+                     the centre, so commands may expire too late. Set up NTP",
+                    self.inbound.route.name
+                );
+                return Ok(clocks);
+            }
+            smol::Timer::after(CLOCK_POLL).await;
+        }
+    }
+
+    fn can_expire(&self, fetched: &Fetched) -> bool {
+        let has_expiry = |batch| {
+            let Batch::Data(header, bytes) = batch else { return false };
+            let section = open_section(&header, &bytes, SECTION_BYTES_MAX).unwrap_or_default();
+            let mut records = batch::records(&section, header.records_count).map_while(Result::ok);
+            records.any(|record| lifetime(&record, None).is_some())
+        };
+        self.inbound.route.expire_after.is_some() || Batches::new(fetched).flatten().any(has_expiry)
+    }
+
+    /// The highest timestamp in a response, or at the end of the backlog after it. That end is
+    /// fetched once for each backlog.
+    async fn newest_timestamp(&mut self, fetched: &Fetched) -> Result<i64, Error> {
+        let (next, newest) = extent(fetched);
+        let key = (fetched.topic.clone(), fetched.partition);
+        let offset = fetched.last_stable_offset;
+        if next >= offset {
+            return Ok(newest);
+        }
+        if let Some((_, timestamp)) = self.tails.get(&key).filter(|(end, _)| *end > next) {
+            return Ok(newest.max(*timestamp));
+        }
+        let from = FetchFrom { topic: key.0.clone(), partition: key.1, offset: offset - 1 };
+        let max_wait = Duration::ZERO;
+        let limits = FetchLimits { max_wait, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
+        let tail = self.inbound.centre.fetch(&[from], limits).await?;
+        let timestamp = tail.first().map_or(-1, |tail| extent(tail).1);
+        self.tails.insert(key, (offset, timestamp));
+        Ok(newest.max(timestamp))
+    }
+}
+
+/// The offset after the last complete batch of a response, and the highest timestamp in it.
+fn extent(fetched: &Fetched) -> (i64, i64) {
+    Batches::new(fetched).flatten().fold((0, -1), |(_, newest), batch| {
+        let (Batch::Data(header, _) | Batch::Skipped(header)) = batch;
+        (header.last_offset().0.saturating_add(1), newest.max(header.max_timestamp))
+    })
+}

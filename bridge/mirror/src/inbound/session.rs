@@ -1,0 +1,300 @@
+//! One connection period of a downward route: schedules fetches and metadata requests.
+//!
+//! Each leader at the centre holds one fetch until it has records, so a command arrives
+//! immediately. All held fetches end at the same time, the end of the *round*. Only then are the
+//! connections free for a metadata request.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use futures_lite::future::{self, BoxedLocal, FutureExt};
+use weir_protocol::types::TopicId;
+
+use super::writer::Writer;
+use super::{Ended, FETCH_BYTES_MIN, Inbound};
+use crate::status::{PartitionStatus, RefusedTopic, State};
+use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
+
+/// Interval between checks that this gateway should still run the route.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// No fetch is sent for the last part of a round.
+const ROUND_MIN: Duration = Duration::from_millis(200);
+
+/// The first delay for a partition that fails. It doubles with each failure.
+const BLOCKED_FIRST: Duration = Duration::from_millis(500);
+
+/// After a fetch that completes within this time, the next one may be larger.
+const QUICK: Duration = Duration::from_secs(2);
+
+/// A partition at the centre: topic and index.
+pub(super) type Key = (String, i32);
+
+pub(super) struct Session<'a> {
+    pub inbound: &'a mut Inbound,
+    pub writer: &'a mut Writer,
+    /// The centre's cluster id.
+    pub centre: String,
+    pub topics: BTreeMap<String, Topic>,
+    /// Matching topics that cannot be copied, with the reason.
+    pub unusable: Vec<(String, String)>,
+    /// The earliest time for the next request for all topics.
+    pub list_all_at: Instant,
+    pub started: Instant,
+    pub has_warned_of_clock: bool,
+    /// The last stable offset of each partition, as last reported.
+    pub ends: BTreeMap<Key, i64>,
+    /// For partitions with a backlog: an offset near the end, and the timestamp there.
+    pub tails: BTreeMap<Key, (i64, i64)>,
+    blocked: BTreeMap<Key, Blocked>,
+    /// Whether a response has shown that leaders or topics have changed.
+    is_outdated: bool,
+    /// By leader.
+    pending: BTreeMap<i32, Pending>,
+    list_at: Instant,
+    round_ends: Instant,
+    fetches: usize,
+}
+
+struct Blocked {
+    until: Instant,
+    delay: Duration,
+    reason: String,
+}
+
+struct Pending {
+    response: BoxedLocal<ClientResult<Vec<Fetched>>>,
+    partitions: Vec<Key>,
+    sent: Instant,
+}
+
+impl<'a> Session<'a> {
+    pub fn new(inbound: &'a mut Inbound, writer: &'a mut Writer) -> Session<'a> {
+        let now = Instant::now();
+        Session {
+            inbound,
+            writer,
+            centre: String::new(),
+            topics: BTreeMap::new(),
+            unusable: Vec::new(),
+            list_all_at: now,
+            started: now,
+            has_warned_of_clock: false,
+            ends: BTreeMap::new(),
+            tails: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            is_outdated: true,
+            pending: BTreeMap::new(),
+            list_at: now,
+            round_ends: now,
+            fetches: 0,
+        }
+    }
+
+    pub async fn run(&mut self) -> Result<std::convert::Infallible, Ended> {
+        let mut check_at = Instant::now() + CHECK_EVERY;
+        loop {
+            if self.is_outdated && !self.pending.is_empty() {
+                self.pending.clear();
+                self.inbound.centre.disconnect();
+            }
+            if self.pending.is_empty() {
+                self.start_round().await?;
+            }
+            self.send_fetches();
+            let is_idle = self.pending.is_empty();
+            let wake_at = if is_idle { check_at.min(self.round_ends) } else { check_at };
+            let handle = self.inbound.handle.clone();
+            let woken = async {
+                handle.woken().await;
+                check_at = Instant::now();
+                None
+            };
+            let timer = async {
+                smol::Timer::at(wake_at).await;
+                None
+            };
+            if let Some((pending, response)) = woken.or(self.next_response()).or(timer).await {
+                self.handle_response(pending, response).await?;
+            }
+            if Instant::now() >= check_at {
+                self.inbound.check_site().await?;
+                self.inbound.measure_rates();
+                check_at = Instant::now() + CHECK_EVERY;
+            }
+        }
+    }
+
+    /// Excludes a partition from fetches for a while. `is_outdated` requests new metadata.
+    pub fn block(&mut self, key: Key, reason: String, is_outdated: bool) {
+        let before = self.blocked.get(&key);
+        let delay = before.map_or(BLOCKED_FIRST, |it| it.delay * 2);
+        let delay = delay.min(self.inbound.pace().blocked_max);
+        if before.is_none_or(|before| before.reason != reason) {
+            let message = format!("{}-{}: {reason}", key.0, key.1);
+            log::warn!("mirror {}: {message}; retrying", self.inbound.route.name);
+            self.inbound.handle.update(|status| status.last_error = Some(message));
+        }
+        self.blocked.insert(key, Blocked { until: Instant::now() + delay, delay, reason });
+        self.is_outdated |= is_outdated;
+    }
+
+    pub fn unblock(&mut self, key: &Key) {
+        self.blocked.remove(key);
+    }
+
+    pub fn publish_status(&self) {
+        let row = |topic: &Topic, partition: i32| {
+            let key = (topic.name.clone(), partition);
+            let position = self.writer.committed().offset(topic, partition);
+            let end = self.ends.get(&key).map_or(position, |end| position.max(*end));
+            PartitionStatus {
+                target_topic: self.inbound.local_name(&topic.name),
+                source_position: position,
+                source_end: end,
+                lag: end - position,
+                target_offset: -1,
+                gaps: self.inbound.gaps.get(&key).copied().unwrap_or(0),
+                last_error: self.blocked.get(&key).map(|blocked| blocked.reason.clone()),
+                topic: key.0,
+                partition,
+                ..PartitionStatus::default()
+            }
+        };
+        let topics = self.topics.values();
+        let rows: Vec<_> =
+            topics.flat_map(|it| it.partitions.iter().map(|p| row(it, p.index))).collect();
+        let errors = rows.iter().filter_map(|it| Some((it.topic.clone(), it.last_error.clone()?)));
+        let refused: BTreeMap<_, _> = errors.chain(self.unusable.iter().cloned()).collect();
+        let refused = refused.into_iter().map(|(topic, reason)| RefusedTopic { topic, reason });
+        self.inbound.handle.update(|status| {
+            (status.state, status.refused) = (State::Streaming, refused.collect());
+            status.partitions = rows;
+            status.sum_up();
+        });
+    }
+
+    async fn start_round(&mut self) -> Result<(), Ended> {
+        let pace = self.inbound.pace();
+        if self.is_outdated || Instant::now() + ROUND_MIN >= self.list_at {
+            let before = self.topics.clone();
+            self.discover().await?;
+            self.is_outdated = false;
+            let is_same = |name: &String| {
+                before.get(name).map(|it| it.id) == self.topics.get(name).map(|it| it.id)
+            };
+            self.ends.retain(|key, _| is_same(&key.0));
+            self.tails.retain(|key, _| is_same(&key.0));
+            self.blocked.retain(|key, _| is_same(&key.0));
+            // One change often follows another, so the interval is short after each.
+            let every = &mut self.inbound.list_every;
+            let has_changed = !before.is_empty() && before != self.topics;
+            *every = if has_changed { Duration::ZERO } else { *every * 2 };
+            *every = (*every).clamp(pace.list_first, pace.hold * 2);
+            self.list_at = Instant::now() + *every;
+            if self.topics.is_empty() {
+                self.inbound.backoff.reset();
+            }
+        }
+        let now = Instant::now();
+        let retries = self.blocked.values().map(|it| it.until).filter(|until| *until > now);
+        self.round_ends = retries.fold(self.list_at.min(now + pace.hold), Instant::min);
+        Ok(())
+    }
+
+    /// Sends a fetch to each leader that has none.
+    fn send_fetches(&mut self) {
+        let now = Instant::now();
+        let max_wait = self.round_ends.saturating_duration_since(now);
+        if max_wait < ROUND_MIN {
+            return;
+        }
+        let mut by_leader: BTreeMap<i32, Vec<FetchFrom>> = BTreeMap::new();
+        for topic in self.topics.values() {
+            for partition in topic.partitions.iter().filter(|it| it.leader >= 0) {
+                let key = (topic.name.clone(), partition.index);
+                let is_blocked = self.blocked.get(&key).is_some_and(|it| it.until > now);
+                if !is_blocked && !self.pending.contains_key(&partition.leader) {
+                    let offset = self.writer.committed().offset(topic, key.1);
+                    let from = FetchFrom { topic: key.0, partition: key.1, offset };
+                    by_leader.entry(partition.leader).or_default().push(from);
+                }
+            }
+        }
+        for (leader, mut from) in by_leader {
+            // Brokers fill a response in the order of the request, so a fixed order would starve.
+            self.fetches += 1;
+            let first = self.fetches % from.len();
+            from.rotate_left(first);
+            let id = |it: &FetchFrom| Some((it.topic.clone(), self.topics.get(&it.topic)?.id));
+            let ids: BTreeMap<String, TopicId> = from.iter().filter_map(id).collect();
+            let partitions = from.iter().map(|it| (it.topic.clone(), it.partition)).collect();
+            let client = self.inbound.centre.clone();
+            let max_bytes = self.inbound.fetch_bytes() as i32;
+            let limits =
+                FetchLimits { max_wait, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
+            let response = async move { client.fetch_by_id(&ids, &from, limits).await };
+            let pending = Pending { response: response.boxed_local(), partitions, sent: now };
+            self.pending.insert(leader, pending);
+        }
+    }
+
+    /// Waits for a response. The oldest request goes first, so that a busy leader starves no other.
+    async fn next_response(&mut self) -> Option<(Pending, ClientResult<Vec<Fetched>>)> {
+        let (leader, response) = future::poll_fn(|context| {
+            let mut all: Vec<_> = self.pending.iter_mut().collect();
+            all.sort_by_key(|(_, pending)| pending.sent);
+            let ready = all.into_iter().find_map(|(leader, it)| match it.response.poll(context) {
+                Poll::Ready(response) => Some((*leader, response)),
+                Poll::Pending => None,
+            });
+            ready.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
+        Some((self.pending.remove(&leader)?, response))
+    }
+
+    async fn handle_response(
+        &mut self,
+        pending: Pending,
+        response: ClientResult<Vec<Fetched>>,
+    ) -> Result<(), Ended> {
+        let took = pending.sent.elapsed();
+        let fetched = match response {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                if error.kind == ErrorKind::TimedOut {
+                    self.inbound.fetch_bytes = FETCH_BYTES_MIN;
+                    // A longer hold also leaves more time for a large batch on a slow link.
+                    self.inbound.list_every = self.inbound.pace().hold;
+                }
+                if self.pending.is_empty() || error.kind == ErrorKind::Login {
+                    return Err(Ended::Centre(error));
+                }
+                // Other leaders may be reachable. If not, the metadata request ends the session.
+                for key in pending.partitions {
+                    self.block(key, error.to_string(), true);
+                }
+                return Ok(());
+            }
+        };
+        let bytes: usize = fetched.iter().map(|it| it.records.len()).sum();
+        if took < QUICK && bytes * 2 >= self.inbound.fetch_bytes {
+            let bytes_max = self.inbound.route.transaction_bytes;
+            self.inbound.fetch_bytes = (self.inbound.fetch_bytes * 2).min(bytes_max);
+        }
+        self.inbound.handle.update(|status| status.bytes += bytes as u64);
+        let has_moved = self.store(fetched).await?;
+        self.inbound.backoff.reset();
+        self.publish_status();
+        // The next response is likely to be as large. The claim is not held during the fetch,
+        // because an idle route would then block the rest of the budget for the others.
+        drop(self.inbound.account.admit(bytes.min(self.inbound.fetch_bytes())).await);
+        if !has_moved {
+            // Guards against a broker that does not hold fetches.
+            smol::Timer::at(pending.sent + ROUND_MIN).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Recognises the topics at the centre that this site's own upward routes write.
+
+use weir_protocol::types::is_reserved;
+
+use crate::progress::BACKFILL_SUFFIX;
+use crate::rights::{literal, may_start_with};
+use crate::settings::{Direction, Route};
+use crate::status::Handle;
+use weir_client::TopicFilter;
+
+/// The upward routes of the site, as one downward route sees them.
+pub(crate) struct Upward {
+    routes: Vec<(Route, TopicFilter)>,
+    bootstrap: Vec<String>,
+    statuses: Handle,
+}
+
+impl Upward {
+    pub fn new(down: &Route, routes: &[Route], statuses: Handle) -> Upward {
+        let upward = routes.iter().filter(|route| route.direction == Direction::Up);
+        let routes = upward.filter_map(|route| Some((route.clone(), route.filter().ok()?)));
+        Upward { routes: routes.collect(), bootstrap: down.bootstrap.clone(), statuses }
+    }
+
+    /// The routes that would write a topic of this name, each with the local topic that it reads.
+    pub fn writers<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = (&'a Route, &'a str)> {
+        let names = [Some(topic), topic.strip_suffix(BACKFILL_SUFFIX)].into_iter().flatten();
+        names.flat_map(|name| {
+            self.routes.iter().filter_map(move |(route, filter)| {
+                let source = name.strip_prefix(&route.prefix)?;
+                filter.matches(source).then_some((route, source))
+            })
+        })
+    }
+
+    /// The local topics of which a topic of this cluster would be the copy under the site's prefix.
+    pub fn sources<'a>(&'a self, topic: &'a str, cluster: &str) -> Vec<&'a str> {
+        // A shared topic also has the records of other sites.
+        let is_prefixed =
+            |(route, _): &(&Route, &str)| !route.prefix.is_empty() && route.shared_site().is_none();
+        let writers = self.writers(topic).filter(is_prefixed);
+        writers.filter(|(route, _)| self.sends_to(route, cluster)).map(|(_, name)| name).collect()
+    }
+
+    fn sends_to(&self, route: &Route, cluster: &str) -> bool {
+        let statuses = self.statuses.snapshot().routes;
+        let status = statuses.iter().find(|status| status.name == route.name);
+        route.bootstrap.iter().any(|address| self.bootstrap.contains(address))
+            || status.is_some_and(|status| status.target_cluster.as_deref() == Some(cluster))
+    }
+}
+
+/// Checks a downward route, on its own and against the routes before it in the configuration.
+pub fn check_downward(route: &Route, earlier: &[Route]) -> Result<(), String> {
+    if route.direction != Direction::Down {
+        return Ok(());
+    }
+    let local = |pattern: &String| literal(pattern).map(|name| format!("{}{name}", route.prefix));
+    let why = if is_reserved(&route.prefix) {
+        "prefix must not start with \"__\", which is reserved for the gateway's own topics".into()
+    } else if let Some(name) = route.topics.iter().filter_map(local).find(|it| is_reserved(it)) {
+        format!("topics would write {name}, but names that start with \"__\" are reserved")
+    } else if route.linger_ms.is_some() {
+        "linger_ms has no effect with direction = \"down\", which copies records immediately".into()
+    } else if let Some(other) = earlier.iter().find(|other| copies_the_same(route, other)) {
+        format!(
+            "topics overlap those of mirror {}, so each record would be copied twice into the \
+             same topic: change the patterns or the prefix",
+            other.name
+        )
+    } else {
+        return Ok(());
+    };
+    Err(format!("mirror {}: {why}", route.name))
+}
+
+fn copies_the_same(route: &Route, other: &Route) -> bool {
+    let covers = |one: &Route, other: &Route| {
+        let filter = one.filter().unwrap_or_default();
+        let matches = |it: &String| literal(it).is_some_and(|name| filter.matches(&name));
+        other.topics.iter().any(|pattern| one.topics.contains(pattern) || matches(pattern))
+    };
+    other.direction == Direction::Down
+        && other.prefix == route.prefix
+        && other.bootstrap.iter().any(|address| route.bootstrap.contains(address))
+        && (covers(route, other) || covers(other, route))
+}
+
+/// Returns an upward route without pass-through if a downward route may read what it writes, so
+/// that each record has its origin headers.
+pub(crate) fn recognisable(up: &Route, routes: &[Route]) -> Route {
+    let filter = up.filter().unwrap_or_default();
+    let may_match = |pattern: &String| match literal(pattern) {
+        Some(name) => name.strip_prefix(&up.prefix).is_some_and(|name| filter.matches(name)),
+        None => may_start_with(pattern, &up.prefix),
+    };
+    let mut downward = routes.iter().filter(|route| route.direction == Direction::Down);
+    match downward.any(|down| down.topics.iter().any(may_match)) {
+        true => Route { pass_through_bytes: 0, ..up.clone() },
+        false => up.clone(),
+    }
+}

@@ -1,0 +1,215 @@
+//! The gateway's side of a downward route: writes records and positions in one transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
+
+use super::positions::{self, Positions};
+use crate::settings::Route;
+use weir_client::{
+    Broker, Client, ErrorKind, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction,
+    TransactionalId,
+};
+use weir_net::runtime::wall_ms;
+
+/// Maximum time that a transaction left open by a crash blocks consumers, if nothing fences it.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+const REPEAT_FOR: Duration = Duration::from_secs(5);
+
+/// Batches are written when they reach this size.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The most that the lengths and deltas of a record, or of one header, add to its size.
+const RECORD_OVERHEAD_BYTES: usize = 40;
+const HEADER_OVERHEAD_BYTES: usize = 10;
+
+pub(super) type Header<'a> = (&'a str, Option<&'a [u8]>);
+
+pub(super) struct NewRecord<'a> {
+    pub timestamp: i64,
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    pub headers: &'a [Header<'a>],
+}
+
+/// The limits of a local topic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    partitions: usize,
+    batch_bytes: usize,
+    needs_keys: bool,
+    before_ms: i64,
+    after_ms: i64,
+}
+
+/// A fenced producer and the positions that it has committed. Drop it after any error: the next one
+/// aborts its transaction and reads back what was committed.
+pub(super) struct Writer {
+    local: Client,
+    route: String,
+    replication_factor: i16,
+    id: String,
+    transaction: Transaction,
+    committed: Positions,
+    limits: BTreeMap<String, Limits>,
+    /// The partitions in the open transaction.
+    added: BTreeSet<(String, i32)>,
+    /// Records of one partition that have not been written yet.
+    batch: Builder,
+}
+
+impl Limits {
+    /// Half the topic's range leaves time for the batch to be written.
+    pub fn accepts_timestamp(&self, timestamp: i64, now_ms: i64) -> bool {
+        let ahead = timestamp.saturating_sub(now_ms);
+        (-(self.before_ms / 2)..=self.after_ms / 2).contains(&ahead)
+    }
+}
+
+impl Writer {
+    /// Fences the route's earlier producers, on whichever gateway they run.
+    pub async fn open(local: &Client, route: &Route) -> Result<Writer> {
+        let id = transactional_id(route);
+        let transactional = TransactionalId { id: id.clone(), timeout: TRANSACTION_TIMEOUT };
+        let transaction = Transaction::start(local.clone(), &transactional).await?;
+        Ok(Writer {
+            committed: Positions::read(local, &route.name).await?,
+            local: local.clone(),
+            route: route.name.clone(),
+            replication_factor: route.replication_factor,
+            id,
+            transaction,
+            limits: BTreeMap::new(),
+            added: BTreeSet::new(),
+            batch: Builder::new(),
+        })
+    }
+
+    pub fn committed(&self) -> &Positions {
+        &self.committed
+    }
+
+    pub fn is_in_transaction(&self) -> bool {
+        !self.added.is_empty() || !self.batch.is_empty()
+    }
+
+    /// Makes sure that a local topic has at least as many partitions as its source.
+    pub async fn prepare(&mut self, name: &str, source: &Topic) -> Result<Limits> {
+        let partitions = source.partitions.len();
+        if let Some(limits) = self.limits.get(name).filter(|it| it.partitions >= partitions) {
+            return Ok(*limits);
+        }
+        let topic = NewTopic {
+            name: name.into(),
+            partitions: partitions as i32,
+            replication_factor: self.replication_factor,
+            configs: Vec::new(),
+        };
+        ensure_topic(&self.local, &topic).await?;
+        let config = async |key| self.local.topic_config(name, key).await;
+        let number = |value: Option<String>| value.and_then(|it| it.parse::<i64>().ok());
+        let batch_bytes = number(config("max.message.bytes").await?).unwrap_or(i32::MAX.into());
+        let limits = Limits {
+            partitions,
+            batch_bytes: batch_bytes as usize,
+            needs_keys: config("cleanup.policy").await?.is_some_and(|it| it.contains("compact")),
+            before_ms: number(config("message.timestamp.before.max.ms").await?).unwrap_or(i64::MAX),
+            after_ms: number(config("message.timestamp.after.max.ms").await?).unwrap_or(i64::MAX),
+        };
+        self.limits.insert(name.into(), limits);
+        Ok(limits)
+    }
+
+    /// Adds a record to the transaction, or returns why the topic cannot store it. Call
+    /// [`Writer::flush`] before turning to another partition.
+    pub async fn append(
+        &mut self,
+        to: (&str, i32),
+        limits: Limits,
+        record: NewRecord<'_>,
+    ) -> Result<Option<&'static str>> {
+        let NewRecord { timestamp, key, value, headers } = record;
+        if limits.needs_keys && key.is_none() {
+            return Ok(Some("the local topic is compacted, which requires a key"));
+        }
+        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let header = |(name, value): &Header| name.len() + len(*value) + HEADER_OVERHEAD_BYTES;
+        let bytes = len(key) + len(value) + headers.iter().map(header).sum::<usize>();
+        if self.batch.len() + bytes + RECORD_OVERHEAD_BYTES > limits.batch_bytes.min(BATCH_BYTES) {
+            self.flush(to).await?;
+        }
+        self.batch.push(timestamp, key, value, headers);
+        if self.batch.len() > limits.batch_bytes {
+            self.batch = Builder::new();
+            // The operator may raise the limit after seeing the warning.
+            self.limits.remove(to.0);
+            return Ok(Some("too large for max.message.bytes of the local topic"));
+        }
+        Ok(None)
+    }
+
+    /// Writes the appended records. They stay uncompressed, so that an upward route never passes
+    /// them through without looking at their headers.
+    pub async fn flush(&mut self, (topic, partition): (&str, i32)) -> Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let key = (topic.to_string(), partition);
+        if self.added.insert(key.clone())
+            && let Some(rejected) = self.transaction.add(&[key], &self.id).await?.pop()
+        {
+            return Err(rejected.error);
+        }
+        let batch = std::mem::replace(&mut self.batch, Builder::new());
+        let stamp = self.transaction.stamp(topic, partition, batch.records_count());
+        let batch = batch.build(Some(stamp)).into();
+        let batches = [ToPartition { topic: topic.into(), partition, batch }];
+        let times = ProduceTimes { repeat_for: REPEAT_FOR, ..ProduceTimes::default() };
+        self.transaction.produce(&batches, times).await.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    /// Commits the records together with the positions after them.
+    pub async fn commit(&mut self, changes: Positions) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        for (key, value) in changes.records(&self.route) {
+            self.batch.push(wall_ms(), Some(key.as_bytes()), Some(&value), &[]);
+            if self.batch.len() >= BATCH_BYTES {
+                self.flush((positions::TOPIC, 0)).await?;
+            }
+        }
+        self.flush((positions::TOPIC, 0)).await?;
+        self.transaction.end(true).await?;
+        self.added.clear();
+        self.committed.merge(changes);
+        Ok(())
+    }
+}
+
+/// The same on all gateways of the site.
+pub(super) fn transactional_id(route: &Route) -> String {
+    format!("weir.down.{}", route.name)
+}
+
+/// Creates a topic, or adds the partitions that it lacks.
+pub(super) async fn ensure_topic(local: &Client, topic: &NewTopic) -> Result<()> {
+    let name = topic.name.as_str();
+    let found = match local.topic(name).await {
+        Err(error) if error.kind == ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            match local.create_topic(topic).await {
+                Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+                created => created?,
+            }
+            local.retry(Broker::Leader(name, 0), async || local.topic(name).await).await?
+        }
+        found => found?,
+    };
+    if found.partitions.len() < topic.partitions as usize {
+        local.create_partitions(name, topic.partitions).await?;
+    }
+    Ok(())
+}

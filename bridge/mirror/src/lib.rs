@@ -1,0 +1,277 @@
+//! Mirrors topics of this cluster to a central Kafka, exactly once and in order.
+//!
+//! ```text
+//! Reader      the source side: fetches, detects gaps, repacks batches (Rebatcher)
+//! Writer      the target side: writes records and their positions in one transaction
+//! Session     both sides, from fencing to the first error
+//! Running     a route: one session after another, with a backoff in between
+//! Backfilling the second lane of a live-first route, for the backlog that new records overtook
+//! Thinning    skips a backlog that the rows of a windowed table summarise
+//! RouteStore  the state that the site saves for a route: positions, pause, identity
+//! Backlog     the records waiting to be mirrored, measured even while the link is down
+//! ```
+//!
+//! A gateway only makes outbound connections, also for downward routes ([`inbound`]). The rest of
+//! this page is about upward ones.
+//!
+//! A transaction on the target contains the records *and* the source positions, committed as
+//! offsets of a group whose name is also the transactional id ([`identity`]). A session starts with
+//! InitProducerId, which fences the previous producer and ends its open transaction, and then reads
+//! the positions back. So it does not matter whether a response, a process or the target's producer
+//! state was lost. Every error is handled by starting a new session.
+//!
+//! Two gateways with the same identity, from a copied card or a restored backup, would resume at
+//! each other's positions. So each process marks its positions ([`position`]). A gateway that finds
+//! a mark unknown to its site takes a new identity and resumes at its own positions.
+//!
+//! Topics are identified by their ids on both sides. A topic that was deleted and recreated is a
+//! different topic, and is read or written from its start ([`begin`]).
+//!
+//! Why one transactional id per route, not per partition: each transaction costs several round
+//! trips and coordinator writes regardless of its size, so on a metered link all partitions share
+//! one. The id does not name the gateway, so whichever gateway runs the route fences its
+//! predecessor. That prevents duplicates when a route moves.
+//!
+//! All gateways of a site have the same routes. The first serving gateway runs them, and the others
+//! stand by. If it fails, the next one fences it and resumes at the target's positions. The work is
+//! not divided because the link is the bottleneck, and one transaction for all partitions uses it
+//! best. While one gateway is cut off from its site, two may both consider themselves first. They
+//! then fence each other, which is slow but creates no duplicates.
+//!
+//! Positions are stored under the *target's* topic names, because Kafka 4 rejects offsets for
+//! topics that it does not have (UNKNOWN_TOPIC_OR_PARTITION). The partition number is the same on
+//! both sides, and the name is the prefix followed by the source's name. A topic that many sites
+//! share has one partition for each site instead ([`placement`]), and its own position format.
+//!
+//! Topic configs are not mirrored.
+
+pub mod audit;
+mod backfill;
+#[cfg(test)]
+mod backfill_tests;
+mod backlog;
+mod backoff;
+mod begin;
+mod discover;
+pub mod fleet;
+mod gap;
+mod hold;
+mod identity;
+mod inbound;
+mod level;
+mod link;
+mod login;
+mod placement;
+mod position;
+mod progress;
+mod reader;
+mod rebatch;
+mod recover;
+mod refusal;
+mod rights;
+mod rollback;
+mod route;
+#[cfg(test)]
+mod route_tests;
+mod session;
+mod settings;
+#[cfg(test)]
+mod shared_tests;
+mod status;
+mod store;
+mod target;
+#[cfg(test)]
+mod tests;
+mod thin;
+mod turns;
+mod usage;
+mod writer;
+#[cfg(test)]
+mod writer_tests;
+
+pub use gap::GAP;
+pub use hold::initial_holds;
+pub use inbound::check_downward;
+pub use rebatch::site::{HEADER_SITE, original_key};
+pub use rebatch::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC,
+};
+pub use rights::{Right, rights, site_rights, site_rights_warning};
+pub use settings::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink};
+pub use status::{
+    Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
+};
+pub(crate) use store::TOPIC as STORE_TOPIC;
+pub(crate) use target::client as target_client;
+pub(crate) use usage::{LAST_REPORT_BYTES, month_left};
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use weir_protocol::client_ids::MIRROR_CLIENT_ID;
+
+use async_channel::Receiver;
+use futures_lite::FutureExt;
+
+use backlog::Backlog;
+use inbound::{Inbound, Upward};
+use route::Running;
+use status::RouteHandle;
+use store::RouteStore;
+use turns::Turns;
+use usage::{Account, Usage};
+use weir_client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, join_all};
+
+/// Time that a transaction in flight gets to finish when the mirror stops. An unfinished one is
+/// aborted by the next start, or by the target after a minute.
+const STOP_WITHIN: Duration = Duration::from_secs(3);
+
+/// The mirror's connections to other features of the gateway.
+pub struct Gateway {
+    /// Holds back downward routes while MQTT downlinks start.
+    pub downlinks: DownlinkGate,
+    /// Creates the lookup with which one session thins a backlog.
+    pub coverages: fn() -> Box<dyn CoverageLookup>,
+}
+
+/// Runs every route until `stop` receives a message or is closed. Fails with a message for the
+/// operator if a route's settings are invalid.
+///
+/// Batches are compressed on the calling thread, so run this on a dedicated one.
+pub async fn run(
+    routes: Vec<Route>,
+    source: Bootstrap,
+    gateway: Gateway,
+    handle: Handle,
+    stop: Receiver<()>,
+) -> Result<(), String> {
+    let (turns, stopping) = (Turns::default(), Stopping::default());
+    let (mut running, mut downward, mut saving) = (Vec::new(), Vec::new(), Vec::new());
+    let client = || {
+        Client::new(Settings {
+            retry_for: Duration::from_secs(5),
+            ..Settings::new(source.clone(), MIRROR_CLIENT_ID)
+        })
+    };
+    let mut holder = hold::Holder::new(&source);
+    let usage = Usage::new(client(), &routes, &handle);
+    for (index, settings) in routes.iter().enumerate() {
+        settings.check()?;
+        let filter = settings.filter()?;
+        warn_of_readable_password(settings);
+        if let Some(warning) = site_rights_warning(settings) {
+            log::warn!("{warning}");
+        }
+        let statuses = handle.clone();
+        let handle = handle.register(initial_status(settings));
+        handle.set_meter(usage.account(index).meter());
+        let store = RouteStore::new(client(), &settings.name);
+        holder.add(settings, &store, &handle);
+        saving.push((store.clone(), handle.clone()));
+        if settings.direction == Direction::Down {
+            let (account, upward) =
+                (usage.account(index), Upward::new(settings, &routes, statuses));
+            let downlinks = gateway.downlinks.clone();
+            let parts =
+                inbound::Parts { local: client(), store, handle, account, upward, downlinks };
+            downward.push(Inbound::new(settings.clone(), filter, parts));
+            continue;
+        }
+        let shared = Shared {
+            backlog: Backlog::new(client(), settings, &routes, store.clone(), handle.clone()),
+            store,
+            handle,
+            account: usage.account(index),
+            turns: turns.clone(),
+            stopping: stopping.clone(),
+            coverages: gateway.coverages,
+        };
+        let settings = inbound::recognisable(settings, &routes);
+        // Each part gets its own connection, because a long-polling fetch blocks later requests.
+        running.push(Running::new(settings, filter, client(), shared));
+    }
+    let routes = async {
+        let upward = join_all(running.into_iter().map(|it| Box::pin(it.run())));
+        let downward = join_all(downward.into_iter().map(|it| Box::pin(it.run())));
+        futures_lite::future::zip(upward, downward).await;
+        std::future::pending::<()>().await;
+    };
+    let stopped = stopping.after(stop);
+    Box::pin(routes).or(stopped).or(Box::pin(usage.watch())).or(Box::pin(holder.run())).await;
+    let save = join_all(saving.iter().map(async |(store, handle)| save_last(store, handle).await));
+    let timeout = async {
+        smol::Timer::after(STOP_WITHIN).await;
+        (Vec::new(), ())
+    };
+    futures_lite::future::zip(save, usage.close()).or(timeout).await;
+    Ok(())
+}
+
+fn warn_of_readable_password(settings: &Route) {
+    if login::is_readable(settings) {
+        log::warn!(
+            "mirror {}: SASL PLAIN without TLS sends the password unencrypted: set tls = \
+                 true, or sasl = \"SCRAM-SHA-512\"",
+            settings.name
+        );
+    }
+}
+
+fn initial_status(settings: &Route) -> RouteStatus {
+    RouteStatus {
+        name: settings.name.clone(),
+        direction: settings.direction,
+        target: settings.bootstrap.clone(),
+        priority: settings.priority,
+        topics: settings.topics.clone(),
+        prefix: settings.prefix.clone(),
+        shared: settings.partition == Partitioning::Site,
+        transactional: settings.transactional,
+        username: settings.sasl.as_ref().and_then(|sasl| sasl.username()).map(String::from),
+        ..RouteStatus::default()
+    }
+}
+
+/// Saves a route's pending pause request and unsaved positions at shutdown.
+async fn save_last(store: &RouteStore, handle: &RouteHandle) {
+    if let Some(paused) = handle.asked()
+        && let Err(error) = store.save_paused(paused).await
+    {
+        log::warn!("mirror: cannot save the paused state: {error}");
+    }
+    if store.has_unsaved()
+        && let Err(error) = store.save().await
+    {
+        log::warn!("mirror: cannot save the positions: {error}");
+    }
+}
+
+/// Coordinates a graceful shutdown with the routes' transactions in flight.
+#[derive(Clone, Debug, Default)]
+struct Stopping {
+    wanted: Arc<AtomicBool>,
+    committing: Arc<AtomicUsize>,
+}
+
+impl Stopping {
+    /// Resolves after a stop request, once the transactions in flight have ended or timed out.
+    async fn after(&self, stop: Receiver<()>) {
+        let _ = stop.recv().await;
+        self.wanted.store(true, Ordering::Relaxed);
+        let start = Instant::now();
+        while self.committing.load(Ordering::Relaxed) > 0 && start.elapsed() < STOP_WITHIN {
+            smol::Timer::after(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+/// The parts of a route that other routes or its observers also use.
+struct Shared {
+    store: RouteStore,
+    backlog: Backlog,
+    handle: RouteHandle,
+    account: Account,
+    turns: Turns,
+    stopping: Stopping,
+    coverages: fn() -> Box<dyn CoverageLookup>,
+}

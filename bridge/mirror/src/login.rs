@@ -1,0 +1,42 @@
+//! Handles authentication failures at a target, such as a wrong password or an untrusted CA.
+//!
+//! Only an operator can fix these, so the route keeps its position and retries rarely. That way,
+//! many gateways with an outdated password neither flood the target nor get locked out. When a
+//! credential file changes, the route retries immediately.
+
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use super::settings::Route;
+use weir_client::Sasl;
+
+/// Interval between checks of the credential files.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// Factor by which the backoff exceeds that for a link failure, giving 10 s to 20 minutes.
+pub(super) const SLOWER: u32 = 10;
+
+/// Whether the route sends its password over the network unencrypted.
+pub(super) fn is_readable(route: &Route) -> bool {
+    let is_here = |broker: &String| {
+        let host = broker.rsplit_once(':').map_or(broker.as_str(), |(host, _)| host);
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    };
+    let tells = matches!(route.sasl, Some(Sasl::Plain { .. }));
+    tells && route.tls.is_none() && !route.bootstrap.iter().all(is_here)
+}
+
+/// Resolves when one of the route's credential files has changed.
+pub(super) async fn corrected(route: &Route) {
+    let before = changed(route);
+    while changed(route) == before {
+        smol::Timer::after(LOOK).await;
+    }
+}
+
+fn changed(route: &Route) -> Vec<Option<SystemTime>> {
+    let tls = route.tls.iter().flat_map(|tls| tls.changed());
+    let proxy = route.proxy.iter().map(|proxy| proxy.changed());
+    tls.chain(proxy).chain(route.sasl.iter().map(|sasl| sasl.changed())).collect()
+}

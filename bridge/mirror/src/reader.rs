@@ -1,0 +1,444 @@
+//! The source side of a route: fetches the next records of each partition and prepares them for the
+//! target.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::gap::{Gap, Thinned};
+use super::link::Link;
+use super::progress::Lane;
+use super::rebatch::{Origin, Piece, Rebatcher, Refused, Rules};
+use weir_client::{
+    Batch, Batches, Client, EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, Result,
+};
+
+/// A partition of the source: topic and index.
+pub(super) type Key = (Arc<str>, i32);
+
+/// Maximum time that one fetch waits for new records.
+pub(super) const IDLE_WAIT: Duration = Duration::from_secs(2);
+
+/// Delay before an unreadable partition is retried. The other partitions continue meanwhile.
+const BLOCKED_FOR: Duration = Duration::from_secs(30);
+
+/// The record batches of one read, from any number of partitions. They are sent in one transaction,
+/// or in several if the link is slow.
+#[derive(Debug, Default)]
+pub(super) struct Load {
+    pub lane: Lane,
+    /// Whether the size limit was reached, so that more records are probably waiting.
+    pub is_full: bool,
+    pub parts: Vec<LoadPart>,
+    /// Total size of the batches as they are sent.
+    pub bytes: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct LoadPart {
+    pub key: Key,
+    pub pieces: Vec<Piece>,
+    /// The source position after the last batch.
+    pub next: i64,
+    /// The leader epoch of the batch that ends at `next`, if one does.
+    pub epoch: Option<i32>,
+    pub loops: u64,
+}
+
+impl LoadPart {
+    /// Counts the records and the gap markers before a source position.
+    pub fn arrived(&self, position: i64) -> (u64, u64) {
+        let (mut records, mut gaps) = (0, 0);
+        for piece in self.pieces.iter().filter(|piece| piece.last < position) {
+            match piece.is_marker {
+                true => gaps += u64::from(!piece.is_thinned),
+                false => records += piece.header.records_count as u64,
+            }
+        }
+        (records, gaps)
+    }
+
+    /// The offsets that were thinned, if their marker has arrived.
+    pub fn thinned(&self, position: i64) -> Option<Range<i64>> {
+        let marker = self.pieces.iter().find(|piece| piece.is_thinned && piece.last < position)?;
+        Some(marker.first..marker.last + 1)
+    }
+}
+
+/// A gap that starts at a partition's position.
+pub(super) struct Marker {
+    pub key: Key,
+    pub gap: Gap,
+    pub thinned: Option<Thinned>,
+}
+
+/// The read state of a source partition.
+#[derive(Clone, Debug)]
+pub(super) struct ReadPartition {
+    pub key: Key,
+    /// The next offset to read. The committed position catches up when a batch set is committed.
+    pub position: i64,
+    pub topic_id: TopicId,
+    /// Whether the source compacts the topic, so that missing offsets do not indicate loss.
+    pub compacted: bool,
+    pub refused: Refused,
+    pub blocked_until: Option<Instant>,
+    pub error: Option<String>,
+    /// Whether `error` comes from the target.
+    pub is_refused: bool,
+    /// A gap to report before the first record, caused by a recreated topic or a restore.
+    pub gap: Option<Gap>,
+    /// The leader's epoch when the partition was added to the session.
+    pub leader_epoch: i32,
+    /// The leader epoch of the last batch that was read, and the offset after it.
+    pub last_batch: Option<(i32, i64)>,
+    /// The end of a backlog, or of the history before a restore (see [`super::rollback`]).
+    pub end: i64,
+}
+
+/// The size limit of a batch set, and the times to wait for its records.
+#[derive(Clone, Copy)]
+pub(super) struct Pace<'a> {
+    /// Bytes of source batches.
+    pub bytes: usize,
+    /// The wait for the first record.
+    pub idle: Duration,
+    /// The wait for more records after the first.
+    pub linger: Duration,
+    /// Ends the linger early.
+    pub is_hurried: &'a dyn Fn() -> bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Reader {
+    pub lane: Lane,
+    pub source: Client,
+    pub cluster: Arc<str>,
+    pub target_cluster: Arc<str>,
+    /// See [`Origin`].
+    pub site: Option<Arc<str>>,
+    pub is_shared: bool,
+    pub pass_through_bytes: usize,
+    /// Provides the batch size limits.
+    pub link: Link,
+    /// Prefix of the topic names on the target.
+    pub prefix: Arc<str>,
+    /// In fetch order, which rotates so that no partition starves another.
+    pub partitions: Vec<ReadPartition>,
+    /// Whether a fetch found a topic deleted or recreated, so that the session must rediscover
+    /// topics.
+    pub is_outdated: bool,
+    /// A topic that is temporarily left out of fetches.
+    pub held: Option<Arc<str>>,
+}
+
+impl Reader {
+    /// Reads the next batch set, which is empty if no record came in time. Cancel safe: positions
+    /// move only when it returns.
+    pub async fn next_load(&mut self, pace: Pace<'_>) -> Result<Load> {
+        let mut open: BTreeMap<Key, Rebatcher> = BTreeMap::new();
+        self.take_found_gaps(&mut open);
+        let mut read = 0;
+        let mut deadline: Option<Instant> = None;
+        while read < pace.bytes {
+            let wait = match deadline {
+                None if open.is_empty() => pace.idle,
+                Some(deadline) if !(pace.is_hurried)() => {
+                    deadline.saturating_duration_since(Instant::now()).min(IDLE_WAIT)
+                }
+                _ => Duration::ZERO,
+            };
+            let left = pace.bytes - read;
+            let company = if deadline.is_some() { left } else { 1 };
+            let taken = self.fetch_into(&mut open, left, company, wait).await?;
+            read += taken;
+            // Stop by the deadline, because under a steady stream no fetch is ever empty.
+            if taken == 0 && deadline.is_none() || deadline.is_some() && wait.is_zero() {
+                break;
+            }
+            // Records that the target rejected have waited already.
+            let again = self.partitions.iter().any(|p| p.refused.is_pending(p.position));
+            let linger = if again { Duration::ZERO } else { pace.linger };
+            deadline.get_or_insert(Instant::now() + linger);
+        }
+        // A fetch returns only complete batches, so it falls a little short of the limit.
+        Ok(Load { is_full: read >= pace.bytes / 4 * 3, ..self.seal(open) })
+    }
+
+    /// Builds a batch set of gap markers, and moves the positions past their gaps.
+    pub fn load_of_markers(&mut self, markers: Vec<Marker>) -> Load {
+        let mut open = BTreeMap::new();
+        self.take_found_gaps(&mut open);
+        for Marker { key, gap, thinned } in markers {
+            let Some(index) = self.partitions.iter().position(|p| p.key == key) else { continue };
+            let rebatcher = self.open(&mut open, index);
+            match thinned {
+                Some(thinned) => rebatcher.thin(&gap, &thinned),
+                None => rebatcher.gap(&gap),
+            }
+        }
+        self.seal(open)
+    }
+
+    /// Fetches once, and returns the number of bytes received.
+    async fn fetch_into(
+        &mut self,
+        open: &mut BTreeMap<Key, Rebatcher>,
+        bytes: usize,
+        company: usize,
+        max_wait: Duration,
+    ) -> Result<usize> {
+        let from = self.wanted(open);
+        if from.is_empty() {
+            smol::Timer::after(max_wait.min(Duration::from_secs(1))).await;
+            return Ok(0);
+        }
+        let limits = FetchLimits {
+            max_wait,
+            min_bytes: company.min(i32::MAX as usize) as i32,
+            max_bytes: bytes as i32,
+            partition_max_bytes: bytes as i32,
+        };
+        let mut read = 0;
+        // Fetch by topic id, because a recreated topic has other records at these offsets.
+        let ids = self.partitions.iter().map(|p| (p.key.0.to_string(), p.topic_id)).collect();
+        for fetched in self.source.fetch_by_id(&ids, &from, limits).await? {
+            read += fetched.records.len();
+            self.take(open, fetched).await?;
+        }
+        if !self.partitions.is_empty() {
+            self.partitions.rotate_left(1);
+        }
+        Ok(read)
+    }
+
+    fn wanted(&mut self, open: &BTreeMap<Key, Rebatcher>) -> Vec<FetchFrom> {
+        let now = Instant::now();
+        let free = |p: &&ReadPartition| {
+            p.blocked_until.is_none_or(|until| until <= now) && self.held.as_ref() != Some(&p.key.0)
+        };
+        let from = |p: &ReadPartition| {
+            let offset = open.get(&p.key).map_or(p.position, |rebatcher| rebatcher.position);
+            let (topic, partition) = (p.key.0.to_string(), p.key.1);
+            (offset < p.end).then_some(FetchFrom { topic, partition, offset })
+        };
+        self.partitions.iter().filter(free).filter_map(from).collect()
+    }
+
+    async fn take(&mut self, open: &mut BTreeMap<Key, Rebatcher>, fetched: Fetched) -> Result<()> {
+        let is_it = |p: &ReadPartition| *p.key.0 == *fetched.topic && p.key.1 == fetched.partition;
+        let Some(index) = self.partitions.iter().position(is_it) else { return Ok(()) };
+        match fetched.error_code {
+            ErrorCode::NONE => {}
+            ErrorCode::OFFSET_OUT_OF_RANGE => return self.out_of_range(open, index).await,
+            ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::INCONSISTENT_TOPIC_ID => {
+                self.is_outdated = true;
+                self.partitions[index].block("its topic was deleted", Duration::from_millis(500));
+                return Ok(());
+            }
+            // The leader has moved or is starting. Retrying immediately would spin.
+            code if code.is_retriable() => {
+                self.partitions[index].block(code.name(), Duration::from_millis(500));
+                return Ok(());
+            }
+            code => {
+                self.partitions[index].block(code.name(), BLOCKED_FOR);
+                return Ok(());
+            }
+        }
+        let partition = &mut self.partitions[index];
+        (partition.error, partition.is_refused) = (None, false);
+        if fetched.records.is_empty() {
+            return Ok(());
+        }
+        let rebatcher = self.open(open, index);
+        let partition = &mut self.partitions[index];
+        for batch in Batches::new(&fetched) {
+            let (header, records) = match batch {
+                Ok(Batch::Data(header, batch)) => (header, Some(batch)),
+                Ok(Batch::Skipped(header)) => (header, None),
+                Err(error) => {
+                    let (topic, number) = &partition.key;
+                    log::error!("mirror: {error}; retrying {topic}-{number}");
+                    partition.block(&error.to_string(), BLOCKED_FOR);
+                    break;
+                }
+            };
+            if header.base_offset.0 > rebatcher.position && !partition.compacted {
+                // The policy may have changed since the session began.
+                partition.compacted = may_have_holes(&self.source, &partition.key.0).await;
+            }
+            if partition.compacted {
+                rebatcher.allow_holes();
+            }
+            if header.base_offset.0 >= partition.end {
+                rebatcher.skip(&header);
+                break;
+            }
+            match records {
+                Some(batch) => rebatcher.batch(&header, &batch),
+                None => rebatcher.skip(&header),
+            }
+            let epoch = Some(header.partition_leader_epoch).filter(|epoch| *epoch >= 0);
+            partition.last_batch = epoch.map(|epoch| (epoch, header.last_offset().0 + 1));
+        }
+        Ok(())
+    }
+
+    /// Handles a position outside the source's log: writes a gap marker and resumes inside the log.
+    async fn out_of_range(
+        &mut self,
+        open: &mut BTreeMap<Key, Rebatcher>,
+        index: usize,
+    ) -> Result<()> {
+        let (topic, number) = self.partitions[index].key.clone();
+        let (start, end) = self.range(&topic, number).await?;
+        let named = self.partitions[index].topic_id != TopicId::NONE;
+        let limit = self.partitions[index].end;
+        let rebatcher = self.open(open, index);
+        let from = rebatcher.position;
+        if from < start {
+            rebatcher.gap(&Gap { from, to: start.min(limit), reason: Gap::TRIMMED.into() });
+        } else if from > end && self.lane == Lane::Backfill {
+            rebatcher.gap(&Gap { from, to: limit, reason: Gap::RECREATED.into() });
+        } else if from > end && named {
+            // The topic was truncated: the target has the lost records, and new ones reuse their
+            // offsets.
+            rebatcher.gap_then(&Gap { from: end, to: from, reason: Gap::TRUNCATED.into() }, end);
+        } else if from > end {
+            // Without topic ids, truncation looks like recreation. Prefer duplicates to loss.
+            let gap = Gap { from: start, to: from, reason: Gap::RECREATED.into() };
+            rebatcher.gap_then(&gap, start);
+        }
+        let resume = rebatcher.position;
+        log::warn!(
+            "mirror: {topic}-{number}: the mirror's offset {from} is outside the local log \
+             ({start} to {end}), as after retention or a restore; resuming at offset {resume}"
+        );
+        Ok(())
+    }
+
+    /// Rewinds a partition to `position`. With `wait`, also blocks it for that reason and duration.
+    pub fn read_again(
+        &mut self,
+        key: &Key,
+        position: i64,
+        refused: Refused,
+        wait: Option<(String, Duration)>,
+    ) {
+        let partition = self.partitions.iter_mut().find(|partition| partition.key == *key);
+        let Some(partition) = partition else { return };
+        (partition.position, partition.refused) = (position, refused);
+        if let Some((reason, time)) = wait {
+            partition.blocked_until = Some(Instant::now() + time);
+            (partition.error, partition.is_refused) = (Some(reason), true);
+        }
+    }
+
+    /// Whether every partition has been read up to its `end` or is rejected by the target.
+    pub fn is_at_end(&self) -> bool {
+        self.partitions.iter().all(|p| p.position >= p.end || p.is_stuck())
+    }
+
+    /// Whether the target rejects every partition.
+    pub fn is_stuck(&self) -> bool {
+        self.partitions.iter().all(ReadPartition::is_stuck)
+    }
+
+    /// Log start offset and last stable offset.
+    pub async fn range(&self, topic: &Arc<str>, partition: i32) -> Result<(i64, i64)> {
+        let ask = |at| (topic.to_string(), partition, at);
+        let found = self.source.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
+        Ok((found[0].offset, found[1].offset))
+    }
+
+    fn take_found_gaps(&mut self, open: &mut BTreeMap<Key, Rebatcher>) {
+        for index in 0..self.partitions.len() {
+            if let Some(gap) = self.partitions[index].gap.clone() {
+                let position = self.partitions[index].position;
+                self.open(open, index).gap_then(&gap, position);
+            }
+        }
+    }
+
+    fn open<'a>(&self, open: &'a mut BTreeMap<Key, Rebatcher>, index: usize) -> &'a mut Rebatcher {
+        let partition = &self.partitions[index];
+        open.entry(partition.key.clone()).or_insert_with(|| {
+            let target_topic = self.lane.topic(&format!("{}{}", self.prefix, partition.key.0));
+            let rules = Rules {
+                pass_through_bytes: self.pass_through_bytes,
+                batch_bytes: self.link.batch_bytes(&target_topic),
+                end: partition.end,
+                codecs_refused: self.link.codecs_refused(),
+                dense: !partition.compacted,
+                refused: partition.refused.clone(),
+            };
+            Rebatcher::new(self.origin(&partition.key), rules, partition.position)
+        })
+    }
+
+    pub fn origin(&self, key: &Key) -> Origin {
+        Origin {
+            cluster: self.cluster.clone(),
+            target_cluster: self.target_cluster.clone(),
+            topic: key.0.clone(),
+            partition: key.1,
+            site: self.site.clone(),
+            is_shared: self.is_shared,
+        }
+    }
+
+    /// Closes the open batches, and moves the positions past them.
+    fn seal(&mut self, open: BTreeMap<Key, Rebatcher>) -> Load {
+        let mut load = Load { lane: self.lane, ..Load::default() };
+        for (key, mut rebatcher) in open {
+            rebatcher.close();
+            let partition = self.partitions.iter_mut().find(|p| p.key == key);
+            let Some(partition) = partition else { continue };
+            (partition.position, partition.gap) = (rebatcher.position, None);
+            load.bytes += rebatcher.pieces.iter().map(Piece::link_bytes).sum::<usize>();
+            let last_batch = partition.last_batch.filter(|(_, end)| *end == rebatcher.position);
+            load.parts.push(LoadPart {
+                key,
+                next: rebatcher.position,
+                epoch: last_batch.map(|(epoch, _)| epoch),
+                loops: rebatcher.loops,
+                pieces: rebatcher.pieces,
+            });
+        }
+        load
+    }
+}
+
+/// Whether missing offsets may be due to compaction. A source that does not report its cleanup
+/// policy is assumed to compact, which avoids false alarms. With any other policy, a hole is a loss
+/// unless the source confirms earlier compaction.
+pub(super) async fn may_have_holes(source: &Client, topic: &str) -> bool {
+    is_compacted(source, topic).await.unwrap_or(true)
+        || was_compacted(source, topic).await.unwrap_or(false)
+}
+
+pub(super) async fn is_compacted(source: &Client, topic: &str) -> weir_client::Result<bool> {
+    let policy = source.topic_config(topic, "cleanup.policy").await?;
+    Ok(policy.is_none_or(|policy| policy.contains("compact")))
+}
+
+pub(super) async fn was_compacted(source: &Client, topic: &str) -> weir_client::Result<bool> {
+    let value = source.topic_config(topic, "weir.was.compacted").await?;
+    Ok(value.is_some_and(|value| value == "true"))
+}
+
+impl ReadPartition {
+    pub fn is_stuck(&self) -> bool {
+        self.is_refused && self.blocked_until.is_some_and(|until| until > Instant::now())
+    }
+
+    fn block(&mut self, reason: &str, time: Duration) {
+        self.blocked_until = Some(Instant::now() + time);
+        (self.error, self.is_refused) = (Some(format!("cannot be read: {reason}")), false);
+    }
+}

@@ -1,0 +1,437 @@
+//! Converts the source's batches into batches for the target.
+//!
+//! Small batches are unpacked, given provenance headers, and repacked into larger zstd batches.
+//! Large compressed batches pass through with only a new batch header, because repacking would cost
+//! the gateway more than it saves on the link. They carry no provenance headers, so a loop
+//! through them cannot be detected. Pass-through is
+//! therefore disabled on routes that keep topic names, where a loop would form immediately. It is
+//! also disabled for batches whose records name this site, since the target would otherwise see a
+//! client's claim about their origin as the last one, and for a named site, whose records carry its
+//! name ([`site`]).
+
+pub(super) mod loops;
+pub(super) mod site;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, Record};
+use weir_protocol::types::Offset;
+
+use self::loops::Verdict;
+use super::gap::{Gap, Thinned};
+use weir_client::compress::{self, SECTION_BYTES_MAX};
+use weir_client::{open_section, record_timestamp};
+use weir_net::runtime::wall_ms;
+
+/// The id of a cluster that the record was mirrored from. Each hop adds one such header.
+pub const HEADER_CLUSTER: &str = "weir.cluster";
+pub const HEADER_TOPIC: &str = "weir.topic";
+pub const HEADER_PARTITION: &str = "weir.partition";
+pub const HEADER_OFFSET: &str = "weir.offset";
+/// The record's original timestamp in milliseconds, if the target would not accept it.
+pub const HEADER_TIMESTAMP: &str = "weir.timestamp";
+
+/// Maximum uncompressed size of a batch that is unpacked. A larger one passes through.
+const UNPACKED_BYTES_MAX: usize = 8 << 20;
+
+/// A timestamp that is less far ahead than a rejected one, by up to this much, is attributed to the
+/// same wrong clock.
+const AHEAD_SLACK_MS: i64 = 600_000;
+
+/// Kafka's "no timestamp", which every topic accepts.
+const NO_TIMESTAMP: i64 = -1;
+
+/// The origin of one partition's records, and the clusters that they must not return to.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub cluster: Arc<str>,
+    pub target_cluster: Arc<str>,
+    pub topic: Arc<str>,
+    pub partition: i32,
+    /// The site's name, if it has one.
+    pub site: Option<Arc<str>>,
+    /// Whether the name also goes into the keys.
+    pub is_shared: bool,
+}
+
+/// The rules for building one partition's batches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Rules {
+    /// Compressed batches of at least this size pass through, if they are no larger than
+    /// `batch_bytes`. 0 disables pass-through.
+    pub pass_through_bytes: usize,
+    /// Uncompressed size at which a batch is closed.
+    pub batch_bytes: usize,
+    /// Codecs that the target does not support.
+    pub codecs_refused: Vec<Codec>,
+    /// Whether offsets are expected to be contiguous. False for compacted topics.
+    pub dense: bool,
+    pub refused: Refused,
+    /// Records from this offset on are omitted.
+    pub end: i64,
+}
+
+/// Workarounds for the batches of one partition that the target has rejected, by source offset.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Refused {
+    /// Up to this offset nothing passes through.
+    pub unpack_until: i64,
+    /// Up to this offset nothing is compressed.
+    pub plain_until: i64,
+    /// Up to this offset batches have at most `split_records` records.
+    pub split_until: i64,
+    pub split_records: i32,
+    /// Up to this offset all timestamps are removed, since the target did not name the bad records.
+    pub timeless_until: i64,
+    /// Records whose timestamps are removed. The others of their batch keep theirs.
+    pub timeless: BTreeSet<i64>,
+    /// Timestamps that are at least this far ahead of the clock are removed.
+    pub ahead_ms: Option<i64>,
+    /// Records that fit the target without provenance headers only.
+    pub bare: BTreeSet<i64>,
+    /// Records that the target has rejected for good, with its reason. Each becomes a gap.
+    pub records: Vec<(i64, String)>,
+}
+
+impl Refused {
+    fn is_timeless(&self, offset: i64, timestamp: i64) -> bool {
+        let is_ahead = |by: i64| timestamp.saturating_sub(wall_ms()) >= by;
+        offset < self.timeless_until
+            || self.timeless.contains(&offset)
+            || self.ahead_ms.is_some_and(is_ahead)
+    }
+
+    /// Notes that the target has rejected the timestamps of `records`. Later timestamps that are as
+    /// far ahead are removed too, or each batch of a device with a wrong clock would be sent twice.
+    pub fn refuse_timestamps(&mut self, piece: &Piece, records: impl Iterator<Item = i64>) {
+        let before = self.timeless.len();
+        self.timeless = self.timeless.split_off(&piece.first);
+        self.timeless.extend(records);
+        if self.timeless.len() == before && before == 0 {
+            self.timeless_until = piece.last + 1;
+        }
+        let ahead = piece.header.max_timestamp.saturating_sub(wall_ms());
+        if ahead > 0 {
+            let by = ahead - (ahead / 8).min(AHEAD_SLACK_MS);
+            self.ahead_ms = Some(self.ahead_ms.map_or(by, |before| before.min(by)));
+        }
+    }
+
+    /// Whether no workaround applies from `position` on.
+    pub fn is_behind(&self, position: i64) -> bool {
+        self.ahead_ms.is_none() && !self.is_pending(position)
+    }
+
+    /// Whether any record from `position` on has been rejected before.
+    pub fn is_pending(&self, position: i64) -> bool {
+        let ends = [self.unpack_until, self.plain_until, self.split_until, self.timeless_until];
+        ends.iter().any(|end| *end > position)
+            || [&self.timeless, &self.bare].iter().any(|set| set.last() >= Some(&position))
+            || self.records.iter().any(|(offset, _)| *offset >= position)
+    }
+}
+
+/// A record batch for the target, complete but for the producer id, epoch and sequence.
+#[derive(Clone, Debug)]
+pub(super) struct Piece {
+    pub header: Header,
+    pub codec: Codec,
+    pub section: Bytes,
+    /// The first and the last source offset, inclusive.
+    pub first: i64,
+    pub last: i64,
+    pub passed: bool,
+    /// Whether it holds a gap marker instead of records.
+    pub is_marker: bool,
+    /// Whether the marker is for records that were thinned, not lost.
+    pub is_thinned: bool,
+}
+
+impl Piece {
+    /// The size of the encoded batch.
+    pub fn link_bytes(&self) -> usize {
+        HEADER_BYTES + self.section.len()
+    }
+}
+
+/// Builds one partition's batches for a batch set.
+#[derive(Debug)]
+pub(super) struct Rebatcher {
+    origin: Origin,
+    rules: Rules,
+    builder: Builder,
+    /// Source offsets of the records in the builder.
+    first: i64,
+    last: i64,
+    /// Consecutive records that have looped back to this site, and still need their gap marker.
+    returned: Option<Gap>,
+    pub pieces: Vec<Piece>,
+    pub loops: u64,
+    /// The next source offset.
+    pub position: i64,
+}
+
+impl Rebatcher {
+    pub fn new(origin: Origin, rules: Rules, position: i64) -> Rebatcher {
+        Rebatcher {
+            origin,
+            rules,
+            builder: Builder::new(),
+            first: position,
+            last: position,
+            returned: None,
+            pieces: Vec::new(),
+            loops: 0,
+            position,
+        }
+    }
+
+    /// Adds a source batch of committed records.
+    pub fn batch(&mut self, header: &Header, batch: &Bytes) {
+        let (base, next) = (header.base_offset.0, header.last_offset().0 + 1);
+        if next <= self.position {
+            return;
+        }
+        self.look_for_a_hole(base);
+        // A produced batch must have contiguous offsets, which a compacted one may lack.
+        let whole = base >= self.position
+            && next <= self.rules.end
+            && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1;
+        let large = self.rules.pass_through_bytes > 0
+            && (self.rules.pass_through_bytes..=self.rules.batch_bytes).contains(&batch.len())
+            && base >= self.rules.refused.unpack_until;
+        let refused = &self.rules.codecs_refused;
+        let plain = header.codec().is_none_or(|c| c == Codec::None || refused.contains(&c));
+        let is_named = self.origin.site.is_some();
+        let may_pass = whole && large && !plain && !header.is_log_append_time() && !is_named;
+        // In a shared topic, keys without the site's name could replace another site's records.
+        let may_pass_whole =
+            whole && !plain && base >= self.rules.refused.unpack_until && !self.origin.is_shared;
+        // Limit the memory for unpacking only if the batch can pass through instead.
+        let bytes_max =
+            if may_pass_whole && !is_named { UNPACKED_BYTES_MAX } else { SECTION_BYTES_MAX };
+        let next = next.min(self.rules.end);
+        if may_pass && !self.names_this_site(header, batch) {
+            self.pass_through(header, batch);
+        } else if let Err(reason) = self.unpack(header, batch, bytes_max) {
+            if may_pass_whole {
+                self.pass_through(header, batch);
+            } else {
+                let from = self.position.max(base);
+                self.gap(&Gap { from, to: next, reason });
+            }
+        }
+        self.position = next;
+    }
+
+    /// Stops reporting missing offsets as damage, because the topic is or was compacted.
+    pub fn allow_holes(&mut self) {
+        self.rules.dense = false;
+    }
+
+    /// Skips a batch that consumers do not see: a transaction marker or aborted records.
+    pub fn skip(&mut self, header: &Header) {
+        self.look_for_a_hole(header.base_offset.0.min(self.rules.end));
+        self.position = self.position.max((header.last_offset().0 + 1).min(self.rules.end));
+    }
+
+    fn look_for_a_hole(&mut self, base: i64) {
+        if self.rules.dense && base > self.position {
+            self.gap(&Gap { from: self.position, to: base, reason: Gap::DAMAGED.into() });
+        }
+    }
+
+    /// Writes a marker for missing records, and continues after them.
+    pub fn gap(&mut self, gap: &Gap) {
+        self.gap_then(gap, gap.to);
+    }
+
+    /// Writes a marker, and continues at `position`, which need not be the end of the gap. That
+    /// position is committed if a transaction ends with the marker.
+    pub fn gap_then(&mut self, gap: &Gap, position: i64) {
+        self.close();
+        self.push_marker(gap, None, position);
+        self.position = position;
+    }
+
+    /// Writes a marker for records that are skipped on purpose, and continues after them.
+    pub fn thin(&mut self, gap: &Gap, thinned: &Thinned) {
+        self.close();
+        self.push_marker(gap, Some(thinned), gap.to);
+        self.position = gap.to;
+    }
+
+    fn push_marker(&mut self, gap: &Gap, thinned: Option<&Thinned>, position: i64) {
+        let mut builder = Builder::new();
+        gap.write(&mut builder, &self.origin, thinned);
+        let (header, section) = builder.into_section();
+        self.pieces.push(Piece {
+            header,
+            codec: Codec::None,
+            section: section.into(),
+            first: gap.from,
+            last: position - 1,
+            passed: false,
+            is_marker: true,
+            is_thinned: thinned.is_some(),
+        });
+    }
+
+    /// Size of the batch that is being built.
+    pub fn open_bytes(&self) -> usize {
+        if self.builder.is_empty() { 0 } else { self.builder.len() }
+    }
+
+    /// Finishes and compresses the batch that is being built, and writes any pending loop marker.
+    pub fn close(&mut self) {
+        if let Some(gap) = self.returned.take() {
+            self.push_marker(&gap, None, gap.to);
+        }
+        if self.builder.is_empty() {
+            return;
+        }
+        let (header, section) = std::mem::take(&mut self.builder).into_section();
+        let known = |codec: &Codec| {
+            !self.rules.codecs_refused.contains(codec)
+                && self.first >= self.rules.refused.plain_until
+        };
+        let codec = [Codec::Zstd, Codec::Gzip].into_iter().find(known).unwrap_or(Codec::None);
+        let packed = compress::compress(codec, &section).unwrap_or_default();
+        let (codec, section) = if packed.is_empty() || packed.len() >= section.len() {
+            (Codec::None, section)
+        } else {
+            (codec, packed)
+        };
+        self.pieces.push(Piece {
+            header,
+            codec,
+            section: section.into(),
+            first: self.first,
+            last: self.last,
+            passed: false,
+            is_marker: false,
+            is_thinned: false,
+        });
+    }
+
+    fn pass_through(&mut self, header: &Header, batch: &Bytes) {
+        self.close();
+        let (first, last) = (header.base_offset.0, header.last_offset().0);
+        let header = Header {
+            base_offset: Offset::ZERO,
+            partition_leader_epoch: -1,
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            ..*header
+        };
+        self.pieces.push(Piece {
+            header,
+            codec: header.codec().unwrap_or(Codec::None),
+            section: batch.slice(HEADER_BYTES..),
+            first,
+            last,
+            passed: true,
+            is_marker: false,
+            is_thinned: false,
+        });
+    }
+
+    /// Copies a batch's records from the position on, adding provenance headers. Copies nothing on
+    /// an error.
+    fn unpack(&mut self, header: &Header, batch: &Bytes, bytes_max: usize) -> Result<(), String> {
+        let section = open_section(header, batch, bytes_max).map_err(|e| e.context)?;
+        let count = header.records_count;
+        if batch::records(&section, count).any(|record| record.is_err()) {
+            return Err(format!("the records at offset {} are damaged", header.base_offset));
+        }
+        for record in batch::records(&section, count).flatten() {
+            let offset = header.base_offset.0 + i64::from(record.offset_delta);
+            if (self.position..self.rules.end).contains(&offset) {
+                self.record(header, offset, &record);
+            }
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, header: &Header, offset: i64, record: &Record<'_>) {
+        match loops::judge(record, &self.origin) {
+            Verdict::Send if self.returned.is_some() => self.close(),
+            Verdict::Send => {}
+            Verdict::Skip => return self.loops += 1,
+            Verdict::Mark => return self.mark_returned(offset),
+        }
+        let refused = &self.rules.refused;
+        if let Some((_, reason)) = refused.records.iter().find(|(refused, _)| *refused == offset) {
+            let gap = Gap { from: offset, to: offset + 1, reason: reason.clone() };
+            return self.gap(&gap);
+        }
+        let is_bare = refused.bare.contains(&offset);
+        let records_max =
+            if offset < refused.split_until { refused.split_records } else { i32::MAX };
+        let value_bytes = record.value.map_or(0, <[u8]>::len);
+        if self.builder.records_count() >= records_max
+            || self.open_bytes() + value_bytes > self.rules.batch_bytes
+            || is_bare
+        {
+            self.close();
+        }
+        if self.builder.is_empty() {
+            self.first = offset;
+        }
+        self.last = offset;
+        self.push(header, offset, record);
+        if is_bare {
+            self.close();
+        }
+    }
+
+    fn push(&mut self, header: &Header, offset: i64, record: &Record<'_>) {
+        let timestamp = record_timestamp(header, record.timestamp_delta);
+        let (partition, offset_text) = (self.origin.partition.to_string(), offset.to_string());
+        let timestamp_text = timestamp.to_string();
+        let mut headers = Vec::with_capacity(6);
+        headers.extend(self.origin.site_header());
+        headers.extend([
+            (HEADER_CLUSTER, Some(self.origin.cluster.as_bytes())),
+            (HEADER_TOPIC, Some(self.origin.topic.as_bytes())),
+            (HEADER_PARTITION, Some(partition.as_bytes())),
+            (HEADER_OFFSET, Some(offset_text.as_bytes())),
+        ]);
+        let timeless = self.rules.refused.is_timeless(offset, timestamp);
+        if self.rules.refused.bare.contains(&offset) {
+            headers.clear();
+        } else if timeless {
+            headers.push((HEADER_TIMESTAMP, Some(timestamp_text.as_bytes())));
+        }
+        let timestamp = if timeless { NO_TIMESTAMP } else { timestamp };
+        self.origin.push(&mut self.builder, (timestamp, record), &headers);
+    }
+
+    /// Omits a record whose headers show that it has looped back, and covers it with a gap marker.
+    fn mark_returned(&mut self, offset: i64) {
+        self.loops += 1;
+        match &mut self.returned {
+            Some(gap) if gap.to == offset => gap.to += 1,
+            _ => {
+                self.close();
+                let reason = loops::RETURNED.into();
+                self.returned = Some(Gap { from: offset, to: offset + 1, reason });
+            }
+        }
+    }
+
+    /// Whether a record of a compressed batch has a header that names this site.
+    fn names_this_site(&self, header: &Header, batch: &Bytes) -> bool {
+        let Ok(section) = open_section(header, batch, UNPACKED_BYTES_MAX) else { return false };
+        let mut records = batch::records(&section, header.records_count).flatten();
+        records.any(|record| loops::visits(&record, &self.origin.cluster) > 0)
+    }
+}
+
+/// Whether a record is omitted, or replaced by a gap marker, to break a loop.
+pub(super) fn is_loop(record: &Record<'_>, origin: &Origin) -> bool {
+    loops::judge(record, origin) != Verdict::Send
+}

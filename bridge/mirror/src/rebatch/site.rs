@@ -1,0 +1,71 @@
+//! The name of a site in the keys and headers of its records.
+//!
+//! ```text
+//! key at the source   key in a shared topic
+//! none                <site>
+//! <key>               <site>/<key>
+//! ```
+//!
+//! A name contains no slash, so the keys of two sites never collide and the original can be
+//! recovered. A tombstone gets the same key as the records that it deletes.
+//!
+//! `weir.site` precedes the other origin headers, because earlier releases recognise loops by the
+//! last four. A header of that name that a record already has is renamed, whether a client or
+//! another site's route wrote it: the two cannot be told apart.
+
+use std::borrow::Cow;
+
+use weir_protocol::batch::{Builder, Record};
+
+use super::Origin;
+
+/// The name of the last named site that mirrored a record.
+pub const HEADER_SITE: &str = "weir.site";
+
+/// The name that an earlier [`HEADER_SITE`] is given.
+pub(crate) const HEADER_ORIGINAL_SITE: &str = "original.weir.site";
+
+const SEPARATOR: &[u8] = b"/";
+
+impl Origin {
+    /// The key that a record has at the target.
+    pub fn key<'a>(&self, key: Option<&'a [u8]>) -> Option<Cow<'a, [u8]>> {
+        let Some(site) = self.site.as_deref().filter(|_| self.is_shared) else {
+            return key.map(Cow::Borrowed);
+        };
+        let separator = key.map_or(&[][..], |_| SEPARATOR);
+        Some([site.as_bytes(), separator, key.unwrap_or_default()].concat().into())
+    }
+
+    pub fn site_header(&self) -> Option<(&'static str, Option<&[u8]>)> {
+        self.site.as_deref().map(|site| (HEADER_SITE, Some(site.as_bytes())))
+    }
+
+    /// Appends a record's copy, with more headers after its own.
+    pub fn push(
+        &self,
+        builder: &mut Builder,
+        (timestamp, record): (i64, &Record<'_>),
+        added: &[(&str, Option<&[u8]>)],
+    ) {
+        let key = self.key(record.key);
+        if self.site.is_none() || record.headers.iter().all(|(name, _)| name != HEADER_SITE) {
+            builder.push_with(timestamp, key.as_deref(), record.value, record.headers, added);
+            return;
+        }
+        let own = record.headers.iter().map(|(name, value)| match name {
+            HEADER_SITE => (HEADER_ORIGINAL_SITE, value),
+            _ => (name, value),
+        });
+        let headers: Vec<_> = own.chain(added.iter().copied()).collect();
+        builder.push(timestamp, key.as_deref(), record.value, &headers);
+    }
+}
+
+/// The key that a record of a shared topic had at the source. `None` if it is not this site's.
+pub fn original_key<'a>(site: &[u8], key: Option<&'a [u8]>) -> Option<Option<&'a [u8]>> {
+    match key?.strip_prefix(site)? {
+        [] => Some(None),
+        rest => rest.strip_prefix(SEPARATOR).map(Some),
+    }
+}

@@ -1,0 +1,181 @@
+//! Recovers an expired position from the records on the target.
+//!
+//! Kafka deletes offsets that have not been committed for seven days (`offsets.retention.minutes`),
+//! which happens when the link is down for a week. The records remain, and repacked ones carry
+//! their source offset. Pass-through batches do not, so everything after the last repacked record
+//! is sent again, and a message is logged.
+//!
+//! In a shared topic, other sites bury those records. So the site saves where they are before it
+//! commits them ([`super::placement::Placement::unconfirmed`]), and only that range is searched.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use weir_client::{
+    Batch, Batches, Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, LATEST,
+    OwnedRecord, Result, decode_records,
+};
+
+use super::gap::{GAP, Gap, is_marker_key};
+use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
+
+/// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
+const STEPS: i64 = 20;
+const STEP_OFFSETS: i64 = 1_000;
+pub(super) const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
+
+/// Maximum wait for other sites' open transactions, which hide the records after them.
+const STABLE_WITHIN: Duration = Duration::from_secs(30);
+
+/// A topic at the target, and a partition of it.
+type Partition<'a> = (&'a str, i32);
+
+/// Returns the source position after the last target record with this origin, searching the
+/// target's offsets from `from` on.
+pub(super) async fn last_mirrored(
+    target: &Client,
+    at: Partition<'_>,
+    origin: &Origin,
+    from: i64,
+) -> Result<Option<i64>> {
+    let Range { start, end } = offsets(target, at).await?;
+    search(target, at, origin, start.max(from).max(end - SEARCH_OFFSETS)..end).await
+}
+
+/// Like [`last_mirrored`], but searches all of a range in a partition that other sites write too.
+pub(super) async fn last_mirrored_within(
+    target: &Client,
+    at: Partition<'_>,
+    origin: &Origin,
+    within: Range<i64>,
+) -> Result<Option<i64>> {
+    if within.is_empty() {
+        return Ok(None);
+    }
+    let (started, mut stable) = (Instant::now(), offsets(target, at).await?);
+    let from = [FetchFrom { topic: at.0.into(), partition: at.1, offset: stable.end }];
+    let limits =
+        FetchLimits { max_wait: Duration::ZERO, partition_max_bytes: 1, ..FetchLimits::default() };
+    let fetched = target.fetch(&from, limits).await?;
+    let end = fetched.first().map_or(stable.end, |it| it.high_watermark.max(stable.end));
+    let end = end.min(within.end);
+    while stable.end < end {
+        if started.elapsed() > STABLE_WITHIN {
+            let context = format!("an open transaction hides the end of {}-{}", at.0, at.1);
+            return Err(Error::new(ErrorKind::TimedOut, context));
+        }
+        smol::Timer::after(Duration::from_secs(1)).await;
+        stable = offsets(target, at).await?;
+    }
+    search(target, at, origin, within.start.max(stable.start)..end).await
+}
+
+/// Returns the range from the log start offset to the last stable offset.
+async fn offsets(target: &Client, (topic, partition): Partition<'_>) -> Result<Range<i64>> {
+    let ask = |at| (topic.to_string(), partition, at);
+    let found = target.list_offsets(&[ask(EARLIEST), ask(LATEST)]).await?;
+    Ok(found[0].offset..found[1].offset)
+}
+
+async fn search(
+    target: &Client,
+    at: Partition<'_>,
+    origin: &Origin,
+    Range { start, mut end }: Range<i64>,
+) -> Result<Option<i64>> {
+    while start < end {
+        let from = (end - STEP_OFFSETS).max(start);
+        let mut found = None;
+        let visit = |record: &OwnedRecord| found = told(record, origin).max(found);
+        scan(target, at, from..end, visit).await?;
+        if let Some(position) = found {
+            log::warn!(
+                "mirror: the target no longer has a committed position for {}-{}; recovered \
+                 position {position} from its records",
+                origin.topic,
+                origin.partition
+            );
+            return Ok(Some(position));
+        }
+        end = from;
+    }
+    Ok(None)
+}
+
+/// Returns the position that a source topic had reached before it was recreated, according to the
+/// target's records from `from` on. The search is bounded, so the result may be too low, never too
+/// high.
+pub(super) async fn before_recreation(
+    target: &Client,
+    at: Partition<'_>,
+    origin: &Origin,
+    from: i64,
+) -> Result<Option<i64>> {
+    let range = offsets(target, at).await?;
+    if from < range.start {
+        // Retention may have deleted the marker, and the records after it are another topic's.
+        return Ok(None);
+    }
+    let (mut found, mut is_over) = (None, false);
+    let visit = |record: &OwnedRecord| {
+        let Some(position) = told(record, origin).filter(|_| !is_over) else { return };
+        let is_reason = |value: &[u8]| value == Gap::RECREATED.as_bytes();
+        is_over =
+            record.headers.iter().any(|it| it.0 == GAP && it.1.as_deref().is_some_and(is_reason));
+        found = found.max(Some(position));
+    };
+    let end = range.end.min(from + SEARCH_OFFSETS);
+    scan(target, at, from..end, visit).await?;
+    Ok(found)
+}
+
+/// Visits the committed records of a partition at the target.
+async fn scan(
+    target: &Client,
+    (topic, partition): Partition<'_>,
+    offsets: Range<i64>,
+    mut visit: impl FnMut(&OwnedRecord),
+) -> Result<()> {
+    let mut offset = offsets.start;
+    while offset < offsets.end {
+        let at = [FetchFrom { topic: topic.into(), partition, offset }];
+        let limits = FetchLimits { max_wait: Duration::ZERO, ..FetchLimits::default() };
+        let before = offset;
+        for fetched in target.fetch(&at, limits).await? {
+            for batch in Batches::new(&fetched) {
+                offset = match batch? {
+                    Batch::Data(header, batch) => {
+                        decode_records(&header, &batch, offset)?.iter().for_each(&mut visit);
+                        header.last_offset().0 + 1
+                    }
+                    Batch::Skipped(header) => header.last_offset().0 + 1,
+                };
+            }
+        }
+        if offset == before {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the source position after a record, if the record has this origin.
+fn told(record: &OwnedRecord, origin: &Origin) -> Option<i64> {
+    // Use the last header of each name, because every hop appends its own.
+    let header = |name: &str| {
+        let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
+        std::str::from_utf8(found.1.as_deref()?).ok()
+    };
+    let ours = header(HEADER_CLUSTER)? == &*origin.cluster
+        && header(HEADER_TOPIC)? == &*origin.topic
+        && header(HEADER_PARTITION)?.parse() == Ok(origin.partition);
+    let offset: i64 = header(HEADER_OFFSET)?.parse().ok()?;
+    // Resume at the start of a marker's gap, from where the reader finds its end again.
+    let marker = is_marker_key(record.key.as_deref()) && header(GAP).is_some();
+    if marker && header(GAP) == Some(Gap::THINNED) {
+        // Thinned records are still at the source, so their end would not be found again.
+        let value: serde_json::Value = serde_json::from_slice(record.value.as_deref()?).ok()?;
+        return value["to"].as_i64().filter(|_| ours);
+    }
+    ours.then_some(if marker { offset } else { offset + 1 })
+}

@@ -1,0 +1,304 @@
+//! The state of the mirror for console, metrics and `weir mirror status`; pause and resume.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde::{Deserialize, Serialize};
+
+use super::progress::Progress;
+use super::settings::Direction;
+use weir_client::Meter;
+
+/// A snapshot of every route.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub routes: Vec<RouteStatus>,
+    /// The traffic of all routes together.
+    pub uplink: MonthStatus,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteStatus {
+    pub name: String,
+    pub state: State,
+    pub direction: Direction,
+    /// Bootstrap addresses of the target.
+    pub target: Vec<String>,
+    /// The target's cluster id, once it has responded.
+    pub target_cluster: Option<String>,
+    /// The transactional id, which is also the group that holds the positions.
+    pub transactional_id: String,
+    pub priority: i32,
+    /// The topic patterns, as configured.
+    pub topics: Vec<String>,
+    pub prefix: String,
+    /// Whether the route has `partition = "site"`.
+    pub shared: bool,
+    pub transactional: bool,
+    /// The route's user name at the target, if it logs in by name.
+    pub username: Option<String>,
+    pub partitions: Vec<PartitionStatus>,
+    /// Records mirrored since startup.
+    pub records: u64,
+    /// Bytes of record batches transferred since startup.
+    pub bytes: u64,
+    pub transactions: u64,
+    /// Gap markers written since startup.
+    pub gaps: u64,
+    /// Source offsets skipped since startup because the target has a table's rows for them. This
+    /// includes transaction markers.
+    pub thinned: u64,
+    /// Why a backlog cannot be thinned at the moment.
+    pub thin_error: Option<String>,
+    /// Records skipped to break a loop, because they come from the target or from this site.
+    pub loops: u64,
+    /// Number of times that the route has backed off after an error.
+    pub failures: u64,
+    /// Averaged over the last few seconds.
+    pub records_per_second: f64,
+    pub bytes_per_second: f64,
+    /// The sum over the partitions.
+    pub lag: i64,
+    /// Estimated size of the unsent records at the source.
+    pub bytes_waiting: u64,
+    /// Age of the oldest unsent record, by its timestamp.
+    pub oldest_waiting_ms: Option<u64>,
+    /// The part of `lag` that new records have overtaken, and that goes to the backfill topics.
+    pub backfill_lag: i64,
+    /// Estimated time until unsent records are deleted if the route sends nothing. `None` if no
+    /// loss is expected.
+    pub loss_in_seconds: Option<u64>,
+    pub month: MonthStatus,
+    /// Records that a downward route has dropped for their age since startup.
+    pub expired: u64,
+    /// Topics that the target currently rejects. The others are still mirrored.
+    pub refused: Vec<RefusedTopic>,
+    /// Routes that send some of the same topics to the same target: their records are sent twice.
+    pub overlaps: Vec<String>,
+    pub last_error: Option<String>,
+}
+
+/// The traffic of a route in this billing month, in both directions and with all headers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MonthStatus {
+    pub bytes: u64,
+    pub forecast_bytes: Option<u64>,
+    pub budget_bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefusedTopic {
+    pub topic: String,
+    pub reason: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum State {
+    /// Before the first transaction: connecting, fencing, reading back the position.
+    #[default]
+    Connecting,
+    Streaming,
+    /// The next attempt follows after `retry_ms`, or immediately if the route is resumed.
+    BackingOff {
+        reason: String,
+        retry_ms: u64,
+    },
+    Paused,
+    /// Another gateway of the site runs the route.
+    Standby,
+    /// A monthly budget is used up. The route makes no connections.
+    OverBudget,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PartitionStatus {
+    pub topic: String,
+    pub partition: i32,
+    pub target_topic: String,
+    /// The next source offset to mirror, as committed on the target.
+    pub source_position: i64,
+    /// The source's last stable offset, as last reported.
+    pub source_end: i64,
+    pub lag: i64,
+    /// The part of `lag` before `source_position`, which goes to the backfill topic.
+    pub backfill_lag: i64,
+    /// The offset on the target after the last record that was mirrored; -1 before the first one.
+    pub target_offset: i64,
+    pub gaps: u64,
+    pub bytes_waiting: u64,
+    pub oldest_waiting_ms: Option<u64>,
+    pub last_error: Option<String>,
+}
+
+impl RouteStatus {
+    /// Recomputes the route's totals from its partitions.
+    pub(crate) fn sum_up(&mut self) {
+        self.lag = self.partitions.iter().map(|row| row.lag).sum();
+        self.backfill_lag = self.partitions.iter().map(|row| row.backfill_lag).sum();
+        self.bytes_waiting = self.partitions.iter().map(|row| row.bytes_waiting).sum();
+        self.oldest_waiting_ms =
+            self.partitions.iter().filter_map(|row| row.oldest_waiting_ms).max();
+    }
+}
+
+impl PartitionStatus {
+    /// Updates the position and the lag from the progress that the target has confirmed.
+    pub(super) fn moved(&mut self, progress: &Progress, target_offset: i64) {
+        (self.source_position, self.target_offset) = (progress.position, target_offset);
+        self.source_end = self.source_end.max(progress.position);
+        self.backfill_lag = progress.backlog_count();
+        self.lag = self.source_end - progress.position + self.backfill_lag;
+    }
+}
+
+/// The handle that the mirror and its observers share. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Handle(Arc<Mutex<Shared>>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    routes: Vec<RouteStatus>,
+    controls: Vec<Control>,
+    uplink: MonthStatus,
+}
+
+#[derive(Debug)]
+struct Control {
+    paused: bool,
+    /// Whether a pause or resume was requested on this gateway and has not been saved yet.
+    is_asked: bool,
+    /// Whether this gateway runs the route.
+    is_ours: bool,
+    meter: Option<Meter>,
+    /// Wakes the route from a wait after a pause or resume. Holds at most one message.
+    wake: (async_channel::Sender<()>, async_channel::Receiver<()>),
+}
+
+/// No such route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnknownRoute;
+
+impl Handle {
+    pub fn new() -> Handle {
+        Handle::default()
+    }
+
+    pub fn snapshot(&self) -> Status {
+        let shared = self.lock();
+        Status { routes: shared.routes.clone(), uplink: shared.uplink.clone() }
+    }
+
+    /// The meter that counts and paces a route's traffic.
+    pub fn meter(&self, route: &str) -> Option<Meter> {
+        let shared = self.lock();
+        shared.controls[shared.routes.iter().position(|r| r.name == route)?].meter.clone()
+    }
+
+    /// Pauses a route after its current transaction. The route keeps its position.
+    pub fn pause(&self, route: &str) -> Result<(), UnknownRoute> {
+        self.set_paused(route, true)
+    }
+
+    /// Resumes a paused route, or ends the wait of one that is backing off.
+    pub fn resume(&self, route: &str) -> Result<(), UnknownRoute> {
+        self.set_paused(route, false)
+    }
+
+    fn set_paused(&self, route: &str, paused: bool) -> Result<(), UnknownRoute> {
+        let mut shared = self.lock();
+        let index = shared.routes.iter().position(|r| r.name == route).ok_or(UnknownRoute)?;
+        let control = &mut shared.controls[index];
+        (control.paused, control.is_asked) = (paused, true);
+        let _ = control.wake.0.try_send(());
+        Ok(())
+    }
+
+    /// Adds a route, and returns the handle through which it reports.
+    pub(crate) fn register(&self, status: RouteStatus) -> RouteHandle {
+        let mut shared = self.lock();
+        let wake = async_channel::bounded(1);
+        shared.routes.push(status);
+        shared.controls.push(Control {
+            paused: false,
+            is_asked: false,
+            is_ours: false,
+            meter: None,
+            wake,
+        });
+        self.route(shared.routes.len() - 1)
+    }
+
+    pub(super) fn route(&self, index: usize) -> RouteHandle {
+        RouteHandle { handle: self.clone(), index }
+    }
+
+    pub(super) fn set_uplink(&self, uplink: MonthStatus) {
+        self.lock().uplink = uplink;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        // The state is plain values, which stay valid after a panic.
+        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+}
+
+/// One route's access to its status and its pause state.
+#[derive(Clone, Debug)]
+pub(crate) struct RouteHandle {
+    handle: Handle,
+    index: usize,
+}
+
+impl RouteHandle {
+    pub fn update(&self, change: impl FnOnce(&mut RouteStatus)) {
+        change(&mut self.handle.lock().routes[self.index]);
+    }
+
+    pub fn paused(&self) -> bool {
+        self.handle.lock().controls[self.index].paused
+    }
+
+    /// The pause state that was requested on this gateway, if it has not been saved yet.
+    pub fn asked(&self) -> Option<bool> {
+        let control = &self.handle.lock().controls[self.index];
+        control.is_asked.then_some(control.paused)
+    }
+
+    /// Applies the saved pause state, unless a request for the opposite is still unsaved.
+    pub fn saved(&self, paused: bool) {
+        let control = &mut self.handle.lock().controls[self.index];
+        if control.paused == paused {
+            control.is_asked = false;
+        } else if !control.is_asked {
+            control.paused = paused;
+        }
+    }
+
+    pub fn set_meter(&self, meter: Meter) {
+        self.handle.lock().controls[self.index].meter = Some(meter);
+    }
+
+    pub fn set_ours(&self, is_ours: bool) {
+        self.handle.lock().controls[self.index].is_ours = is_ours;
+    }
+
+    pub fn is_ours(&self) -> bool {
+        self.handle.lock().controls[self.index].is_ours
+    }
+
+    /// Whether pause or resume was called since the last time.
+    pub fn was_woken(&self) -> bool {
+        self.handle.lock().controls[self.index].wake.1.try_recv().is_ok()
+    }
+
+    /// Resolves when pause or resume was called.
+    pub async fn woken(&self) {
+        let wake = self.handle.lock().controls[self.index].wake.1.clone();
+        let _ = wake.recv().await;
+    }
+}

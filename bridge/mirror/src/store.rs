@@ -1,0 +1,468 @@
+//! The state of a route that the site itself stores, in the compacted topic `__mirrors`.
+//!
+//! ```text
+//! key                     value: version 1, then postcard
+//! route <route>           RouteRecord: the route's name at the target, its processes, its patterns
+//! paused <route>          empty while the route is paused, a tombstone after it is resumed
+//! topic <route> <topic>   TopicRecord: the topic ids on both sides, each partition's position
+//! usage                   the traffic of all routes in this month (see `usage`)
+//! ```
+//!
+//! Route and topic records are followed by their history, also encoded with postcard. A topic's
+//! history is followed by its backfills, and a route's by its floor for thinning. Last come the
+//! topic's placement and the site's name in the route's identity. Earlier releases ignore what they
+//! do not know.
+//!
+//! The target's committed positions take precedence, but they expire after seven days
+//! (`offsets.retention.minutes`); the saved ones then show what the target had confirmed. The topic
+//! is replicated, so the next gateway to run the route has the same state.
+//!
+//! The offsets of a local consumer group would not do: they expire too, and cannot hold the paused
+//! state or the route's identity.
+//!
+//! Confirmed positions are saved at the first transaction after a pause, then every
+//! [`SAVE_INTERVAL`], when the link fails, and at shutdown. Saving them for every transaction would
+//! double the flushes of a card that receives one reading per second.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::placement::Placement;
+use super::position::Position;
+use super::progress::Progress;
+use super::reader::Key;
+use super::thin::Floor;
+use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
+use weir_net::runtime::wall_ms;
+
+pub(crate) const TOPIC: &str = "__mirrors";
+
+const VERSION: u8 = 1;
+
+/// Interval between saves of the confirmed positions while records flow.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum number of records per batch.
+const BATCH_RECORDS: usize = 1_000;
+
+/// Number of process tokens that are kept. The target has only the newest few, since each session
+/// commits all positions once.
+const TOKENS_MAX: usize = 16;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RouteRecord {
+    /// Appended to the route's identity after another gateway was found to use the same one. Empty
+    /// until then.
+    pub suffix: String,
+    /// The tokens with which this site's processes have marked their positions on the target.
+    pub tokens: Vec<u64>,
+    /// The route's topic patterns when it last ran.
+    pub patterns: Vec<String>,
+    #[serde(skip)]
+    pub history: RouteHistory,
+    #[serde(skip)]
+    pub floor: Floor,
+    /// The site's name in the route's identity (see [`super::identity`]).
+    #[serde(skip)]
+    pub site: Option<String>,
+}
+
+impl RouteRecord {
+    /// Adds the tokens of an earlier record. Two gateways that start the route at the same time
+    /// each save a list without the other's token.
+    fn with_tokens(mut self, mut earlier: Vec<u64>) -> RouteRecord {
+        earlier.retain(|token| !self.tokens.contains(token));
+        earlier.drain(..earlier.len().saturating_sub(TOKENS_MAX));
+        self.tokens.splice(..0, earlier);
+        self
+    }
+}
+
+/// The restores that a route knows of, each by the first leader epoch after it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RouteHistory {
+    pub last_restore: i32,
+    /// The restores for which the route has not changed its identity yet, oldest first.
+    pub pending_restores: Vec<i32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TopicHistory {
+    /// By partition: the leader epoch in which this site last held the route's identity at the
+    /// target. A process that commits later has the same records up to the end of that epoch.
+    pub epochs: Vec<i32>,
+    /// By partition: the leader epoch when a session last began to send. Unlike `epochs`, it is
+    /// saved before the first record leaves.
+    pub sending_epochs: Vec<i32>,
+    /// Partitions whose gap marker for a restore has not arrived yet.
+    pub unmarked: BTreeSet<i32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TopicRecord {
+    pub source_id: TopicId,
+    /// The target topic's id; `TopicId::NONE` before the first contact.
+    pub target_id: TopicId,
+    /// Whether the topic predates the route's saved state, so that an earlier release may have
+    /// mirrored some of it.
+    pub is_older: bool,
+    /// By partition. A missing partition starts at offset 0.
+    pub places: Vec<PartitionProgress>,
+    #[serde(skip)]
+    pub history: TopicHistory,
+    /// By partition. Only partitions whose backlog was overtaken have an entry.
+    #[serde(skip)]
+    pub backfills: BTreeMap<i32, Backfill>,
+    #[serde(skip)]
+    pub placement: Placement,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Backfill {
+    /// See [`Progress::backlog`].
+    pub backlog: Vec<Range<i64>>,
+    /// The end of the backfill topic's partition before any of this backlog was sent.
+    pub target_start: i64,
+}
+
+impl TopicRecord {
+    pub fn progress(&self, partition: i32) -> Progress {
+        let position = self.places.get(partition as usize).map_or(0, |place| place.position);
+        let backlog = self.backfills.get(&partition).map(|it| it.backlog.clone());
+        Progress { position, backlog: backlog.unwrap_or_default() }
+    }
+
+    /// Returns the partition's entry, so that the rest of it can be set.
+    pub fn set_progress(&mut self, partition: i32, progress: &Progress) -> &mut PartitionProgress {
+        if progress.backlog.is_empty() {
+            self.backfills.remove(&partition);
+        } else {
+            self.backfills.entry(partition).or_default().backlog.clone_from(&progress.backlog);
+        }
+        let index = partition as usize;
+        if self.places.len() <= index {
+            self.places.resize(index + 1, PartitionProgress::default());
+        }
+        self.places[index].position = progress.position;
+        &mut self.places[index]
+    }
+}
+
+/// The progress of a partition, as confirmed by the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PartitionProgress {
+    /// The next source offset to be sent.
+    pub position: i64,
+    /// The first source offset that belongs to the route.
+    pub first: i64,
+    /// The target's offset after the last record that it confirmed; -1 before the first one.
+    pub target_next: i64,
+}
+
+impl Default for PartitionProgress {
+    fn default() -> PartitionProgress {
+        PartitionProgress { position: 0, first: 0, target_next: -1 }
+    }
+}
+
+/// The records of one route. Cheap to clone; clones share them.
+#[derive(Clone)]
+pub(super) struct RouteStore(Rc<Inner>);
+
+struct Inner {
+    client: Client,
+    route: String,
+    state: RefCell<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the topic has been read. Nothing is saved before that, as it could overwrite newer
+    /// state.
+    is_read: bool,
+    /// The next offset to read.
+    offset: i64,
+    route: Option<RouteRecord>,
+    is_paused: bool,
+    topics: BTreeMap<String, TopicRecord>,
+    /// Topics whose record has changed since it was saved.
+    unsaved: BTreeSet<String>,
+    is_route_unsaved: bool,
+    saved_at: Option<Instant>,
+}
+
+impl RouteStore {
+    /// `client` must not be used for long-polling fetches, which block later requests.
+    pub fn new(client: Client, route: &str) -> RouteStore {
+        RouteStore(Rc::new(Inner { client, route: route.to_string(), state: RefCell::default() }))
+    }
+
+    /// Reads the records written since the last call. Creates the topic if it is missing.
+    pub async fn refresh(&self) -> Result<()> {
+        let client = &self.0.client;
+        if let Err(error) = client.topic(TOPIC).await {
+            if error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+                return Err(error);
+            }
+            create(client).await?;
+        }
+        let offset = self.0.state.borrow().offset;
+        let take = |record| self.take(&record);
+        let next = client.read_to_end(TOPIC, 0, Some(offset), take).await?;
+        let mut state = self.0.state.borrow_mut();
+        (state.offset, state.is_read) = (next, true);
+        Ok(())
+    }
+
+    /// Discards the state in memory, saved or not, because another gateway runs the route.
+    pub fn clear(&self) {
+        *self.0.state.borrow_mut() = State::default();
+    }
+
+    pub fn route(&self) -> Option<RouteRecord> {
+        self.0.state.borrow().route.clone()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.0.state.borrow().is_paused
+    }
+
+    pub fn topic(&self, name: &str) -> Option<TopicRecord> {
+        self.0.state.borrow().topics.get(name).cloned()
+    }
+
+    /// The confirmed position of a partition of the topic with this id.
+    pub fn place(&self, topic: &str, id: TopicId, partition: i32) -> PartitionProgress {
+        let state = self.0.state.borrow();
+        let topic = state.topics.get(topic).filter(|topic| !is_another(topic.source_id, id));
+        let place = topic.and_then(|topic| topic.places.get(partition as usize));
+        place.copied().unwrap_or_default()
+    }
+
+    /// The offsets that the target has of a partition of the topic with this id.
+    pub fn progress(&self, topic: &str, id: TopicId, partition: i32) -> Progress {
+        let state = self.0.state.borrow();
+        let topic = state.topics.get(topic).filter(|topic| !is_another(topic.source_id, id));
+        topic.map(|topic| topic.progress(partition)).unwrap_or_default()
+    }
+
+    pub fn oldest_unsent(&self, topic: &str, id: TopicId, partition: i32) -> i64 {
+        self.progress(topic, id, partition).oldest_unsent()
+    }
+
+    /// Changes a topic's record in memory; [`RouteStore::save`] writes it.
+    pub fn set_topic(&self, name: &str, record: TopicRecord) {
+        let mut state = self.0.state.borrow_mut();
+        if state.topics.get(name) != Some(&record) {
+            state.topics.insert(name.to_string(), record);
+            state.unsaved.insert(name.to_string());
+        }
+    }
+
+    /// Records that the route holds its identity at the target in this leader epoch of a partition,
+    /// and, if `is_marked`, that any pending gap marker has arrived. Returns whether that changed
+    /// the record.
+    pub fn confirm_epoch(&self, (topic, partition): &Key, epoch: i32, is_marked: bool) -> bool {
+        let mut state = self.0.state.borrow_mut();
+        let Some(record) = state.topics.get_mut(&**topic) else { return false };
+        let (history, index) = (&mut record.history, *partition as usize);
+        if history.epochs.len() <= index {
+            history.epochs.resize(index + 1, -1);
+        }
+        let is_news = std::mem::replace(&mut history.epochs[index], epoch) != epoch;
+        let is_news = is_marked && history.unmarked.remove(partition) || is_news;
+        if is_news {
+            state.unsaved.insert(topic.to_string());
+        }
+        is_news
+    }
+
+    /// Records a position that the target has committed.
+    pub fn confirm(&self, (topic, partition): &Key, position: &Position) {
+        let mut state = self.0.state.borrow_mut();
+        let Some(record) = state.topics.get_mut(&**topic) else { return };
+        let place = record.set_progress(*partition, &position.progress);
+        place.target_next = place.target_next.max(position.target_next);
+        state.unsaved.insert(topic.to_string());
+    }
+
+    pub fn has_unsaved(&self) -> bool {
+        let state = self.0.state.borrow();
+        state.is_read && (!state.unsaved.is_empty() || state.is_route_unsaved)
+    }
+
+    /// Whether there are unsaved changes and [`SAVE_INTERVAL`] has passed.
+    pub fn is_due(&self) -> bool {
+        let saved_at = self.0.state.borrow().saved_at;
+        self.has_unsaved() && saved_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL)
+    }
+
+    /// Changes the route's own record in memory; [`RouteStore::save`] writes it.
+    pub fn set_route(&self, mut record: RouteRecord) {
+        let surplus = record.tokens.len().saturating_sub(TOKENS_MAX);
+        record.tokens.drain(..surplus);
+        let mut state = self.0.state.borrow_mut();
+        (state.route, state.is_route_unsaved) = (Some(record), true);
+    }
+
+    /// Writes the changed records. After a failure, the next call tries again.
+    pub async fn save(&self) -> Result<()> {
+        self.save_with(None).await
+    }
+
+    /// Saves, with one more key and value in the same batch.
+    pub async fn save_with(&self, extra: Option<(String, Vec<u8>)>) -> Result<()> {
+        if !self.0.state.borrow().is_read {
+            return Err(Error::new(ErrorKind::Network, format!("{TOPIC} has not been read yet")));
+        }
+        let (names, records) = {
+            let mut state = self.0.state.borrow_mut();
+            state.saved_at = Some(Instant::now());
+            let names = std::mem::take(&mut state.unsaved);
+            let record = |name: &String| {
+                let topic = state.topics.get(name)?;
+                let value = encode(&(topic, &topic.history, &topic.backfills, &topic.placement));
+                Some((format!("topic {} {name}", self.0.route), Some(value)))
+            };
+            let mut records: Vec<_> = names.iter().filter_map(record).collect();
+            if let Some(route) = state.route.as_ref().filter(|_| state.is_route_unsaved) {
+                let value = encode(&(route, &route.history, &route.floor, &route.site));
+                records.push((format!("route {}", self.0.route), Some(value)));
+            }
+            records.extend(extra.map(|(key, value)| (key, Some(value))));
+            (names, records)
+        };
+        for records in records.chunks(BATCH_RECORDS) {
+            if let Err(error) = self.write(records).await {
+                self.0.state.borrow_mut().unsaved.extend(names);
+                return Err(error);
+            }
+        }
+        self.0.state.borrow_mut().is_route_unsaved = false;
+        Ok(())
+    }
+
+    pub async fn save_paused(&self, is_paused: bool) -> Result<()> {
+        let value = is_paused.then(Vec::new);
+        self.write(&[(format!("paused {}", self.0.route), value)]).await?;
+        self.0.state.borrow_mut().is_paused = is_paused;
+        Ok(())
+    }
+
+    async fn write(&self, records: &[(String, Option<Vec<u8>>)]) -> Result<()> {
+        let now_ms = wall_ms();
+        let mut builder = Builder::new();
+        for (key, value) in records {
+            builder.push(now_ms, Some(key.as_bytes()), value.as_deref(), &[]);
+        }
+        self.0.client.produce(TOPIC, 0, builder.build(None).into(), Acks::All).await.map(|_| ())
+    }
+
+    fn take(&self, record: &OwnedRecord) {
+        let key = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok());
+        let mut words = key.unwrap_or("").splitn(3, ' ');
+        let (kind, route, topic) = (words.next(), words.next(), words.next());
+        if route != Some(&self.0.route) {
+            return;
+        }
+        let value = record.value.as_deref();
+        let mut state = self.0.state.borrow_mut();
+        // Unsaved changes are newer than any record in the topic.
+        let is_newer = |unsaved: bool| state.is_read && unsaved;
+        match (kind, topic) {
+            (Some("paused"), None) => state.is_paused = value.is_some(),
+            (Some("route"), None) if !is_newer(state.is_route_unsaved) => {
+                let known = state.route.take().unwrap_or_default().tokens;
+                state.route = value.and_then(decode_route).map(|it| it.with_tokens(known));
+            }
+            (Some("topic"), Some(topic)) if !is_newer(state.unsaved.contains(topic)) => {
+                match value.and_then(decode_topic) {
+                    Some(record) => state.topics.insert(topic.to_string(), record),
+                    None => state.topics.remove(topic),
+                };
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether two topic ids are known and differ.
+pub(super) fn is_another(before: TopicId, now: TopicId) -> bool {
+    before != TopicId::NONE && now != TopicId::NONE && before != now
+}
+
+async fn create(client: &Client) -> Result<()> {
+    let topic = NewTopic {
+        name: TOPIC.into(),
+        partitions: 1,
+        replication_factor: -1,
+        configs: vec![("cleanup.policy".into(), "compact".into())],
+    };
+    match client.create_topic(&topic).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(()),
+        created => created,
+    }
+}
+
+fn encode(record: &impl Serialize) -> Vec<u8> {
+    let record = postcard::to_allocvec(record).expect("a record has a size");
+    [&[VERSION][..], &record].concat()
+}
+
+fn decode_route(value: &[u8]) -> Option<RouteRecord> {
+    let (record, mut rest) = decode(value)?;
+    let (history, floor, site) = (part(&mut rest), part(&mut rest), part(&mut rest));
+    Some(RouteRecord { history, floor, site, ..record })
+}
+
+fn decode_topic(value: &[u8]) -> Option<TopicRecord> {
+    let (record, mut rest) = decode(value)?;
+    let (history, backfills, placement) = (part(&mut rest), part(&mut rest), part(&mut rest));
+    Some(TopicRecord { history, backfills, placement, ..record })
+}
+
+/// Decodes a record, and returns the bytes after it. `None` for the format of a later release.
+fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<(T, &[u8])> {
+    postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()
+}
+
+/// Decodes the next optional part, which the records of an earlier release may lack.
+fn part<T: DeserializeOwned + Default>(bytes: &mut &[u8]) -> T {
+    let (part, rest) = postcard::take_from_bytes(bytes).unwrap_or_default();
+    *bytes = rest;
+    part
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// The new parts follow the bytes that earlier releases write and read.
+    #[test]
+    fn records_of_this_and_earlier_releases_are_understood() {
+        let earlier = [&b"\x01\x00\x01\x07\x01\x01t"[..], &[0; 21]].concat();
+        let route = decode_route(&earlier).unwrap();
+        assert_eq!((route.identity("c", "r"), &*route.tokens), ("weir.c.r".into(), &[7][..]));
+        let named = encode(&(&route, &route.history, &route.floor, Some("pump")));
+        assert_eq!(named, [&earlier[..], b"\x01\x04pump"].concat());
+        assert_eq!(decode_route(&named).unwrap().identity("c", "r"), "weir.site.pump.c.r");
+
+        let earlier = [&[1][..], &[3; 32], b"\x00\x01\x0a\x00\x0c\x00\x00\x00\x00"].concat();
+        let topic = decode_topic(&earlier).unwrap();
+        assert_eq!((topic.places[0].position, topic.placement), (5, Placement::default()));
+        let shared = [&earlier[..], b"\x01t\x01\x09\x04\x01\x06\x02\x08\x00\x00"].concat();
+        let placement = decode_topic(&shared).unwrap().placement;
+        assert_eq!((&*placement.topic, placement.partition(0), placement.since(0)), ("t", 2, 3));
+        assert_eq!(placement.unconfirmed, [1..4, 0..0]);
+    }
+}

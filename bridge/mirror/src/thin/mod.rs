@@ -1,0 +1,275 @@
+//! `thin = "minutes"`: skips the oldest part of a large backlog once the target has the rows of a
+//! windowed table that summarise it.
+//!
+//! The table's topic is an ordinary topic of the route, and is mirrored whether or not there is a
+//! backlog. So its rows arrive exactly once like any other records, and thinning needs no position
+//! of its own. It only decides when the raw topic's position may jump:
+//!
+//! ```text
+//! step   what happens                                                    ends when
+//! plan   reads the table's coverage, and then the ends of its partitions
+//! rows   the raw topic is held back, so that the rows get the link       the target has those ends
+//! skip   a marker and the position after it go in one transaction        the target has the marker
+//! ```
+//!
+//! A plan lives only in its session. After any failure, the next session plans again from the
+//! target's positions, which are either before a marker or after it. A plan is made when a session
+//! starts and while its batch sets are full, so a route that keeps up never thins, regardless of
+//! the clocks.
+//!
+//! Sending rows only in place of skipped records would need a map from raw offsets to rows, which
+//! out-of-order records and hopping windows make inexact. It would also leave the centre with a
+//! table that has holes.
+//!
+//! The lack of that map has one cost. When rows themselves are lost, nothing tells which raw
+//! records they covered. So no record that exists at that time is ever skipped ([`Floor`]).
+
+mod plan;
+
+pub(super) use plan::Floor;
+
+use std::time::{Duration, Instant};
+
+use super::gap::{Gap, Thinned};
+use super::reader::{Key, Load, Marker, ReadPartition};
+use super::session::Session;
+use plan::{Plan, Skip};
+use weir_client::CoverageLookup;
+use weir_client::{Batch, Batches, Client, FetchFrom, FetchLimits, Result, decode_records};
+
+/// Interval between plans while the route lags, or while its table cannot be used.
+const PLAN_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a route that keeps up checks its table, so that a problem is found before an
+/// outage.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Maximum time that the raw topic is held back while no row is sent, as happens after a hanging
+/// transaction.
+const ROWS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Number of offsets before the end of a skip that are searched for its last record. Transaction
+/// markers and aborted records may lie in between.
+const LAST_RECORD_OFFSETS: i64 = 16;
+
+/// The state of thinning in one session.
+pub(super) struct Thinning {
+    coverages: Box<dyn CoverageLookup>,
+    plan: Option<Plan>,
+    planned_at: Option<Instant>,
+    /// Whether the last batch set was full.
+    is_behind: bool,
+    has_problem: bool,
+    /// Whether the target has rejected a marker, so that the rest of the session sends everything.
+    is_refused: bool,
+}
+
+impl Thinning {
+    pub fn new(coverages: Box<dyn CoverageLookup>) -> Thinning {
+        Thinning {
+            coverages,
+            plan: None,
+            planned_at: None,
+            is_behind: false,
+            has_problem: false,
+            is_refused: false,
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        let is_urgent = self.is_behind || self.has_problem;
+        let interval = if is_urgent { PLAN_INTERVAL } else { CHECK_INTERVAL };
+        let is_sending_rows = self.plan.as_ref().is_some_and(|plan| plan.rows_left > 0);
+        !self.is_refused
+            && !is_sending_rows
+            && self.planned_at.is_none_or(|at| at.elapsed() >= interval)
+    }
+}
+
+impl Session<'_> {
+    /// Notes whether the last batch set was full. Returns whether [`Session::thin`] has work to do
+    /// before the next one is read.
+    pub fn note_load(&mut self, is_full: bool) -> bool {
+        self.thinning.is_behind = is_full;
+        self.may_thin() && (self.thinning.plan.is_some() || self.thinning.is_due())
+    }
+
+    /// Advances the plan, and returns a batch set of markers if any are due. No batch set may be in
+    /// flight. After any error here, the raw records are sent.
+    pub async fn thin(&mut self) -> Option<Load> {
+        self.reader.held = None;
+        if !self.may_thin() {
+            return None;
+        }
+        match self.step().await {
+            Ok(load) => load,
+            Err(problem) => {
+                self.thinning.plan = None;
+                self.report(Some(problem));
+                None
+            }
+        }
+    }
+
+    /// Call this before a batch set is sent: the loss of rows must be saved before their gap marker
+    /// moves the table's position past them.
+    pub async fn note_lost_rows(&mut self, load: &Load) {
+        let Some(thin) = &self.route.settings.thin else { return };
+        let parts = load.parts.iter().filter(|part| *part.key.0 == *thin.table);
+        if parts.flat_map(|part| &part.pieces).any(|piece| piece.is_marker) {
+            // The next plan raises the floor. After an outage, that would include its backlog.
+            (self.thinning.plan, self.thinning.planned_at) = (None, None);
+            self.save_floor(Floor::after_loss(&thin.table)).await;
+        }
+    }
+
+    pub fn marker_refused(&mut self, problem: String) {
+        (self.thinning.plan, self.thinning.is_refused) = (None, true);
+        self.report(Some(problem));
+    }
+
+    /// Forgets the floor of a table that the route no longer uses, as nothing keeps it current.
+    pub async fn forget_floor(&self) {
+        let table = self.route.settings.thin.as_ref().map(|thin| &thin.table);
+        if table != Some(&self.route.store.route().unwrap_or_default().floor.table) {
+            self.save_floor(Floor::default()).await;
+        }
+    }
+
+    fn may_thin(&self) -> bool {
+        self.route.settings.thin.is_some() && self.rollback.is_none()
+    }
+
+    async fn step(&mut self) -> std::result::Result<Option<Load>, String> {
+        if self.thinning.is_due() {
+            let is_first = self.thinning.planned_at.replace(Instant::now()).is_none();
+            self.thinning.plan = self.plan(is_first || self.thinning.is_behind).await?;
+            self.report(None);
+        }
+        let Some(mut plan) = self.thinning.plan.take() else { return Ok(None) };
+        if plan.rows_left > 0 {
+            let left = self.rows_left(&plan)?;
+            if left < plan.rows_left {
+                (plan.rows_left, plan.moved_at) = (left, Instant::now());
+            } else if plan.moved_at.elapsed() > ROWS_WITHIN {
+                return Err(format!("no row has been sent for {ROWS_WITHIN:?}"));
+            }
+        }
+        let mut markers = Vec::new();
+        if plan.rows_left > 0 {
+            self.reader.held = plan.skips.first().map(|skip| skip.key.0.clone());
+            self.is_late = true;
+        } else {
+            // A skip stays in the plan until it is committed, because its marker may need
+            // resending.
+            plan.skips.retain(|skip| self.position(&skip.key) < skip.offsets.end);
+            for skip in &plan.skips {
+                let found = self.markers(skip, &plan.target_table).await;
+                markers.extend(found.map_err(|error| error.to_string())?);
+            }
+        }
+        self.thinning.plan = (!plan.skips.is_empty()).then_some(plan);
+        self.is_late |= !markers.is_empty();
+        Ok((!markers.is_empty()).then(|| self.reader.load_of_markers(markers)))
+    }
+
+    /// The number of the table's offsets that the target needs before anything is skipped.
+    fn rows_left(&self, plan: &Plan) -> std::result::Result<i64, String> {
+        let mut left = 0;
+        for (key, end) in &plan.row_ends {
+            let read = self.reader.partitions.iter().find(|read| read.key == *key);
+            let (Some(read), Some(written)) = (read, self.writer.written.get(key)) else {
+                return Err(format!("partition {} of the table is not being mirrored", key.1));
+            };
+            let unsent = (end - written.position.progress.oldest_unsent()).max(0);
+            if let Some(error) = read.error.as_ref().filter(|_| read.is_refused && unsent > 0) {
+                return Err(error.clone());
+            }
+            left += unsent;
+        }
+        Ok(left)
+    }
+
+    /// The markers for a skip, or none while records before it are still to be sent.
+    async fn markers(&self, skip: &Skip, target_table: &str) -> Result<Vec<Marker>> {
+        let (key, position) = (&skip.key, self.position(&skip.key));
+        let is_free = |read: &ReadPartition| read.key == *key && !read.is_stuck();
+        let source = &self.reader.source;
+        if !self.reader.partitions.iter().any(is_free) {
+            return Ok(Vec::new());
+        }
+        let (from, to) = (skip.offsets.start.max(position), skip.offsets.end);
+        let mut markers = Vec::new();
+        if position < from {
+            if source.log_start(&key.0, key.1).await? < from {
+                return Ok(markers);
+            }
+            // The reader would report all deleted records as lost, including the covered ones.
+            let gap = Gap { from: position, to: from, reason: Gap::TRIMMED.into() };
+            markers.push(Marker { key: key.clone(), gap, thinned: None });
+        }
+        let last = times(source, key, (to - LAST_RECORD_OFFSETS).max(from)..to).await?;
+        let thinned = Thinned {
+            table: target_table.into(),
+            first_timestamp: times(source, key, from..to).await?.first().copied(),
+            last_timestamp: last.last().copied(),
+        };
+        let gap = Gap { from, to, reason: Gap::THINNED.into() };
+        markers.push(Marker { key: key.clone(), gap, thinned: Some(thinned) });
+        Ok(markers)
+    }
+
+    fn position(&self, key: &Key) -> i64 {
+        self.writer.written.get(key).map_or(i64::MAX, |it| it.position.progress.position)
+    }
+
+    async fn save_floor(&self, floor: Floor) {
+        let mut record = self.route.store.route().unwrap_or_default();
+        if record.floor != floor {
+            record.floor = floor;
+            self.route.store.set_route(record);
+            self.route.save().await;
+        }
+    }
+
+    /// Publishes the reason why the table cannot be used, and logs it when it changes.
+    fn report(&mut self, problem: Option<String>) {
+        self.thinning.has_problem = problem.is_some();
+        let table = self.route.settings.thin.as_ref().map_or("", |thin| &thin.table);
+        self.route.handle.update(|status| {
+            if let Some(problem) = problem.as_ref().filter(|_| problem != status.thin_error) {
+                log::warn!(
+                    "mirror {}: cannot thin with {table}: {problem}; any backlog is sent in full",
+                    status.name
+                );
+            }
+            status.thin_error = problem;
+        });
+    }
+}
+
+/// The timestamps of the records that one small fetch finds at the start of a range. There are none
+/// if the log has dropped that start.
+async fn times(source: &Client, key: &Key, offsets: std::ops::Range<i64>) -> Result<Vec<i64>> {
+    const BYTES: i32 = 64 << 10;
+    let from = [FetchFrom { topic: key.0.to_string(), partition: key.1, offset: offsets.start }];
+    let limits = FetchLimits {
+        max_wait: Duration::ZERO,
+        min_bytes: 0,
+        max_bytes: BYTES,
+        partition_max_bytes: BYTES,
+    };
+    let mut times = Vec::new();
+    for fetched in source.fetch(&from, limits).await? {
+        for batch in Batches::new(&fetched).map_while(Result::ok) {
+            let Batch::Data(header, batch) = batch else { continue };
+            if header.base_offset.0 >= offsets.end {
+                break;
+            }
+            let records = decode_records(&header, &batch, offsets.start).unwrap_or_default();
+            let records = records.iter().filter(|record| record.offset < offsets.end);
+            times.extend(records.map(|record| record.timestamp));
+        }
+    }
+    Ok(times)
+}

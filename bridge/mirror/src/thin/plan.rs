@@ -1,0 +1,225 @@
+//! Decides which offsets a route skips: those beyond its limits that the table covers.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use weir_protocol::types::TopicId;
+
+use crate::backlog::sizes;
+use crate::reader::Key;
+use crate::session::Session;
+use crate::settings::Thin;
+use weir_client::Coverage;
+use weir_client::{Error, Topic};
+use weir_net::runtime::wall_ms;
+
+pub(super) struct Plan {
+    pub skips: Vec<Skip>,
+    /// The table's topic at the target.
+    pub target_table: String,
+    /// The offsets up to which the target must have the table's partitions.
+    pub row_ends: Vec<(Key, i64)>,
+    /// Number of those offsets that the target lacks. It last fell at `moved_at`.
+    pub rows_left: i64,
+    pub moved_at: Instant,
+}
+
+pub(super) struct Skip {
+    pub key: Key,
+    pub offsets: Range<i64>,
+}
+
+/// The raw offsets that must not be skipped, because rows that cover them may never reach the
+/// target. The site saves it with the route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Floor {
+    /// The table that the route has watched for lost rows. Empty if there is none.
+    pub table: String,
+    /// Whether rows were lost and `offsets` is yet to be raised.
+    is_outdated: bool,
+    input_id: TopicId,
+    /// By partition of the input: its end when rows were last found missing.
+    offsets: Vec<i64>,
+}
+
+impl Floor {
+    pub fn after_loss(table: &str) -> Floor {
+        Floor { table: table.into(), is_outdated: true, ..Floor::default() }
+    }
+}
+
+/// A partition of the table's input.
+struct Waiting {
+    key: Key,
+    position: i64,
+    log: Range<i64>,
+    /// The size of the partition on the gateway.
+    bytes: i64,
+    /// The first record that is not older than the limit.
+    recent: i64,
+}
+
+/// Why a plan failed, as a clause for the operator.
+struct Problem(String);
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        Problem(error.to_string())
+    }
+}
+
+impl Session<'_> {
+    /// Checks that the table can be used, and plans the skips if `is_behind`.
+    pub(super) async fn plan(&self, is_behind: bool) -> Result<Option<Plan>, String> {
+        let Some(thin) = &self.route.settings.thin else { return Ok(None) };
+        self.try_plan(thin, is_behind).await.map_err(|problem| problem.0)
+    }
+
+    async fn try_plan(&self, thin: &Thin, is_behind: bool) -> Result<Option<Plan>, Problem> {
+        let source = &self.reader.source;
+        let coverage = self.thinning.coverages.get(source, &thin.table).await?.map_err(Problem)?;
+        self.check_topics(thin, &coverage).map_err(Problem)?;
+        let (table, input) =
+            (source.topic(&thin.table).await?, source.topic(&coverage.input).await?);
+        let floor = self.floor(&table, &input).await?;
+        if !is_behind {
+            return Ok(None);
+        }
+        let waiting = self.waiting(thin, &input).await?;
+        let (mut skips, mut is_over_limit) = (Vec::new(), false);
+        for (waiting, cut) in waiting.iter().zip(cuts(&waiting, thin.after_bytes)) {
+            let index = waiting.key.1 as usize;
+            let covered = coverage.covered.get(index).cloned().unwrap_or_default();
+            let floor = floor.get(index).copied().unwrap_or(0);
+            let offsets = waiting.position.max(covered.start).max(floor)..cut.min(covered.end);
+            is_over_limit |= cut > waiting.position;
+            if !offsets.is_empty() {
+                skips.push(Skip { key: waiting.key.clone(), offsets });
+            }
+        }
+        if skips.is_empty() && is_over_limit {
+            let is_floor = |it: &Waiting| floor.get(it.key.1 as usize) > Some(&it.position);
+            return Err(Problem(match waiting.iter().any(is_floor) {
+                true => "some rows for the backlog were deleted or rejected".into(),
+                false => "it has no rows for the backlog yet (see SHOW QUERIES)".into(),
+            }));
+        } else if skips.is_empty() {
+            return Ok(None);
+        }
+        // The log end, not the last stable offset: the query's transaction may be visible in its
+        // coverage before it is in the table.
+        let mut row_ends = Vec::new();
+        for partition in &table.partitions {
+            let end = source.log_end(&table.name, partition.index).await?;
+            row_ends.push(((table.name.as_str().into(), partition.index), end));
+        }
+        let target_table = format!("{}{}", self.route.settings.prefix, table.name);
+        let (rows_left, moved_at) = (i64::MAX, Instant::now());
+        Ok(Some(Plan { skips, target_table, row_ends, rows_left, moved_at }))
+    }
+
+    /// Checks that the session mirrors both the table and its input.
+    fn check_topics(&self, thin: &Thin, coverage: &Coverage) -> Result<(), String> {
+        let Coverage { input, output, .. } = coverage;
+        if *output != thin.table {
+            return Err(format!("its topic is {output}: create it without KAFKA_TOPIC"));
+        }
+        if !self.route.filter.matches(input) {
+            return Err(format!("it reads {input}, which is not one of the mirror's topics"));
+        }
+        let find = |topic: &String| {
+            let found = self.reader.partitions.iter().find(|read| *read.key.0 == **topic);
+            let failure = self.topics_failed.get(topic).cloned();
+            found.ok_or_else(|| failure.unwrap_or(format!("{topic} is not being mirrored yet")))
+        };
+        if find(output)?.compacted {
+            return Err("its topic is compacted, so newer rows replace older ones".into());
+        }
+        match find(input)?.topic_id == coverage.input_id {
+            true => Ok(()),
+            false => Err(format!("it has not read the current topic {input} yet")),
+        }
+    }
+
+    /// Brings the floor up to date, and returns its offsets.
+    async fn floor(&self, table: &Topic, input: &Topic) -> Result<Vec<i64>, Error> {
+        let source = &self.reader.source;
+        let mut floor = self.route.store.route().unwrap_or_default().floor;
+        if floor.table != table.name {
+            // Rows that were deleted before now may not have reached the target.
+            floor = Floor { table: table.name.clone(), ..Floor::default() };
+            for partition in &table.partitions {
+                let first = self.route.store.place(&table.name, table.id, partition.index).first;
+                floor.is_outdated |=
+                    first > 0 || source.log_start(&table.name, partition.index).await? > 0;
+            }
+        }
+        if std::mem::take(&mut floor.is_outdated) {
+            floor.input_id = input.id;
+            for partition in &input.partitions {
+                floor.offsets.push(source.log_end(&input.name, partition.index).await?);
+            }
+        }
+        let offsets = if floor.input_id == input.id { floor.offsets.clone() } else { Vec::new() };
+        self.save_floor(floor).await;
+        Ok(offsets)
+    }
+
+    async fn waiting(&self, thin: &Thin, input: &Topic) -> Result<Vec<Waiting>, Error> {
+        let source = &self.reader.source;
+        let sizes = sizes(source, std::slice::from_ref(input)).await;
+        let mut waiting = Vec::new();
+        for read in self.reader.partitions.iter().filter(|read| *read.key.0 == *input.name) {
+            let (start, end) = self.reader.range(&read.key.0, read.key.1).await?;
+            let mut recent = 0;
+            if let Some(age) = thin.older_than {
+                let time = (wall_ms() - age.as_millis() as i64).max(0);
+                let found = source.list_offsets(&[(input.name.clone(), read.key.1, time)]).await?;
+                recent = found.first().map(|it| it.offset).filter(|at| *at >= 0).unwrap_or(end);
+            }
+            let bytes = sizes.get(&(input.name.clone(), read.key.1)).copied().unwrap_or(0);
+            let (key, position) = (read.key.clone(), self.position(&read.key));
+            waiting.push(Waiting { key, position, log: start..end, bytes, recent });
+        }
+        Ok(waiting)
+    }
+}
+
+/// For each partition, the offset before which records exceed a limit or are already deleted. All
+/// partitions keep the same share of their backlog.
+fn cuts(waiting: &[Waiting], bytes_max: Option<u64>) -> Vec<i64> {
+    let count = |it: &Waiting| (it.log.end - it.position.max(it.log.start)).max(0) as f64;
+    let bytes =
+        |it: &Waiting| count(it) * it.bytes as f64 / (it.log.end - it.log.start).max(1) as f64;
+    let total: f64 = waiting.iter().map(bytes).sum();
+    let kept = bytes_max.map_or(1.0, |max| (max as f64 / total.max(1.0)).min(1.0));
+    let cut = |it: &Waiting| (it.log.end - (count(it) * kept).ceil() as i64).max(it.recent);
+    waiting.iter().map(cut).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A partition whose records have 100 bytes each.
+    fn waiting(position: i64, log: Range<i64>, recent: i64) -> Waiting {
+        let bytes = (log.end - log.start) * 100;
+        Waiting { key: ("t".into(), 0), position, log, bytes, recent }
+    }
+
+    #[test]
+    fn the_newest_records_within_both_limits_are_kept() {
+        let two = [waiting(100, 0..400, 0), waiting(0, 0..100, 0)];
+        assert_eq!(cuts(&two, Some(40_000)), [100, 0]);
+        assert_eq!(cuts(&two, Some(10_000)), [325, 75]);
+        let old = [waiting(100, 0..400, 390), waiting(0, 0..100, 10)];
+        assert_eq!(cuts(&old, Some(10_000)), [390, 75]);
+        assert_eq!(cuts(&old, None), [390, 10]);
+    }
+
+    #[test]
+    fn deleted_records_are_cut_however_small_the_rest_is() {
+        assert_eq!(cuts(&[waiting(5, 90..100, 0), waiting(0, 0..0, 0)], Some(1 << 20)), [90, 0]);
+    }
+}

@@ -1,0 +1,245 @@
+//! Sends the batches of one transaction, in requests that are sized for the link and the target.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::batch::{Codec, seal};
+use weir_protocol::error::ErrorCode;
+
+use super::slice::Slice;
+use super::{Reason, Reasons, Writer, Written};
+use crate::progress::Lane;
+use crate::reader::{Key, LoadPart};
+use crate::rebatch::Piece;
+use crate::refusal::{Refusal, concerns_codec};
+use weir_client::{
+    Asked, Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, Result, ToPartition,
+};
+
+/// No target closes a connection for the size of a smaller request.
+const SUSPECT_BYTES_MIN: usize = 16 << 10;
+
+/// Azure Event Hubs closes the connection on a larger request, without a response (Microsoft,
+/// "Recommended configurations for Apache Kafka clients"). 1 KiB is left for the request's header.
+const EVENT_HUBS_BYTES_MAX: usize = 1_046_528 - 1_024;
+
+/// Number of times that the connection must close on one record before its size is blamed.
+const CLOSES_MIN: u32 = 3;
+
+/// A batch, identified by its part and its index there.
+type Sent<'a> = (&'a LoadPart, usize);
+
+impl Writer {
+    /// Sends the slices. `next` gets the positions to commit, and the failures are returned. If the
+    /// transaction takes too long, the slices are shortened to the batches that were sent.
+    pub(super) async fn produce(
+        &mut self,
+        all: &mut [Slice<'_>],
+        refused: &Reasons,
+        next: &mut BTreeMap<Key, Written>,
+        patience: Duration,
+    ) -> Result<Reasons> {
+        let (mut failed, start) = (Reasons::new(), Instant::now());
+        let mut slices = all.to_vec();
+        slices.retain(|slice| slice.goes() && !refused.contains_key(&slice.part.key));
+        for Slice { part, from, to } in &slices {
+            let Some(mut written) = self.written.get(&part.key).cloned() else { continue };
+            if self.lane == Lane::Live {
+                written.position.epoch = part.epoch;
+            }
+            if from == to {
+                written.position.progress.advance(self.lane, part.next);
+            }
+            next.insert(part.key.clone(), written);
+        }
+        while failed.is_empty() || self.transaction.is_none() {
+            slices.retain(|slice| slice.from < slice.to && !failed.contains_key(&slice.part.key));
+            if slices.is_empty() {
+                break;
+            }
+            if self.transaction.is_some() && self.link.is_overdue(start.elapsed()) {
+                for slice in all.iter_mut() {
+                    let unsent = slices.iter().find(|it| it.part.key == slice.part.key);
+                    slice.to = unsent.map_or(slice.to, |it| it.from);
+                }
+                break;
+            }
+            let sent = self.next_request(&mut slices, &mut failed);
+            for ((part, at), answer) in sent.iter().zip(self.send(&sent, patience).await?) {
+                let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
+                match (answer, next.get_mut(&part.key)) {
+                    (Ok(produced), Some(written)) => {
+                        self.appended((part, *at), produced, written)?
+                    }
+                    (Ok(_), None) => {}
+                    (Err(error), _) => {
+                        let reason = failure(error, topic.clone(), piece)?;
+                        if let (Reason::Batch { .. }, Some(it)) = (&reason, &mut self.transaction) {
+                            it.take_back(&topic, partition, piece.header.records_count);
+                        }
+                        failed.insert(part.key.clone(), reason);
+                    }
+                }
+            }
+        }
+        Ok(failed)
+    }
+
+    /// Selects at most one batch for each target partition, within the size limit of a request.
+    fn next_request<'a>(&self, slices: &mut [Slice<'a>], failed: &mut Reasons) -> Vec<Sent<'a>> {
+        let (mut sent, mut bytes, bytes_max) = (Vec::new(), 0, self.link.request_bytes());
+        for slice in slices {
+            let (key, piece) = (&slice.part.key, &slice.part.pieces[slice.from]);
+            if piece.link_bytes() > self.link.batch_bytes_max() {
+                let topic = self.topic(key);
+                let context = format!("{} bytes for {topic} exceed a request", piece.link_bytes());
+                let error = Error::new(ErrorKind::Code(ErrorCode::MESSAGE_TOO_LARGE), context);
+                failed.insert(
+                    key.clone(),
+                    Reason::Batch { topic, refusal: Refusal::new(piece, error) },
+                );
+                continue;
+            }
+            let is_shared = self.written.get(key).is_some_and(|it| it.position.shared.is_some());
+            if is_shared && sent.iter().any(|(part, _): &Sent<'_>| part.key.0 == key.0) {
+                continue;
+            }
+            // Send a record that may be skipped next on its own, so that no other can be the cause.
+            let is_suspect = piece.header.records_count == 1 && self.is_failing(key);
+            if sent.is_empty() || !is_suspect && bytes + piece.link_bytes() <= bytes_max {
+                sent.push((slice.part, slice.from));
+                slice.from += 1;
+                bytes += piece.link_bytes();
+                if is_suspect {
+                    break;
+                }
+            }
+        }
+        sent
+    }
+
+    fn appended(
+        &mut self,
+        (part, at): Sent<'_>,
+        produced: Produced,
+        written: &mut Written,
+    ) -> Result<()> {
+        let end = produced.base_offset + i64::from(part.pieces[at].header.records_count);
+        let before = self.ends.insert((self.lane, part.key.clone()), end).unwrap_or(0);
+        if (0..before).contains(&produced.base_offset) {
+            // The next session detects this by the topic's id, and resends the missing records.
+            let topic = self.topic(&part.key);
+            let context = format!("topic {topic} was deleted and created again at the target");
+            return Err(Error::new(ErrorKind::Code(ErrorCode::UNKNOWN_TOPIC_ID), context));
+        }
+        if written.position.shared.is_some() {
+            match self.appended.iter_mut().find(|(topic, _)| *topic == part.key.0) {
+                Some((_, offsets)) => offsets.end = offsets.end.max(end),
+                None => self.appended.push((part.key.0.clone(), produced.base_offset..end)),
+            }
+        }
+        written.position.progress.advance(self.lane, part.position_behind(at));
+        if self.lane == Lane::Live {
+            written.position.target_next = end;
+        }
+        Ok(())
+    }
+
+    /// Sends batches concurrently, and returns the result of each. The outer error means that the
+    /// link has failed.
+    async fn send(
+        &mut self,
+        pieces: &[Sent<'_>],
+        patience: Duration,
+    ) -> Result<Vec<Result<Produced>>> {
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        for (part, at) in pieces {
+            let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
+            let count = piece.header.records_count;
+            let stamp = self.transaction.as_mut().map(|it| it.stamp(&topic, partition, count));
+            let batch = seal(piece.header, piece.codec, &piece.section, stamp).into();
+            batches.push(ToPartition { topic, partition, batch });
+            bytes += piece.link_bytes();
+        }
+        let repeat_for = if bytes > EVENT_HUBS_BYTES_MAX { Duration::ZERO } else { patience };
+        let times = ProduceTimes { repeat_for, carry: self.link.allowance(bytes) };
+        let start = Instant::now();
+        let answers = match &self.transaction {
+            Some(transaction) => transaction.produce(&batches, times).await,
+            None => self.target.produce_many(None, &batches, times).await,
+        };
+        // If only some brokers do not respond, only their partitions fail; if none responds, the
+        // link has failed. After a broken connection, the next request to the coordinator shows
+        // which.
+        let silent = answers.iter().all(|a| a.as_ref().is_err_and(|e| e.code().is_none()));
+        let errors = || answers.iter().filter_map(|answer| answer.as_ref().err());
+        let hangs = errors().find(|error| error.kind == ErrorKind::TimedOut);
+        if hangs.is_some() {
+            self.link.timed_out(bytes, start.elapsed());
+        }
+        let is_lost = |answer: &&Result<Produced>| {
+            answer.as_ref().is_err_and(|e| e.kind == ErrorKind::Network)
+        };
+        let lost = pieces.iter().zip(&answers).filter(|(_, answer)| is_lost(answer));
+        let lost: Vec<Sent<'_>> = lost.map(|(piece, _)| *piece).collect();
+        if hangs.is_none() && self.was_too_large(&lost).await? {
+            return Ok(answers);
+        }
+        let without_coordinator = errors().next().filter(|_| self.transaction.is_none());
+        if let Some(error) = hangs.or(without_coordinator).filter(|_| silent) {
+            return Err(error.clone());
+        }
+        if answers.iter().all(Result::is_ok) {
+            // A delay that a quota imposes counts as a slow link.
+            self.link.carried(bytes, start.elapsed() + self.target.silent_for());
+        }
+        Ok(answers)
+    }
+
+    /// Whether a connection may have been closed for the size of its request, because its broker
+    /// still responds to a small one. Later requests are then smaller.
+    ///
+    /// A bad link looks the same, so a single record is skipped only on more evidence: it fails
+    /// repeatedly, and it exceeds the topic's limit or, if that is unknown, that of Event Hubs.
+    async fn was_too_large(&mut self, lost: &[Sent<'_>]) -> Result<bool> {
+        let bytes: usize = lost.iter().map(|(part, at)| part.pieces[*at].link_bytes()).sum();
+        let Some((part, at)) = lost.first().filter(|_| bytes >= SUSPECT_BYTES_MIN) else {
+            return Ok(false);
+        };
+        let (piece, (topic, partition)) = (&part.pieces[*at], self.partition(&part.key));
+        if self.target.list_offsets(&[(topic.clone(), partition, LATEST)]).await.is_err() {
+            return Ok(false);
+        }
+        self.link.closed(bytes);
+        if lost.len() > 1 || piece.header.records_count > 1 && !piece.passed {
+            return Ok(true);
+        }
+        let closed = self.closed_on.entry(part.key.clone()).or_default();
+        *closed = (piece.first, if closed.0 == piece.first { closed.1 + 1 } else { 1 });
+        if closed.1 >= CLOSES_MIN {
+            match self.message_bytes_max(&topic).await? {
+                Some(bytes_max) if bytes > bytes_max => self.link.rule_out(bytes - 1_024),
+                None if bytes > EVENT_HUBS_BYTES_MAX => self.link.rule_out(bytes - 1_024),
+                _ => log::warn!(
+                    "mirror: the connection closes whenever {bytes} bytes are sent to {topic}. If \
+                     the target limits the size of requests, set request_bytes_max"
+                ),
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Classifies a produce error as the batch's or the partition's. An error of the producer is
+/// returned as `Err`.
+fn failure(error: Error, topic: String, piece: &Piece) -> Result<Reason> {
+    // The target requires another message format, which is no fault of these records.
+    if concerns_codec(&error) && piece.codec == Codec::None {
+        return Ok(Reason::Partition(error));
+    }
+    match error.handling(Some(Asked::Produce)) {
+        Handling::Records => Ok(Reason::Batch { topic, refusal: Refusal::new(piece, error) }),
+        Handling::Retry | Handling::Refresh | Handling::Partition => Ok(Reason::Partition(error)),
+        Handling::Abort | Handling::Restart | Handling::Fatal => Err(error),
+    }
+}

@@ -1,0 +1,56 @@
+//! Divides a batch set into transactions that are sized for the link.
+
+use crate::reader::LoadPart;
+use crate::rebatch::Piece;
+
+/// The range of a part's batches that belongs to one transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slice<'a> {
+    pub part: &'a LoadPart,
+    pub from: usize,
+    pub to: usize,
+}
+
+impl<'a> Slice<'a> {
+    pub fn start(part: &'a LoadPart) -> Slice<'a> {
+        Slice { part, from: 0, to: 0 }
+    }
+
+    /// Extends the slices round-robin up to `bytes_max`, by at least one batch. Returns the bytes
+    /// added.
+    pub fn fill(slices: &mut [Slice<'_>], bytes_max: usize) -> usize {
+        let mut bytes = 0;
+        loop {
+            let before = bytes;
+            for slice in &mut *slices {
+                let piece = slice.part.pieces.get(slice.to).map(Piece::link_bytes);
+                if let Some(piece) = piece.filter(|p| bytes == 0 || bytes + p <= bytes_max) {
+                    bytes += piece;
+                    slice.to += 1;
+                }
+            }
+            if bytes == before {
+                return bytes;
+            }
+        }
+    }
+
+    /// Whether the slice is in the next transaction. A part without batches only moves its
+    /// position.
+    pub fn goes(&self) -> bool {
+        self.from < self.to || self.part.pieces.is_empty()
+    }
+
+    /// Moves past the committed batches. Returns true at the end of the part.
+    pub fn is_done(&mut self) -> bool {
+        self.from = self.to;
+        self.to == self.part.pieces.len()
+    }
+}
+
+impl LoadPart {
+    /// The source position after the batch at an index.
+    pub(super) fn position_behind(&self, at: usize) -> i64 {
+        if at + 1 == self.pieces.len() { self.next } else { self.pieces[at].last + 1 }
+    }
+}

@@ -1,0 +1,375 @@
+//! Authorizes MQTT clients: each publish, subscription and delivery, by topic.
+//!
+//! If there are no topic ACLs, a check is a single comparison. Otherwise the result is cached per
+//! topic and connection until the permissions change.
+//!
+//! A message is also a record in a Kafka topic, so an ACL that denies that topic applies here too:
+//! see [`Rights::topic_denial`]. A Sparkplug certificate is authorized as its birth.
+
+use super::login::Peer;
+use super::{Connection, Connections};
+use crate::devices::PUBLISHER;
+use crate::guard::Guard;
+use crate::packet::sparkplug::{birth_of, births_filter, is_certificate};
+use crate::packet::{Incoming, Properties, is_sys};
+use crate::rules::{self, Rules};
+use crate::slab::Key;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use weir_net::auth::Authority;
+use weir_net::auth::User;
+use weir_protocol::auth::{ANY_HOST, Client, Decision, MqttAction, Operation, Principal, Rights};
+
+/// Maximum number of cached decisions. Each needs about 100 bytes, including its topic.
+const REMEMBERED_MAX: usize = 50_000;
+
+/// The user that a session belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub user: Box<str>,
+    /// The user was identified by a certificate, and so need not have a password.
+    pub has_certificate: bool,
+}
+
+pub(crate) struct Access {
+    authority: Arc<Authority>,
+    rights: Arc<Rights>,
+    version: u64,
+    /// The version that [`Access::has_changed`] last reported.
+    told: u64,
+    is_open: bool,
+    remembered: HashMap<Box<str>, HashMap<(Key, MqttAction), bool>>,
+    remembered_count: usize,
+    /// Finds the Kafka topic of a message that is not read from that topic.
+    rules: Option<Rules>,
+}
+
+/// The permissions of an operator who inspects clients: those of an MQTT client of the same user,
+/// without a client identifier.
+pub(crate) struct Viewer {
+    access: Access,
+    user: User,
+}
+
+impl Default for Access {
+    /// Allows everything.
+    fn default() -> Access {
+        Access::new(Authority::new(&[0; 32]))
+    }
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "rights of version {}", self.version)
+    }
+}
+
+impl Owner {
+    /// Returns the user of a connection, if it has logged in.
+    pub fn of(peer: &Peer) -> Option<Owner> {
+        let Principal::User(name) = &peer.principal else { return None };
+        Some(Owner { user: (**name).into(), has_certificate: peer.has_certificate })
+    }
+
+    /// Whether the user still exists.
+    pub fn exists(&self, rights: &Rights) -> bool {
+        self.has_certificate || rights.has_user(&self.user)
+    }
+}
+
+impl Access {
+    pub fn new(authority: Arc<Authority>) -> Access {
+        let version = authority.version();
+        let rights = authority.rights();
+        Access {
+            is_open: rights.is_mqtt_open(),
+            authority,
+            rights,
+            version,
+            told: version,
+            remembered: HashMap::new(),
+            remembered_count: 0,
+            rules: None,
+        }
+    }
+
+    pub fn with_rules(self, rules: Rules) -> Access {
+        Access { rules: Some(rules), ..self }
+    }
+
+    pub fn viewer(&self, user: User) -> Viewer {
+        let access = Access::new(self.authority.clone());
+        let rules = access.rights.has_topic_denials().then(|| self.rules.clone()).flatten();
+        Viewer { access: Access { rules, ..access }, user }
+    }
+
+    pub fn authority(&self) -> &Arc<Authority> {
+        &self.authority
+    }
+
+    /// Returns the current permissions.
+    pub fn rights(&mut self) -> Arc<Rights> {
+        self.refresh();
+        self.rights.clone()
+    }
+
+    /// Loads the permissions if they have changed.
+    pub fn refresh(&mut self) {
+        let version = self.authority.version();
+        if version != self.version {
+            // If they change again in between, the next call sees a newer version.
+            (self.version, self.rights) = (version, self.authority.rights());
+            self.is_open = self.rights.is_mqtt_open();
+            if Guard::NewRights.holds() {
+                self.forget();
+            }
+        }
+    }
+
+    fn forget(&mut self) {
+        self.remembered.clear();
+        self.remembered_count = 0;
+    }
+
+    /// Whether the permissions have changed since the last call.
+    pub fn has_changed(&mut self) -> bool {
+        self.refresh();
+        std::mem::replace(&mut self.told, self.version) != self.version
+    }
+
+    /// Whether every client may publish and receive every message.
+    pub fn allows_everything(&mut self) -> bool {
+        self.refresh();
+        self.is_open && !self.rights.has_topic_denials()
+    }
+
+    /// Whether a connected client may perform `action` on a topic.
+    fn allows(
+        &mut self,
+        (key, connection): (Key, &Connection),
+        action: MqttAction,
+        topic: &str,
+    ) -> bool {
+        self.refresh();
+        if self.is_open {
+            return true;
+        }
+        let known = self.remembered.get(topic).and_then(|all| all.get(&(key, action)));
+        if let Some(known) = known {
+            return *known;
+        }
+        let peer = &connection.peer;
+        let client = Client { principal: &peer.principal, host: &peer.host() };
+        let may = self.rights.allows_mqtt(&client, &connection.client_id, action, topic);
+        if self.remembered_count >= REMEMBERED_MAX {
+            self.forget();
+        }
+        self.remembered_count += 1;
+        self.remembered.entry(topic.into()).or_default().insert((key, action), may);
+        may
+    }
+
+    /// Whether a connected client may publish a message to its MQTT topic and to its rule's Kafka
+    /// topic.
+    pub fn allows_publish(
+        &mut self,
+        (key, connection): (Key, &Connection),
+        topic: &str,
+        properties: Properties,
+    ) -> bool {
+        let message = rules::Message { topic, client_id: &connection.client_id, properties };
+        self.allows((key, connection), MqttAction::Publish, topic)
+            && self
+                .rule_topic(&message)
+                .is_none_or(|name| self.allows_stored(connection, MqttAction::Publish, &name))
+    }
+
+    /// Whether no ACL denies a client the Kafka topic in which a message is stored.
+    pub fn allows_stored(&self, connection: &Connection, action: MqttAction, topic: &str) -> bool {
+        !self.rights.has_topic_denials() || {
+            let client =
+                Client { principal: &connection.peer.principal, host: &connection.peer.host() };
+            self.rights.topic_denial(&client, action, topic).is_none()
+        }
+    }
+
+    /// Whether a client may receive a message. Returns `false` if it has disconnected. `stored_in`
+    /// is the Kafka topic of the message's record, unless that is the topic of its rule.
+    pub fn allows_copy(
+        &mut self,
+        connections: &Connections,
+        key: Key,
+        message: &rules::Message,
+        stored_in: Option<&str>,
+    ) -> bool {
+        let Some(connection) = connections.get(key) else { return false };
+        let birth = birth_of(message.topic);
+        if birth.is_some() && self.denies_certificate(connection, message.topic) {
+            return false;
+        }
+        let message = &rules::Message { topic: birth.unwrap_or(message.topic), ..*message };
+        if !self.allows((key, connection), MqttAction::Receive, message.topic) {
+            return false;
+        }
+        let allows = |name: &str| self.allows_stored(connection, MqttAction::Receive, name);
+        match stored_in {
+            Some(name) => {
+                allows(name) && self.intended_topic(message, name).is_none_or(|name| allows(&name))
+            }
+            None if is_sys(message.topic) => true,
+            None => self.rule_topic(message).is_none_or(|name| allows(&name)),
+        }
+    }
+
+    /// Whether a rule explicitly denies a client the topic of a certificate.
+    fn denies_certificate(&mut self, connection: &Connection, topic: &str) -> bool {
+        self.refresh();
+        let (peer, client_id) = (&connection.peer, &connection.client_id);
+        let client = Client { principal: &peer.principal, host: &peer.host() };
+        let decision = self.rights.decide_mqtt(&client, client_id, MqttAction::Receive, topic);
+        matches!(decision, Decision::Acl(_) | Decision::Line(_)) && !decision.is_allowed()
+    }
+
+    /// Whether a client that is no longer connected may publish its will: to its rule's Kafka
+    /// topic, or to the one that it is `diverted` to. The address is unknown after a restart.
+    pub fn allows_will(
+        &mut self,
+        (owner, address): (Option<&Owner>, Option<IpAddr>),
+        will: &Incoming,
+        diverted: Option<&str>,
+    ) -> bool {
+        self.refresh();
+        if owner.is_some_and(|owner| !owner.exists(&self.rights)) {
+            return false;
+        }
+        let user = |owner: &Owner| Principal::User((*owner.user).into());
+        let principal = owner.map_or(Principal::Anonymous, user);
+        let host = address.map_or(ANY_HOST.into(), |address| address.to_string());
+        let client = Client { principal: &principal, host: &host };
+        let (topic, client_id, properties) = (will.topic, will.client_id, will.publish.properties);
+        let by_rule = self.rule_topic(&rules::Message { topic, client_id, properties });
+        let mut stored_in = by_rule.as_deref().into_iter().chain(diverted);
+        self.rights.allows_mqtt(&client, client_id, MqttAction::Publish, topic)
+            && stored_in
+                .all(|it| self.rights.topic_denial(&client, MqttAction::Publish, it).is_none())
+    }
+
+    /// The Kafka topic that the rules give a message; `None` while no ACL denies any topic.
+    fn rule_topic(&self, message: &rules::Message) -> Option<String> {
+        let rules = self.rules.as_ref().filter(|_| self.rights.has_topic_denials())?;
+        Some(rules.topic_of(message))
+    }
+
+    /// The topic that a dead letter was meant for. A bad payload must not reveal a message to a
+    /// client that is denied this topic.
+    fn intended_topic(&self, message: &rules::Message, stored_in: &str) -> Option<String> {
+        let rules = self.rules.as_ref().filter(|_| self.rights.has_topic_denials())?;
+        rules.topic_of_dead_letter(message, stored_in)
+    }
+
+    /// Whether a client may subscribe to a filter, which requires that it can match a message that
+    /// the client may receive. Call [`Access::refresh`] first.
+    pub fn allows_filter(&self, connection: &Connection, filter: &str) -> bool {
+        if self.is_open {
+            return true;
+        }
+        let peer = &connection.peer;
+        let client = Client { principal: &peer.principal, host: &peer.host() };
+        let allows = |it: &str| self.rights.allows_subscription(&client, &connection.client_id, it);
+        match births_filter(filter) {
+            Some(births) => allows(&births) || !is_certificate(filter) && allows(filter),
+            None => allows(filter),
+        }
+    }
+}
+
+impl Viewer {
+    pub fn user(&self) -> Option<&str> {
+        let Principal::User(name) = &self.user.principal else { return None };
+        Some(&**name)
+    }
+
+    pub fn may_see_user(&self, name: &str) -> bool {
+        self.user() == Some(name)
+            || self.access.rights.allows_listing(&self.client(), Operation::Describe)
+    }
+
+    /// Whether no ACL hides any topic.
+    pub fn sees_everything(&self) -> bool {
+        let rights = &self.access.rights;
+        rights.has_administrator() && rights.is_administrator(&self.client())
+            || self.access.is_open && !rights.has_topic_denials()
+    }
+
+    /// Whether the MQTT ACLs allow a topic. The ACLs of its Kafka topic are not checked.
+    pub fn may_receive(&self, topic: &str) -> bool {
+        if self.sees_everything() {
+            return true;
+        }
+        let (rights, client) = (&self.access.rights, self.client());
+        let decision = rights.decide_mqtt(&client, "", MqttAction::Receive, topic);
+        let Some(birth) = birth_of(topic) else { return decision.is_allowed() };
+        (decision.is_allowed() || !matches!(decision, Decision::Acl(_) | Decision::Line(_)))
+            && rights.allows_mqtt(&client, "", MqttAction::Receive, birth)
+    }
+
+    /// Whether a message may be shown. See [`Access::allows_copy`].
+    pub fn may_see(&self, message: &rules::Message, stored_in: Option<&str>) -> bool {
+        let birth = birth_of(message.topic).unwrap_or(message.topic);
+        let stored = &rules::Message { topic: birth, ..*message };
+        let other = match stored_in {
+            Some(name) => self.access.intended_topic(stored, name),
+            None => self.access.rule_topic(stored),
+        };
+        self.may_receive(message.topic)
+            && stored_in.into_iter().chain(other.as_deref()).all(|it| self.may_read(it))
+    }
+
+    /// Whether a filter may be shown, which requires that it can match a visible message.
+    pub fn may_see_filter(&self, filter: &str) -> bool {
+        if self.sees_everything() {
+            return true;
+        }
+        let births = births_filter(filter);
+        let topic = births.as_deref().unwrap_or(filter);
+        let message = rules::Message { topic, client_id: "", properties: Properties::default() };
+        if !filter.contains(['+', '#']) {
+            return self.may_see(&rules::Message { topic: filter, ..message }, None);
+        }
+        self.access.rights.allows_subscription(&self.client(), "", topic)
+            && self.access.rule_topic(&message).is_none_or(|name| self.may_read(&name))
+    }
+
+    /// Whether a message may be published to its rule's Kafka topic, and to the one that it is
+    /// `diverted` to.
+    pub fn may_publish(&self, topic: &str, diverted: Option<&str>) -> bool {
+        let (rights, client, client_id) = (&self.access.rights, self.client(), PUBLISHER);
+        let message = rules::Message { topic, client_id, properties: Properties::default() };
+        let by_rule = self.access.rule_topic(&message);
+        let allows = |name: &str| rights.topic_denial(&client, MqttAction::Publish, name).is_none();
+        (self.sees_everything()
+            || rights.allows_mqtt(&client, client_id, MqttAction::Publish, topic))
+            && by_rule.as_deref().into_iter().chain(diverted).all(allows)
+    }
+
+    fn may_read(&self, kafka_topic: &str) -> bool {
+        self.access.rights.topic_denial(&self.client(), MqttAction::Receive, kafka_topic).is_none()
+    }
+
+    fn client(&self) -> Client<'_> {
+        Client { principal: &self.user.principal, host: &self.user.host }
+    }
+}
+
+/// Names an administrator in the log.
+impl std::fmt::Display for Viewer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.user() {
+            Some(user) => write!(f, "administrator {user:?}")?,
+            None => f.write_str("an anonymous administrator")?,
+        }
+        if self.user.host.is_empty() { Ok(()) } else { write!(f, " at {}", self.user.host) }
+    }
+}

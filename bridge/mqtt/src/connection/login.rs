@@ -1,0 +1,112 @@
+//! The identity of a client, and the state of its login.
+
+use crate::packet::Connect;
+use std::net::IpAddr;
+use std::sync::Arc;
+use weir_net::auth::pending::Permit;
+use weir_protocol::auth::scram::{Exchange, Mechanism};
+use weir_protocol::auth::{Client, Principal, Rights};
+use weir_protocol::limits::BEFORE_LOGIN_BYTES_MAX;
+
+/// The part of the pre-login memory limit that is reserved for a password or an AUTH packet.
+pub(crate) const PROOF_BYTES_MAX: usize = 4 << 10;
+
+/// The client at the other end of a connection.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub principal: Principal,
+    pub login: Login,
+    /// The user was identified by a certificate, and need not have a password.
+    pub has_certificate: bool,
+    /// `None` in tests, and for brokers that this gateway connects to.
+    pub address: Option<IpAddr>,
+    pub is_encrypted: bool,
+    /// Held while a required login is outstanding. It counts towards the limit for the client's
+    /// address.
+    pub place: Option<Box<Permit>>,
+    /// Set if the client authenticates with AUTH packets.
+    pub scram: Option<Box<Scram>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Login {
+    Unknown,
+    Asked,
+    /// The password was checked, and the response is delayed.
+    Right,
+    Wrong,
+    Refused,
+    Known,
+}
+
+/// The state of a SCRAM exchange in AUTH packets.
+#[derive(Debug)]
+pub(crate) struct Scram {
+    pub mechanism: Mechanism,
+    /// Set between the client's two messages.
+    pub exchange: Option<Exchange>,
+    /// The server's final message, which proves that the gateway also knows the password.
+    pub answer: Vec<u8>,
+    /// The client's CONNECT, held until the login succeeds.
+    pub connect: Option<Box<Connect>>,
+}
+
+impl Peer {
+    pub fn new() -> Peer {
+        Peer {
+            principal: Principal::Anonymous,
+            login: Login::Unknown,
+            has_certificate: false,
+            address: None,
+            is_encrypted: false,
+            place: None,
+            scram: None,
+        }
+    }
+
+    /// Returns the address in the form that ACLs use.
+    pub fn host(&self) -> String {
+        self.address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
+    }
+
+    /// Whether a required login is outstanding.
+    pub fn awaits_login(&self) -> bool {
+        self.place.is_some()
+    }
+
+    /// Returns the packet size limit before login. The packet and the password both stay in memory
+    /// while the password is checked, or until SCRAM completes.
+    pub fn bytes_max(&self) -> Option<usize> {
+        let is_begun = self.scram.is_some();
+        let rest =
+            if is_begun { PROOF_BYTES_MAX } else { BEFORE_LOGIN_BYTES_MAX - PROOF_BYTES_MAX };
+        self.awaits_login().then_some(rest)
+    }
+
+    /// Notes a successful login as `user`.
+    pub fn has_proved(&mut self, user: Arc<str>) {
+        (self.principal, self.login, self.place) = (Principal::User(user), Login::Known, None);
+        self.has_certificate = false;
+    }
+
+    /// Notes that the TLS library has verified a client certificate for `user`. It overrides the
+    /// user name in CONNECT.
+    pub fn has_shown(&mut self, user: Arc<str>) {
+        self.has_proved(user);
+        self.has_certificate = true;
+    }
+
+    /// Whether its password is being checked, or the response is delayed.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.login, Login::Asked | Login::Right | Login::Wrong)
+    }
+
+    /// Whether the client may stay connected under these permissions.
+    pub fn is_let_in(&self, rights: &Rights) -> bool {
+        match &self.principal {
+            Principal::User(name) if !self.has_certificate => rights.has_user(name),
+            // As in [`Hub::wants_logins`](crate::hub::Hub::wants_logins).
+            principal => rights.lets_in(&Client { principal, host: "" }),
+        }
+    }
+}

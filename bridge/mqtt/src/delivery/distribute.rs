@@ -1,0 +1,133 @@
+//! Distributes a new message to every matching subscriber.
+//!
+//! | the subscriber | the message | written to the delivery log |
+//! |---|---|---|
+//! | has an empty queue and capacity | is sent | for a persistent session, with QoS 1 or 2 |
+//! | has no backlog, and memory is available | joins the queue in memory | the same |
+//! | otherwise | joins the backlog | always |
+//!
+//! So a standalone gateway writes nothing extra for clean sessions that keep up.
+
+use super::entry::{Arrival, Entry, Origin};
+use super::filters::Subscription;
+use super::message::{Audience, Message};
+use super::outlet::Room;
+use super::queue::{Item, Terms};
+use super::sending::room_for;
+use super::{Delivery, Guard, Outputs};
+use crate::slab::Key;
+
+/// The size of a backlog from which on its subscriber loses QoS 0 messages.
+const QOS_0_BACKLOG_BYTES_MAX: u64 = 8 << 20;
+
+impl Delivery {
+    /// Whether any session, shared subscription or returning client could want a message.
+    pub fn has_audience(&self) -> bool {
+        self.subscribers.len() > 0 || self.groups.has_filters() || self.commands.return_now()
+    }
+
+    /// Delivers a message on a standalone gateway. Returns its entry if the log must keep it. The
+    /// caller appends these in order.
+    pub fn publish(&mut self, message: Message, outputs: &mut Outputs) -> Option<Entry> {
+        if !self.has_audience() {
+            return None;
+        }
+        let mut arrival = Arrival::new(message, Origin::in_log(self.log.end()), outputs.clock.now);
+        let is_command = message.audience == Audience::Devices;
+        let needs_log = self.distribute(&mut arrival, outputs)
+            || self.groups.has_match(message.topic)
+            || matches!(message.audience, Audience::Group(_))
+            || is_command && (!self.found.is_empty() || self.commands.return_now());
+        needs_log.then(|| {
+            self.commands.logged(&message, self.log.end());
+            self.log.push(arrival.entry());
+            arrival.entry()
+        })
+    }
+
+    /// Returns whether a subscriber relies on the log for this message.
+    pub(super) fn distribute(&mut self, arrival: &mut Arrival, outputs: &mut Outputs) -> bool {
+        let mut found = std::mem::take(&mut self.found);
+        found.clear();
+        if !matches!(arrival.message.audience, Audience::Group(_)) {
+            self.filters.matches(arrival.message.topic, &mut found);
+            found.sort_unstable_by_key(|subscription| subscription.subscriber);
+        }
+        let mut needs_log = false;
+        self.broadcast.reset(outputs);
+        for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {
+            needs_log |= self.give(all[0].subscriber, all, arrival, outputs);
+        }
+        self.found = found;
+        needs_log
+    }
+
+    fn give(
+        &mut self,
+        key: Key,
+        matching: &[Subscription],
+        arrival: &mut Arrival,
+        outputs: &mut Outputs,
+    ) -> bool {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
+        let offset = arrival.origin.offset;
+        let is_next = subscriber.queue.is_empty() && subscriber.window.first_again().is_none();
+        if is_next
+            && let [Subscription { options, .. }] = matching
+            && options.from <= offset
+            && let Some(terms) = Terms::plain(options, &arrival.message)
+            && self.broadcast.send(
+                (subscriber, &terms),
+                &arrival.message,
+                &mut self.outlet,
+                outputs,
+            )
+        {
+            return false;
+        }
+        let options = matching.iter().map(|one| one.options).filter(|it| it.from <= offset);
+        let terms = Terms::new(options, &arrival.message, &subscriber.client_id);
+        let Some(terms) = terms.filter(|terms| terms.qos > 0 || subscriber.online.is_some()) else {
+            return false;
+        };
+        let is_kept = subscriber.is_persistent && terms.qos > 0;
+        let message = arrival.message;
+        let next = (&terms, &arrival.origin, message.size());
+        if (is_next || !Guard::Behind.holds())
+            && room_for(subscriber, next, &self.outlet, &self.log, outputs) == Room::Free
+        {
+            let before = subscriber.memory();
+            self.outlet.send(subscriber, arrival, terms, outputs);
+            self.outlet.capacity.changed(before, subscriber.memory());
+            return is_kept;
+        }
+        let backlog = subscriber.queue.backlog().map(|backlog| backlog.tally.bytes);
+        if terms.qos == 0 && backlog.is_some_and(|bytes| bytes >= QOS_0_BACKLOG_BYTES_MAX) {
+            weir_protocol::limit_reached!(
+                "mqtt: QoS 0 messages for client {:?} are being dropped: more than {} MiB are \
+                 queued for it. Use QoS 1 to receive every message",
+                subscriber.client_id,
+                QOS_0_BACKLOG_BYTES_MAX >> 20
+            );
+            self.outlet.counts.dropped += 1;
+            return false;
+        }
+        let is_held = backlog.is_none() && self.outlet.capacity.admits(subscriber, message.size());
+        let bytes_max = self.limits.bytes;
+        self.change(key, |subscriber, outlet| {
+            if message.retain {
+                subscriber.supersede(message.topic);
+            }
+            match is_held {
+                true => subscriber.queue.push_back(Item { entry: arrival.entry(), terms }),
+                false if backlog.is_none() && !Guard::Cursor.holds() => {}
+                false => subscriber.queue.defer(offset, message.size()),
+            }
+            super::upkeep::drop_excess(subscriber, bytes_max, outlet);
+        });
+        if is_next {
+            self.flush(key, outputs);
+        }
+        is_kept || !is_held
+    }
+}

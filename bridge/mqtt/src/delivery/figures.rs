@@ -1,0 +1,109 @@
+//! Statistics about subscribers, and the gateway's own `$SYS` messages.
+
+use super::filters::{Options, is_match};
+use super::groups::is_shared;
+use super::message::Message;
+use super::outlet::{Counts, Room};
+use super::queue::Terms;
+use super::{Delivery, Outputs};
+use crate::packet::is_sys;
+use crate::slab::Key;
+use crate::status::{Behind, Missed};
+
+/// Number of subscribers that the status lists.
+const BEHIND_MAX: usize = 10;
+
+impl Delivery {
+    pub fn counts(&self) -> Counts {
+        self.outlet.counts
+    }
+
+    pub fn has_connected_subscribers(&self) -> bool {
+        self.outlet.capacity.connected_count() > 0
+    }
+
+    pub fn subscribers_count(&self) -> usize {
+        self.subscribers.len()
+    }
+
+    /// The number of shared or of ordinary subscriptions, offline sessions included.
+    pub fn subscriptions_count(&self, shared: bool) -> usize {
+        let all = self.subscribers.iter().flat_map(|(_, one)| one.subscriptions.iter());
+        all.filter(|one| is_shared(&one.path) == shared).count()
+    }
+
+    /// The length of the longest queue. Queues share their messages, so no fewer are stored.
+    pub fn waiting_count(&self) -> u64 {
+        self.subscribers.iter().map(|(_, one)| one.queue.tally().count).max().unwrap_or(0)
+    }
+
+    /// The subscribers with the longest queues, the longest first.
+    pub fn behind(&self) -> Vec<Behind> {
+        let all = self.subscribers.iter().map(|(_, one)| (one.queue.tally().count, one));
+        let mut all: Vec<_> = all.filter(|(lag, _)| *lag > 0).collect();
+        all.sort_by_key(|(lag, _)| std::cmp::Reverse(*lag));
+        let named = all.into_iter().take(BEHIND_MAX).map(|(lag, one)| Behind {
+            client_id: one.client_id.replace('\0', ""),
+            connected: one.online.is_some(),
+            lag,
+        });
+        named.collect()
+    }
+
+    /// The sessions that have lost most messages, the worst first.
+    pub fn most_missed(&self) -> Vec<Missed> {
+        self.outlet.gaps.most()
+    }
+
+    /// Client identifiers, and how many messages each has lost.
+    pub fn missed(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.outlet.gaps.iter()
+    }
+
+    /// Whether a connected client has subscribed below `$SYS`.
+    pub fn is_sys_wanted(&self) -> bool {
+        let mut connected = self.subscribers.iter().filter(|(_, one)| one.online.is_some());
+        connected.any(|(_, one)| one.subscriptions.iter().any(|one| is_sys(&one.path)))
+    }
+
+    /// Sends a `$SYS` value to all connected subscribers that have capacity, bypassing their
+    /// queues.
+    pub fn tell(&mut self, topic: &str, value: &str, outputs: &mut Outputs) {
+        let (message, mut found) = (figure(topic, value, outputs), Vec::new());
+        self.filters.matches(topic, &mut found);
+        found.sort_unstable_by_key(|subscription| subscription.subscriber);
+        for all in found.chunk_by(|a, b| a.subscriber == b.subscriber) {
+            let Some(subscriber) = self.subscribers.get_mut(all[0].subscriber) else { continue };
+            let terms =
+                Terms::new(all.iter().map(|one| one.options), &message, &subscriber.client_id);
+            if let Some(terms) = terms
+                && self.outlet.room(subscriber, 0, message.size(), outputs) == Room::Free
+            {
+                self.outlet.write(subscriber, &message, (&terms, 0, false), outputs);
+            }
+        }
+    }
+
+    /// Sends a `$SYS` value to a new subscription, if it matches.
+    pub fn tell_one(
+        &mut self,
+        (key, filter): (Key, &str),
+        topic: &str,
+        value: &str,
+        outputs: &mut Outputs,
+    ) {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
+        let options = subscriber.subscriptions.get(filter).filter(|_| is_match(filter, topic));
+        let options = options.map(|options| Options { as_published: true, ..options });
+        let message = figure(topic, value, outputs);
+        if let Some(terms) = Terms::new(options, &message, &subscriber.client_id) {
+            self.outlet.write(subscriber, &message, (&terms, 0, false), outputs);
+        }
+    }
+}
+
+/// Mosquitto retains these messages too.
+fn figure<'a>(topic: &'a str, value: &'a str, outputs: &Outputs) -> Message<'a> {
+    let (payload, time) = (value.as_bytes(), outputs.clock.wall_ms);
+    Message { topic, retain: true, payload, time, ..Message::default() }
+}

@@ -1,0 +1,141 @@
+//! Counts the messages that each session has lost, and reports them to its client.
+//!
+//! An MQTT 5 client receives the count as a user property on its next message, and again if it
+//! disconnects without acknowledging that. Older versions have no such field; `$SYS`, the status
+//! and the log report losses for all clients.
+
+use super::message::{Copy, Message};
+use super::properties::put_pair;
+use crate::packet::{Version, is_sys};
+use crate::status::Missed;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Maximum number of sessions tracked. Sessions that have ended are removed.
+const SESSIONS_MAX: usize = 1_000;
+
+/// Number of sessions that the status lists, by most messages lost.
+const NAMED_MAX: usize = 10;
+
+/// The user property that tells a client how many records it has missed.
+pub(super) const PROPERTY: &str = "weir.missed";
+
+/// By client identifier.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps(BTreeMap<Rc<str>, Gap>);
+
+#[derive(Debug, Default)]
+struct Gap {
+    /// Messages lost since the gateway started.
+    records: u64,
+    /// Losses that the client has not been notified of.
+    untold: u64,
+    /// The unacknowledged messages that report losses: packet identifier and count.
+    telling: Vec<(u16, u64)>,
+}
+
+impl Gaps {
+    pub fn add(&mut self, client_id: &Rc<str>, records: u64) {
+        if self.0.len() < SESSIONS_MAX || self.0.contains_key(client_id) {
+            let gap = self.0.entry(client_id.clone()).or_default();
+            gap.records += records;
+            gap.untold += records;
+        }
+    }
+
+    /// Returns the losses that a session's record must keep until its client is notified.
+    #[inline]
+    pub fn untold(&self, client_id: &str) -> u64 {
+        self.0.get(client_id).map_or(0, |gap| gap.untold)
+    }
+
+    /// Forgets a session that has ended or moved to another gateway.
+    pub fn forget(&mut self, client_id: &str) {
+        self.0.remove(client_id);
+    }
+
+    /// Returns the properties for the first message after a gap.
+    pub fn properties(
+        &mut self,
+        client_id: &str,
+        message: &Message,
+        copy: &Copy,
+        packet_bytes_max: u32,
+    ) -> Option<Vec<u8>> {
+        let gap = self.0.get_mut(client_id).filter(|gap| gap.untold > 0)?;
+        let news = gap.untold - gap.telling.iter().map(|(_, told)| told).sum::<u64>();
+        if copy.version != Version::V5 || news == 0 || is_sys(message.topic) {
+            return None;
+        }
+        let mut properties = message.properties.to_vec();
+        put_pair(PROPERTY, &news.to_string(), &mut properties);
+        let message = Message { properties: &properties, ..*message };
+        if message.packet_bytes(copy) > packet_bytes_max as usize {
+            return None;
+        }
+        match copy.qos {
+            0 => gap.untold -= news,
+            _ => gap.telling.push((copy.packet_identifier, news)),
+        }
+        Some(properties)
+    }
+
+    /// Notes that a client has acknowledged a message, and any loss that it reported.
+    pub fn acknowledged(&mut self, client_id: &str, packet_identifier: u16) {
+        if let Some(gap) = self.0.get_mut(client_id)
+            && let Some(at) = gap.telling.iter().position(|(it, _)| *it == packet_identifier)
+        {
+            gap.untold -= gap.telling.swap_remove(at).1;
+        }
+    }
+
+    /// Forgets the unacknowledged loss reports, so that they are sent again.
+    pub fn disconnected(&mut self, client_id: &str) {
+        if let Some(gap) = self.0.get_mut(client_id) {
+            gap.telling.clear();
+        }
+    }
+
+    /// Client identifiers, and how many records each has missed.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().map(|(client_id, gap)| (&**client_id, gap.records))
+    }
+
+    /// Returns the sessions that have lost most messages, in descending order.
+    pub fn most(&self) -> Vec<Missed> {
+        let mut all: Vec<(&str, u64)> = self.iter().collect();
+        all.sort_unstable_by_key(|(_, records)| std::cmp::Reverse(*records));
+        let missed = |(client_id, records): &(&str, u64)| Missed {
+            client_id: client_id.replace('\0', ""),
+            records: *records,
+        };
+        all.iter().take(NAMED_MAX).map(missed).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tell(gaps: &mut Gaps, packet_identifier: u16) -> Option<u8> {
+        let (version, subscriptions) = (Version::V5, &[][..]);
+        let copy =
+            Copy { version, qos: 1, dup: false, retain: false, packet_identifier, subscriptions };
+        let properties = gaps.properties("c", &Message::default(), &copy, u32::MAX)?;
+        properties.last().map(|digit| digit - b'0')
+    }
+
+    #[test]
+    fn a_loss_is_told_with_the_next_message_even_while_an_earlier_one_is_unacknowledged() {
+        let (mut gaps, client_id) = (Gaps::default(), Rc::from("c"));
+        gaps.add(&client_id, 3);
+        assert_eq!([tell(&mut gaps, 1), tell(&mut gaps, 2)], [Some(3), None]);
+        gaps.add(&client_id, 4);
+        assert_eq!(tell(&mut gaps, 3), Some(4));
+        gaps.acknowledged("c", 1);
+        gaps.disconnected("c");
+        assert_eq!(tell(&mut gaps, 3), Some(4));
+        gaps.acknowledged("c", 3);
+        assert_eq!(gaps.untold("c"), 0);
+    }
+}

@@ -1,0 +1,253 @@
+//! Turns messages into packets for one subscriber: permissions, limits, the window, and packets
+//! that must wait for the session's record.
+//!
+//! A persistent session must record a QoS 2 message or a subscription before the client learns of
+//! it. Such a packet is staged until the record is durable, and all later packets are staged behind
+//! it to preserve their order.
+
+use super::capacity::Capacity;
+use super::entry::Arrival;
+use super::gaps::Gaps;
+use super::message::{Audience, Copy, Message};
+use super::queue::Terms;
+use super::subscriber::Subscriber;
+use super::window::{Sent, State};
+use super::{Guard, Outputs};
+use crate::packet::pubrel;
+use crate::slab::Key;
+use std::rc::Rc;
+
+#[derive(Debug, Default)]
+pub(super) struct Outlet {
+    pub capacity: Capacity,
+    pub gaps: Gaps,
+    pub counts: Counts,
+    /// Sessions whose record must be written now.
+    pub unwritten: Vec<Key>,
+}
+
+/// Messages since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub delivered: u64,
+    pub delivered_bytes: u64,
+    /// QoS 0 messages dropped for slow clients.
+    pub dropped: u64,
+    /// Messages that are larger than a client accepts.
+    pub too_large: u64,
+    /// Messages that a client may not read.
+    pub withheld: u64,
+    /// Messages that a session lost to a limit of its queue, or to a full log.
+    pub missed: u64,
+}
+
+/// Whether a packet may be sent now, or what it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Free,
+    /// It waits for an acknowledgement, the socket or the session's record, each of which triggers
+    /// a flush.
+    Client,
+    /// It waits for memory that other subscribers hold, or for a flush of the delivery log.
+    Gateway,
+}
+
+impl Outlet {
+    pub fn room(&self, subscriber: &Subscriber, qos: u8, size: usize, outputs: &Outputs) -> Room {
+        let Some(online) = &subscriber.online else { return Room::Client };
+        let staged: usize = online.staged.iter().map(|(_, packets)| packets.len()).sum();
+        let waiting = outputs.connections.unwritten(online.link.connection).saturating_add(staged);
+        let max = self.capacity.output_bytes_max();
+        let is_large = size >= max;
+        if waiting >= max || is_large && waiting > 0 || qos > 0 && !subscriber.has_window_room() {
+            return Room::Client;
+        }
+        if is_large && !self.capacity.has_room_for_large(size) { Room::Gateway } else { Room::Free }
+    }
+
+    /// Sends a message for the first time. The caller has checked that there is room.
+    pub fn send(
+        &mut self,
+        subscriber: &mut Subscriber,
+        arrival: &mut Arrival,
+        terms: Terms,
+        outputs: &mut Outputs,
+    ) {
+        let terms = subscriber.limited(terms);
+        let packet_identifier = if terms.qos > 0 { subscriber.window.next_identifier() } else { 0 };
+        let message = arrival.message.aged(outputs.clock.wall_ms);
+        if !self.write(subscriber, &message, (&terms, packet_identifier, false), outputs)
+            || terms.qos == 0
+        {
+            return;
+        }
+        subscriber.sent_below =
+            arrival.origin.log_offset().map_or(subscriber.sent_below, |at| at + 1);
+        let is_parked = arrival.origin.log_offset().is_some_and(|at| at < subscriber.parked_below);
+        let keeps = is_parked || self.capacity.keeps_copy(subscriber, message.size());
+        let copy = (subscriber.is_persistent && keeps).then(|| arrival.entry());
+        let (origin, is_command) = (arrival.origin.clone(), message.audience == Audience::Devices);
+        let state = State::Sent;
+        subscriber.window.push(Sent { packet_identifier, state, terms, origin, copy, is_command });
+    }
+
+    /// Sends [the next unacknowledged message](super::window::Window::first_again) again, whatever
+    /// has become of its subscription (MQTT-3.10.4-3). It must have its copy.
+    pub fn resend(&mut self, subscriber: &mut Subscriber, outputs: &mut Outputs) {
+        let Some(Sent { packet_identifier, terms, copy: Some(entry), .. }) =
+            subscriber.window.first_again().cloned()
+        else {
+            return;
+        };
+        let mut message = entry.message().aged(outputs.clock.wall_ms);
+        // An expired message is still completed (MQTT-4.3.3-7).
+        message.expiry = message.expiry.map(|seconds| seconds.max(1));
+        let terms = subscriber.limited(terms);
+        if !self.write(subscriber, &message, (&terms, packet_identifier, terms.qos > 0), outputs)
+            || terms.qos == 0
+        {
+            let is_it = |sent: &Sent| sent.packet_identifier == packet_identifier;
+            return self.give_up(subscriber, is_it, outputs);
+        }
+        let is_parked = entry.origin().log_offset().is_some_and(|at| at < subscriber.parked_below);
+        let keeps = is_parked || self.capacity.keeps_copy(subscriber, 0);
+        subscriber.window.resend(|_| keeps);
+    }
+
+    /// Abandons messages that were to be resent. With QoS 2 the client may have the message and be
+    /// waiting for its PUBREL, and would mistake the next one with that identifier for a duplicate.
+    pub fn give_up(
+        &mut self,
+        subscriber: &mut Subscriber,
+        is_gone: impl Fn(&Sent) -> bool,
+        outputs: &mut Outputs,
+    ) {
+        let mut packets = Vec::new();
+        subscriber.window.retain(|sent| {
+            if sent.state != State::Again || !is_gone(sent) {
+                return true;
+            }
+            if sent.terms.qos == 2 {
+                (sent.state, sent.copy) = (State::Released, None);
+                pubrel(sent.packet_identifier, 0, &mut packets);
+            }
+            sent.terms.qos == 2
+        });
+        if !packets.is_empty() {
+            self.emit(subscriber, false, outputs, |out| out.extend(packets));
+        }
+    }
+
+    /// Writes the PUBLISH of a message, with its packet identifier and DUP flag. Returns `false` if
+    /// the client may not read it or does not accept its size.
+    pub fn write(
+        &mut self,
+        subscriber: &mut Subscriber,
+        message: &Message,
+        (terms, packet_identifier, dup): (&Terms, u16, bool),
+        outputs: &mut Outputs,
+    ) -> bool {
+        let Some(link) = subscriber.online.as_ref().map(|online| &online.link) else {
+            return false;
+        };
+        if !message.is_allowed(outputs, link.connection) && Guard::Receive.holds() {
+            self.counts.withheld += 1;
+            return false;
+        }
+        let Terms { qos, retain, ref identifiers } = *terms;
+        let bridge = link.bridge.as_deref();
+        let retain = retain && bridge.is_none_or(|bridge| bridge.retains());
+        let (version, subscriptions) = (link.version, &identifiers[..]);
+        let copy = Copy { version, qos, dup, retain, packet_identifier, subscriptions };
+        let remote = bridge.and_then(|bridge| bridge.remote_topic(message.topic));
+        if let (Some(bridge), None) = (bridge, &remote) {
+            bridge.dropped(message.topic, "its remapped topic would be empty or too long");
+            return false;
+        }
+        let mut message = Message { topic: remote.as_deref().unwrap_or(message.topic), ..*message };
+        let with_gap =
+            self.gaps.properties(&subscriber.client_id, &message, &copy, link.packet_bytes_max);
+        message.properties = with_gap.as_deref().unwrap_or(message.properties);
+        let (bytes, max) = (message.packet_bytes(&copy), link.packet_bytes_max);
+        if bytes > max as usize {
+            self.counts.too_large += 1;
+            let why = || format!("it has {bytes} bytes, and the broker accepts at most {max}");
+            bridge.into_iter().for_each(|bridge| bridge.dropped(message.topic, &why()));
+            return false;
+        }
+        if let Some(bridge) = bridge {
+            bridge.sent(message.topic, (qos > 0).then_some(packet_identifier), bytes);
+        }
+        // A broker may still reject the message, so it is counted with its PUBACK.
+        self.counts.delivered += u64::from(bridge.is_none() || qos == 0);
+        self.counts.delivered_bytes += message.payload.len() as u64;
+        let Some(connection) = outputs.connections.get_mut(link.connection) else { return false };
+        if message.size() >= self.capacity.output_bytes_max() {
+            self.capacity.count_large(connection, message.size());
+        }
+        let alias = connection.alias(message.topic);
+        let head = |out: &mut Vec<u8>| message.write_head(&copy, alias, out);
+        self.emit_with_payload(subscriber, qos == 2, outputs, head, message.payload);
+        true
+    }
+
+    /// Appends packets to a subscriber's output. With `needs_record`, those of a persistent session
+    /// wait until its next record is durable.
+    pub fn emit(
+        &mut self,
+        subscriber: &mut Subscriber,
+        needs_record: bool,
+        outputs: &mut Outputs,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.emit_with_payload(subscriber, needs_record, outputs, write, &[]);
+    }
+
+    fn emit_with_payload(
+        &mut self,
+        subscriber: &mut Subscriber,
+        needs_record: bool,
+        outputs: &mut Outputs,
+        write: impl FnOnce(&mut Vec<u8>),
+        payload: &[u8],
+    ) {
+        let Some(online) = &mut subscriber.online else { return };
+        let is_open = online.staged.back().is_some_and(|(version, _)| version.is_none());
+        if needs_record && subscriber.is_persistent && !is_open {
+            online.staged.push_back((None, Vec::new()));
+            self.unwritten.push(subscriber.session);
+        }
+        if let Some((_, packets)) = online.staged.back_mut() {
+            write(packets);
+            packets.extend_from_slice(payload);
+        } else if let Some(connection) = outputs.connections.writer(online.link.connection) {
+            write(&mut connection.out);
+            connection.send_payload(payload);
+            self.capacity.count_output(connection);
+        }
+    }
+
+    /// Sends the packets that waited for a version of the session's record up to `durable`.
+    pub fn release(&mut self, subscriber: &mut Subscriber, durable: u32, outputs: &mut Outputs) {
+        let Some(online) = &mut subscriber.online else { return };
+        let is_durable = |version: u32| (durable.wrapping_sub(version) as i32) >= 0;
+        while online.staged.front().is_some_and(|it| it.0.is_some_and(is_durable))
+            && let Some((_, packets)) = online.staged.pop_front()
+            && let Some(connection) = outputs.connections.writer(online.link.connection)
+        {
+            connection.out.extend(packets);
+            self.capacity.count_output(connection);
+        }
+    }
+
+    /// Counts and reports messages that a session has lost.
+    pub fn missed(&mut self, client_id: &Rc<str>, count: u64, why: &str) {
+        if count > 0 {
+            self.counts.missed += count;
+            self.gaps.add(client_id, count);
+            weir_protocol::limit_reached!(
+                "mqtt: {client_id:?} has lost {count} waiting messages: {why}"
+            );
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Turns fetched records into messages.
+//!
+//! In a user's topic, a record that a gateway stored for an MQTT publish is a message already. Any
+//! other record, whatever its headers claim, becomes one only if a downlink names its topic.
+
+use super::entry::{self, Arrival, Origin, Source};
+use super::message::Message;
+use super::{Delivery, Outputs};
+use crate::clock::Clock;
+use crate::packet::sparkplug::birth_of;
+use crate::rules::{Downlinks, Written};
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::headers;
+use weir_client::{Batch, Batches, Fetched, open_section, record_timestamp};
+use weir_protocol::batch::{self, Header, Record};
+
+/// Makes messages of the records in users' topics.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Converter {
+    downlinks: Downlinks,
+    /// The topic and the properties of the last message.
+    mqtt_topic: String,
+    properties: Vec<u8>,
+}
+
+/// A record of a downlink's topic has no valid MQTT topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Nameless;
+
+impl Converter {
+    pub fn new(downlinks: Downlinks) -> Converter {
+        Converter { downlinks, ..Converter::default() }
+    }
+
+    pub fn downlinks(&self) -> &Downlinks {
+        &self.downlinks
+    }
+
+    /// Whether a gateway stored this record for an MQTT publish.
+    pub fn is_publish(batch: &Header, record: &Record) -> bool {
+        !batch.is_external() && record.headers.iter().any(|(name, _)| name == headers::TOPIC)
+    }
+
+    /// The message that a record of `topic` is or becomes, if any.
+    pub fn message<'a>(
+        &'a mut self,
+        topic: &'a str,
+        batch: &Header,
+        record: &Record<'a>,
+    ) -> Result<Option<Message<'a>>, Nameless> {
+        let time = record_timestamp(batch, record.timestamp_delta);
+        let message = if Converter::is_publish(batch, record) {
+            Message::stored(record, time, &mut self.properties)
+        } else if let Some(downlink) = self.downlinks.of(topic) {
+            let headers: Vec<_> = record.headers.iter().collect();
+            let written = Written { key: record.key, value: record.value, headers: &headers };
+            if !downlink.mqtt_topic(topic, &written, &mut self.mqtt_topic) {
+                return Err(Nameless);
+            }
+            let flags = (downlink.qos, downlink.retain);
+            Message::written(&written, time, &self.mqtt_topic, flags, &mut self.properties)
+        } else {
+            None
+        };
+        Ok(message.map(|message| Message { stored_in: Some(topic), ..message }))
+    }
+}
+
+/// The value of [`headers::DOWNLINK_FROM`] in a retained message.
+pub(crate) fn copied((topic, partition): (&str, i32), offset: i64) -> String {
+    format!("{topic}/{partition}/{offset}")
+}
+
+/// Reverses [`copied`].
+pub(crate) fn copied_from(value: &[u8]) -> Option<((&str, i32), i64)> {
+    let (from, offset) = std::str::from_utf8(value).ok()?.rsplit_once('/')?;
+    let (topic, partition) = from.rsplit_once('/')?;
+    Some(((topic, partition.parse().ok()?), offset.parse().ok()?))
+}
+
+/// The offset after the last batch of a response.
+fn end_of(fetched: &Fetched, from: i64) -> i64 {
+    let mut end = from;
+    for batch in Batches::new(fetched) {
+        match batch {
+            Ok(Batch::Data(header, _) | Batch::Skipped(header)) => {
+                end = end.max(header.last_offset().0 + 1);
+            }
+            // The node verifies what it serves, so this is a last resort against spinning.
+            Err(_) if end == from => return fetched.last_stable_offset.max(from + 1),
+            Err(_) => break,
+        }
+    }
+    end
+}
+
+/// Calls `each` with the committed records of a response from the offset `from` on. Returns the
+/// offset after them, or that of the record at which `each` stopped.
+pub(crate) fn each_record(
+    fetched: &Fetched,
+    from: i64,
+    mut each: impl FnMut(&Header, &Record, i64) -> ControlFlow<()>,
+) -> i64 {
+    for batch in Batches::new(fetched) {
+        let opened = batch.and_then(|batch| match batch {
+            Batch::Data(header, bytes) if header.last_offset().0 >= from => {
+                Ok(Some((header, open_section(&header, &bytes, SECTION_BYTES_MAX)?)))
+            }
+            _ => Ok(None),
+        });
+        let opened = opened.inspect_err(|error| {
+            log::warn!("mqtt: {}: {error}: subscribers will miss these records", fetched.topic);
+        });
+        let Ok(Some((header, section))) = opened else { continue };
+        for record in batch::records(&section, header.records_count).map_while(Result::ok) {
+            let offset = header.base_offset.0 + i64::from(record.offset_delta);
+            if offset >= from && each(&header, &record, offset).is_break() {
+                return offset;
+            }
+        }
+    }
+    end_of(fetched, from)
+}
+
+impl Delivery {
+    /// Delivers what was read at the end of a site's delivery log.
+    pub fn log_read(&mut self, fetched: &Fetched, outputs: &mut Outputs) {
+        let (from, clock) = (self.log.end(), outputs.clock);
+        let end = each_record(fetched, from, |_, record, offset| {
+            let value = record.value.unwrap_or_default();
+            self.log.advance(offset + 1, value.len());
+            let message = entry::decode(value).filter(|it| !it.has_expired(clock.wall_ms));
+            if let Some(message) = message {
+                self.commands.logged(&message, offset);
+                self.distribute(
+                    &mut Arrival::new(message, Origin::in_log(offset), clock.now),
+                    outputs,
+                );
+            }
+            ControlFlow::Continue(())
+        });
+        self.log.advance(end, 0);
+        if self.groups.first_unread().is_some_and(|offset| (from..end).contains(&offset)) {
+            self.fetched(&Origin::in_log(from), fetched, outputs);
+        }
+    }
+
+    /// Serves the subscribers that wait for the records of a response. Returns whether it had any.
+    pub fn fetched(&mut self, from: &Origin, fetched: &Fetched, outputs: &mut Outputs) -> bool {
+        let (source, clock) = (&from.source, outputs.clock);
+        let mut end = end_of(fetched, from.offset);
+        if *source == Source::Log {
+            end = end.min(self.log.durable());
+        }
+        let mut pass = self.begin_pass(source.clone(), from.offset..end);
+        let mut converter = std::mem::take(&mut self.converter);
+        each_record(fetched, from.offset, |batch, record, offset| {
+            if !pass.is_active() || !pass.offsets().contains(&offset) {
+                return ControlFlow::Break(());
+            }
+            let message = match source {
+                Source::Log => entry::decode(record.value.unwrap_or_default()),
+                Source::Retained if !self.is_listed(&pass, offset) => None,
+                Source::Retained => retained_message(&mut converter, batch, record),
+                Source::Topic(name) => converter.message(&name.0, batch, record).unwrap_or(None),
+            };
+            if let Some(message) = message {
+                let since = self.arrival_time(source, &message, clock);
+                let origin = Origin { source: source.clone(), offset };
+                self.offer(&mut pass, &mut Arrival::new(message, origin, since));
+            }
+            ControlFlow::Continue(())
+        });
+        self.converter = converter;
+        self.end_pass(pass, outputs);
+        end > from.offset
+    }
+
+    /// Moves subscribers past records that no longer exist. A `start` of `i64::MAX` says that none
+    /// from `from` on do.
+    pub fn skip(&mut self, from: &Origin, start: i64, outputs: &mut Outputs) {
+        match from.source {
+            Source::Log => self.log_starts_at(start.min(self.log.durable()), outputs),
+            Source::Retained => {}
+            Source::Topic(_) => self.count_deleted_history(from, start),
+        }
+        let end = if from.source == Source::Log { start.min(self.log.durable()) } else { start };
+        let pass = self.begin_pass(from.source.clone(), from.offset..end);
+        self.end_pass(pass, outputs);
+    }
+
+    /// Returns the arrival time of a message that is read from the log. A wall clock that puts it
+    /// past its age limit is not trusted, since the log would have deleted it.
+    pub(super) fn arrival_time(&self, source: &Source, message: &Message, clock: Clock) -> Instant {
+        let age = u64::try_from(clock.wall_ms.saturating_sub(message.time)).unwrap_or(0);
+        let age = Duration::from_millis(age);
+        let is_plausible = *source == Source::Log && age <= self.limits.age + self.limits.age / 8;
+        clock.now.checked_sub(age).filter(|_| is_plausible).unwrap_or(clock.now)
+    }
+}
+
+pub(super) fn retained_message<'a>(
+    converter: &'a mut Converter,
+    batch: &Header,
+    record: &Record<'a>,
+) -> Option<Message<'a>> {
+    let message = converter.message(super::RETAINED, batch, record).ok()??;
+    let header = |wanted| record.headers.iter().find(|(name, _)| *name == wanted)?.1;
+    let from = header(headers::DOWNLINK_FROM).and_then(copied_from).map(|((topic, _), _)| topic);
+    let stored_in = from.or_else(|| std::str::from_utf8(header(headers::STORED_IN)?).ok());
+    let message = Message { stored_in, ..message };
+    // A certificate is stored as its birth, under a key of its own.
+    let key = std::str::from_utf8(record.key?).ok()?;
+    Some(if birth_of(key) == Some(message.topic) { message.certificate(key) } else { message })
+}

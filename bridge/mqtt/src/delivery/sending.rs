@@ -1,0 +1,199 @@
+//! Sends a subscriber's queued messages as capacity allows, and handles its acknowledgements.
+
+use super::entry::{Arrival, Origin};
+use super::jobs::Task;
+use super::log::Log;
+use super::outlet::{Outlet, Room};
+use super::queue::{Slot, Terms};
+use super::subscriber::Subscriber;
+use super::{Delivery, Outputs};
+use crate::connection::Connection;
+use crate::packet::{Acknowledged, Acknowledgement};
+use crate::slab::Key;
+
+/// Whether a subscriber can be sent a message with these terms, origin and size now.
+pub(super) fn room_for(
+    subscriber: &Subscriber,
+    (terms, origin, size): (&Terms, &Origin, usize),
+    outlet: &Outlet,
+    log: &Log,
+    outputs: &Outputs,
+) -> Room {
+    let is_unflushed = || origin.log_offset().is_some_and(|offset| offset >= log.durable());
+    match outlet.room(subscriber, terms.qos, size, outputs) {
+        Room::Free if terms.qos == 2 && subscriber.is_persistent && is_unflushed() => Room::Gateway,
+        room => room,
+    }
+}
+
+impl Delivery {
+    /// Sends a subscriber as many messages as its limits allow.
+    pub fn flush(&mut self, key: Key, outputs: &mut Outputs) {
+        let Some(subscriber) = self.subscribers.get(key) else { return };
+        if subscriber.queue.is_empty() && subscriber.window.first_again().is_none() {
+            return;
+        }
+        let before = subscriber.memory();
+        let room = loop {
+            match self.send_next(key, outputs) {
+                Room::Free => {}
+                room => break room,
+            }
+        };
+        if room == Room::Gateway {
+            self.waiting.insert(key);
+        }
+        let after = self.subscribers.get(key).map_or(before, Subscriber::memory);
+        self.outlet.capacity.changed(before, after);
+        self.schedule_read(key);
+    }
+
+    /// Returns [`Room::Free`] if it made progress.
+    fn send_next(&mut self, key: Key, outputs: &mut Outputs) -> Room {
+        let subscriber = self.subscribers.get_mut(key);
+        let Some(subscriber) = subscriber.filter(|one| one.online.is_some()) else {
+            return Room::Client;
+        };
+        if let Some(again) = subscriber.window.first_again() {
+            let Some(entry) = &again.copy else { return Room::Client };
+            let room = self.outlet.room(subscriber, again.terms.qos, entry.size(), outputs);
+            if room == Room::Free {
+                self.outlet.resend(subscriber, outputs);
+            }
+            return room;
+        }
+        let item = match subscriber.queue.front() {
+            Some(Slot::Message(item)) => item,
+            Some(Slot::Job(_)) => return self.run_job(key),
+            None => {
+                if let Some(online) = subscriber.online.as_mut()
+                    && subscriber.queue.is_empty()
+                {
+                    (online.last_job, online.superseded) = Default::default();
+                }
+                return Room::Client;
+            }
+        };
+        let next = (&item.terms, item.entry.origin(), item.entry.size());
+        let room = room_for(subscriber, next, &self.outlet, &self.log, outputs);
+        if room == Room::Free
+            && let Some(Slot::Message(item)) = subscriber.queue.pop_front()
+        {
+            let mut arrival = Arrival::of(&item.entry);
+            if !arrival.message.has_expired(outputs.clock.wall_ms) {
+                self.outlet.send(subscriber, &mut arrival, item.terms, outputs);
+            }
+        }
+        room
+    }
+
+    /// Prepares the next read of the job whose turn it is, or removes it when it is done.
+    fn run_job(&mut self, key: Key) -> Room {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return Room::Client };
+        let Some(job) = subscriber.queue.job_mut() else { return Room::Client };
+        let has_more = match &mut job.task {
+            Task::Retained(task) if subscriber.subscriptions.get(&task.path).is_none() => false,
+            Task::Retained(task) if !self.syncs.is_done(task.sync) => return Room::Gateway,
+            Task::Retained(task) => self.retained.list_next(task, self.reads.wanting_count()),
+            Task::History(history) => {
+                while history.ranges.front().is_some_and(|(_, range)| range.is_empty()) {
+                    history.ranges.pop_front();
+                }
+                !history.ranges.is_empty()
+            }
+            Task::Replay { plan, is_requested } => {
+                if !std::mem::replace(is_requested, true) {
+                    self.reads.request_plan(key, plan.clone());
+                }
+                true
+            }
+        };
+        if has_more {
+            return Room::Client;
+        }
+        subscriber.queue.pop_front();
+        Room::Free
+    }
+
+    /// Resumes the subscribers that waited for memory, a flush or a sync.
+    pub fn resume(&mut self, outputs: &mut Outputs) {
+        for key in std::mem::take(&mut self.waiting) {
+            self.flush(key, outputs);
+        }
+    }
+
+    /// Does the work that needs no I/O. Call it before the outputs are written.
+    pub fn settle(&mut self, outputs: &mut Outputs) {
+        if self.outlet.capacity.take_released() {
+            self.resume(outputs);
+        }
+        self.read_recent(outputs);
+        self.hand_out(outputs);
+    }
+
+    /// Notes that the log of a standalone gateway is durable up to `end`.
+    pub fn flushed(&mut self, end: i64, outputs: &mut Outputs) {
+        if end > self.log.durable() {
+            self.log.advance(end, 0);
+            self.resume(outputs);
+        }
+    }
+
+    /// Updates the totals after a socket has taken output, or its connection was closed.
+    pub fn count_output(&mut self, connection: &mut Connection) {
+        self.outlet.capacity.count_output(connection);
+        self.outlet.capacity.trim_output(connection);
+    }
+
+    /// Sends the response to a SUBSCRIBE or UNSUBSCRIBE once the session's record has the change.
+    pub fn respond(&mut self, key: Key, packet: &[u8], outputs: &mut Outputs) {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
+        self.outlet.emit(subscriber, true, outputs, |out| out.extend_from_slice(packet));
+    }
+
+    /// Notes that the session's record with this version has everything that is staged.
+    pub fn record_written(&mut self, key: Key, version: u32) {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
+        subscriber.subscriptions.set_dirty(false);
+        if let Some((staged, _)) = subscriber.online.as_mut().and_then(|it| it.staged.back_mut()) {
+            staged.get_or_insert(version);
+        }
+    }
+
+    pub fn record_durable(&mut self, key: Key, version: u32, outputs: &mut Outputs) {
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return };
+        self.outlet.release(subscriber, version, outputs);
+        self.flush(key, outputs);
+    }
+
+    /// Schedules a message in flight to be resent as soon as the window allows.
+    pub fn retry(&mut self, key: Key, packet_identifier: u16, outputs: &mut Outputs) {
+        self.change(key, |subscriber, outlet| {
+            outlet.gaps.disconnected(&subscriber.client_id);
+            subscriber.window.retry(packet_identifier);
+        });
+        self.flush(key, outputs);
+    }
+
+    /// Handles a PUBACK, PUBREC or PUBCOMP. Returns whether its packet identifier is known.
+    pub fn acknowledged(&mut self, key: Key, ack: Acknowledgement, outputs: &mut Outputs) -> bool {
+        let Acknowledgement { what, packet_identifier, refused, .. } = ack;
+        let Some(subscriber) = self.subscribers.get_mut(key) else { return false };
+        let before = subscriber.memory();
+        let is_known = match what {
+            Acknowledged::Once => subscriber.window.acknowledged(packet_identifier, 1),
+            Acknowledged::Received if refused => {
+                subscriber.window.acknowledged(packet_identifier, 2)
+            }
+            Acknowledged::Received => subscriber.window.received(packet_identifier),
+            Acknowledged::Completed => subscriber.window.completed(packet_identifier),
+        };
+        self.outlet.counts.delivered +=
+            u64::from(is_known && !refused && subscriber.bridge().is_some());
+        self.outlet.gaps.acknowledged(&subscriber.client_id, packet_identifier);
+        self.outlet.capacity.changed(before, subscriber.memory());
+        self.groups.acknowledged(key, packet_identifier);
+        self.flush(key, outputs);
+        is_known
+    }
+}

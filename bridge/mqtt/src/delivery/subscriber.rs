@@ -1,0 +1,209 @@
+//! The state of one subscriber, connected or offline.
+
+use super::Guard;
+use super::entry::{Origin, Source};
+use super::jobs::{Job, Task};
+use super::queue::{Queue, Slot, Terms};
+use super::subscriptions::Subscriptions;
+use super::window::Window;
+use crate::packet::Version;
+use crate::slab::Key;
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+
+/// The messages that an offline session keeps in memory, and at most in its record.
+pub(super) const OFFLINE_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of messages in flight, even if a client allows more.
+const WINDOW_MAX: u16 = 100;
+
+/// Topics that are remembered as superseded. Beyond it a client may get a retained message, then
+/// older live ones, and the newest again.
+const SUPERSEDED_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    pub session: Key,
+    pub client_id: Rc<str>,
+    pub is_persistent: bool,
+    pub subscriptions: Subscriptions,
+    pub queue: Queue,
+    pub window: Window,
+    /// Messages below this offset are copied into the session's record, and the log may drop them.
+    pub parked_below: i64,
+    /// The offset after the last message that it was sent from the log.
+    pub sent_below: i64,
+    /// The size of the message at which the last read stopped for lack of memory.
+    pub stalled_bytes: u32,
+    pub online: Option<Box<Online>>,
+}
+
+/// The part of a subscriber that exists only while its client is connected.
+#[derive(Debug)]
+pub(super) struct Online {
+    pub link: Link,
+    /// The end of the delivery log when the client connected. Older QoS 0 messages are not sent.
+    pub since: i64,
+    /// Packets that wait for the session's record, each run with the version that it waits for;
+    /// `None` until that record is made.
+    pub staged: VecDeque<(Option<u32>, Vec<u8>)>,
+    /// The number of the newest job, while any may still wait.
+    pub last_job: Option<u64>,
+    /// Topics with a live retained message in the queue, and the newest job before it. That job and
+    /// earlier ones skip the topic, since the client is about to get a newer message.
+    pub superseded: HashMap<Box<str>, u64>,
+}
+
+/// A subscriber's connection, and the limits of its client.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    pub connection: Key,
+    pub version: Version,
+    pub receive_maximum: u16,
+    /// Larger messages are dropped (MQTT-3.1.2-25).
+    pub packet_bytes_max: u32,
+    /// Set when the other side is a broker.
+    pub bridge: Option<Rc<dyn Bridge>>,
+}
+
+/// Adapts messages to the broker that a source publishes to.
+pub(crate) trait Bridge: std::fmt::Debug {
+    /// The topic under which a message is published there, if it has a valid one.
+    fn remote_topic(&self, topic: &str) -> Option<String>;
+    fn qos_max(&self) -> u8;
+    /// Whether messages may carry the retain flag.
+    fn retains(&self) -> bool;
+    /// Returns the current limit on messages in flight.
+    fn window(&self) -> u16;
+    /// Reports a PUBLISH that was written.
+    fn sent(&self, topic: &str, packet_identifier: Option<u16>, bytes: usize);
+    /// Reports a message that cannot be sent.
+    fn dropped(&self, topic: &str, why: &str);
+}
+
+impl Subscriber {
+    pub fn new(session: Key, client_id: Rc<str>, is_persistent: bool) -> Subscriber {
+        Subscriber {
+            session,
+            client_id,
+            is_persistent,
+            subscriptions: Subscriptions::default(),
+            queue: Queue::default(),
+            window: Window::default(),
+            parked_below: 0,
+            sent_below: 0,
+            stalled_bytes: 0,
+            online: None,
+        }
+    }
+
+    /// The memory of its messages, and whether it counts as connected.
+    pub fn memory(&self) -> (bool, usize) {
+        (self.online.is_some(), self.queue.memory_bytes() + self.window.memory_bytes())
+    }
+
+    pub fn has_window_room(&self) -> bool {
+        let max = self.online.as_ref().map_or(0, |it| it.link.receive_maximum.min(WINDOW_MAX));
+        self.window.in_flight() < usize::from(self.bridge().map_or(max, |it| it.window().min(max)))
+    }
+
+    pub fn bridge(&self) -> Option<&dyn Bridge> {
+        self.online.as_ref()?.link.bridge.as_deref()
+    }
+
+    /// Lowers the QoS of a message to what the other side accepts.
+    pub fn limited(&self, terms: Terms) -> Terms {
+        Terms { qos: self.bridge().map_or(terms.qos, |it| it.qos_max().min(terms.qos)), ..terms }
+    }
+
+    /// Whether a message at this offset of the log is sent although its QoS is 0.
+    pub fn was_online_at(&self, offset: i64) -> bool {
+        self.online.as_ref().is_some_and(|online| online.since <= offset)
+    }
+
+    /// Whether no message waits for it or for its acknowledgement.
+    pub fn is_drained(&self) -> bool {
+        self.queue.is_empty() && self.window.iter().next().is_none()
+    }
+
+    /// The lowest offset that the delivery log must keep for it.
+    pub fn pin(&self) -> Option<i64> {
+        let backlog = self.queue.backlog().map(|backlog| backlog.offsets.start);
+        let sent = self.window.unacknowledged().filter_map(|sent| sent.origin.log_offset());
+        let held = self.queue.items().filter_map(|item| item.logged_at());
+        let unparked = sent.chain(held).filter(|offset| *offset >= self.parked_below);
+        // A clean session gets nothing twice, so memory is enough for what it holds.
+        let stored = self.is_persistent.then(|| unparked.min()).flatten();
+        stored.into_iter().chain(backlog).min()
+    }
+
+    /// Returns the record that must be read before anything more can be sent.
+    pub fn blocking_read(&self) -> Option<Origin> {
+        self.online.as_ref()?;
+        if let Some(again) = self.window.first_again() {
+            return again.copy.is_none().then(|| again.origin.clone());
+        }
+        match self.queue.front()? {
+            Slot::Job(job) => job.next(),
+            Slot::Message(_) => None,
+        }
+    }
+
+    /// Notes that a live message with the retain flag is in the queue, behind all jobs.
+    pub fn supersede(&mut self, topic: &str) {
+        let Some(online) = &mut self.online else { return };
+        if let Some(job) = online.last_job.filter(|_| online.superseded.len() < SUPERSEDED_MAX) {
+            online.superseded.insert(topic.into(), job);
+        }
+    }
+
+    /// Adds a job behind the waiting messages.
+    pub fn push_job(&mut self, mut job: Box<Job>) {
+        if let (Task::Retained(task), Some(online)) = (&mut job.task, &mut self.online) {
+            task.number = online.last_job.map_or(0, |last| last + 1);
+            online.last_job = Some(task.number);
+        }
+        self.queue.push_job(job);
+    }
+
+    /// Attaches a connection. History comes first, because it is older than anything in the log.
+    /// Retained messages come last, so that no waiting message replaces a newer state.
+    pub fn connect(&mut self, link: Link, log_end: i64, mut sync: impl FnMut() -> u64) {
+        let (staged, superseded) = (VecDeque::new(), HashMap::new());
+        let online = Online { link, since: log_end, staged, last_job: None, superseded };
+        (self.online, self.stalled_bytes) = (Some(Box::new(online)), 0);
+        let mut history = Vec::new();
+        for mut job in self.queue.take_jobs() {
+            match &mut job.task {
+                Task::Retained(task) => {
+                    task.sync = sync();
+                    self.push_job(Box::new(job));
+                }
+                _ => history.push(Box::new(job)),
+            }
+        }
+        history.into_iter().rev().for_each(|job| self.queue.push_front(Slot::Job(job)));
+    }
+
+    /// Detaches the connection, and keeps at most `bytes_max` of messages in memory.
+    pub fn disconnect(&mut self, bytes_max: usize) {
+        (self.online, self.stalled_bytes) = (None, 0);
+        self.window.disconnected();
+        if !Guard::Window.holds() {
+            self.window = Window::default();
+        }
+        let jobs = self.queue.take_jobs();
+        self.queue.retain(|item| item.logged_at().is_some());
+        self.queue.unload(bytes_max.min(OFFLINE_BYTES_MAX), self.parked_below);
+        jobs.into_iter().rev().for_each(|job| self.queue.push_front(Slot::Job(Box::new(job))));
+        if self.memory().1 > bytes_max {
+            let parked_below = self.parked_below;
+            self.window.retain(|sent| {
+                let is_parked =
+                    sent.origin.source == Source::Log && sent.origin.offset < parked_below;
+                sent.copy.take_if(|_| !is_parked);
+                true
+            });
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The I/O that the hub requests, other than sockets and Produce requests, and its results.
+
+use super::Hub;
+use super::login::Ask;
+use crate::clock::Clock;
+use crate::delivery::entry::Source;
+use crate::delivery::{Read, ReplayPlan};
+use crate::ingest::{Found, TopicNumber, Wanted};
+use crate::session::ToRead;
+use crate::slab::Key;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Instant;
+use weir_client::{Error, Fetched};
+use weir_protocol::types::NodeId;
+
+/// An I/O request. [`crate::net::actions::perform`] runs them concurrently.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Create a topic if it is missing, and find its partitions.
+    Open(Wanted),
+    /// Find the leaders of these topics.
+    Seek(Vec<(TopicNumber, String)>),
+    CheckPassword(Ask),
+    /// Fetch records for subscribers that are catching up.
+    Read(Read),
+    /// Find the offsets of a subscriber's replay.
+    PlanReplay(Key, ReplayPlan),
+    /// Find where the delivery log and the retained messages end.
+    AskEnds,
+    /// Find where the delivery log starts.
+    AskLogStart,
+    /// Delete the part of the delivery log that no gateway and no group needs.
+    TrimLog,
+    /// Store the positions of the feeds without waiting for their next turn.
+    StorePositions,
+    /// Delete the records of this gateway's sessions below an offset.
+    TrimSessions(i64),
+    /// Serve a shared subscription for as long as it has members here.
+    JoinGroup(Rc<str>),
+    /// Read the records needed to move a session here.
+    MoveSession(Rc<str>, Box<ToRead>),
+    /// Read the other gateways' sessions to their ends.
+    CheckSessions,
+}
+
+/// The outcome of an [`Action::Read`].
+#[derive(Debug)]
+pub(crate) enum ReadResult {
+    Fetched(Fetched),
+    /// The partition has no records from the requested offset up to this one.
+    GoneUntil(i64),
+}
+
+impl Hub {
+    /// Returns the next action. Call it until it returns `None` after each [`Hub::settle`].
+    pub fn poll_action(&mut self) -> Option<Action> {
+        if let Some(wanted) = self.ingest.next_wanted() {
+            return Some(Action::Open(wanted));
+        }
+        if self.ingest.has_sought() {
+            return Some(Action::Seek(self.ingest.take_sought()));
+        }
+        (self.next_login().map(Action::CheckPassword))
+            .or_else(|| self.delivery.next_read().map(Action::Read))
+            .or_else(|| self.delivery.next_plan().map(|(key, plan)| Action::PlanReplay(key, plan)))
+            .or_else(|| self.poll_rounds())
+            .or_else(|| self.rounds.safekeeping().poll())
+            .or_else(|| self.sessions.take_trimmed().map(Action::TrimSessions))
+            .or_else(|| self.delivery.groups_mut().next_new().map(Action::JoinGroup))
+            .or_else(|| self.remote.next_read().map(|(id, it)| Action::MoveSession(id, it.into())))
+            .or_else(|| self.remote.checks().begin(self.clock.now).then_some(Action::CheckSessions))
+    }
+
+    /// Handles the result of an [`Action::Open`]. Returns `false` if it must be retried.
+    pub fn opened(&mut self, wanted: &Wanted, result: Result<Found, Error>, now: Instant) -> bool {
+        self.clock.go_on(now);
+        let topic = wanted.topic;
+        let is_done = match result {
+            Ok(found) => {
+                let before: Vec<_> = self.ingest.places(topic).collect();
+                let is_recreated =
+                    before.first().is_some_and(|place| self.ingest.topic_id(*place) != found.id);
+                self.ingest.opened(topic, &found, now);
+                if is_recreated {
+                    self.renew_positions(&before, topic);
+                }
+                true
+            }
+            Err(error) if error.is_retriable() && self.ingest.goes_on(topic, now) => true,
+            Err(error) => self.ingest.unusable(topic, &error, now),
+        };
+        self.wills.retry_now();
+        self.unblock();
+        is_done
+    }
+
+    /// Handles the result of an [`Action::Seek`].
+    pub fn leaders_found(&mut self, topic: TopicNumber, leaders: &[(i32, NodeId)], now: Instant) {
+        self.ingest.found(topic, leaders, now);
+    }
+
+    /// Handles the result of an [`Action::Read`]. Returns whether it had records or a gap.
+    pub fn read_result(&mut self, read: &Read, result: &ReadResult, clock: Clock) -> bool {
+        self.clock = clock;
+        let (delivery, mut outputs) = self.outputs();
+        match result {
+            ReadResult::Fetched(fetched) => delivery.fetched(&read.from, fetched, &mut outputs),
+            ReadResult::GoneUntil(start) => {
+                delivery.skip(&read.from, *start, &mut outputs);
+                true
+            }
+        }
+    }
+
+    /// Ends an [`Action::Read`], with or without a result.
+    pub fn read_done(&mut self, read: &Read) {
+        self.delivery.read_done(read);
+    }
+
+    /// Handles the result of an [`Action::PlanReplay`].
+    pub fn replay_planned(
+        &mut self,
+        replay: (Key, &ReplayPlan),
+        ranges: Vec<(Source, Range<i64>)>,
+        clock: Clock,
+    ) {
+        self.clock = clock;
+        let (delivery, mut outputs) = self.outputs();
+        delivery.planned(replay, ranges, &mut outputs);
+    }
+
+    /// Whether the rules may store publishes in a topic.
+    pub fn has_rule_for(&self, topic: &str) -> bool {
+        self.topics.may_hold(topic, "#")
+    }
+
+    /// Whether a user's topic may hold messages that match a filter.
+    pub fn may_hold(&self, topic: &str, filter: &str) -> bool {
+        self.topics.may_hold(topic, filter) || self.delivery.downlinks().may_match(topic, filter)
+    }
+}

@@ -1,0 +1,136 @@
+//! Limits on the state that MQTT clients can create: sessions, retained messages, wills and silent
+//! connections.
+
+use super::Hub;
+use crate::packet::{Connect, Publish, Refusal, Version, reason, response};
+use crate::slab::Key;
+use std::sync::atomic::Ordering::Relaxed;
+use weir_protocol::limit_reached;
+
+/// Wills up to this size are bounded by the number of sessions.
+const SMALL_WILL_BYTES: usize = 512;
+
+impl Hub {
+    /// Whether a publish may keep its retain flag. If so, capacity is reserved for it.
+    ///
+    /// At the limit only new topics are affected, as with EMQX's `max_retained_messages`. An MQTT 5
+    /// publisher gets "quota exceeded" (MQTT 5, 3.4.2.1). Other publishers cannot be notified, and
+    /// would resend forever if they were disconnected, so their message is stored and delivered,
+    /// but not retained.
+    pub(crate) fn may_retain(&mut self, topic: &str, publish: &Publish) -> bool {
+        if !publish.retain || publish.payload.is_empty() {
+            return true;
+        }
+        let (max, bytes_max) = (self.settings.retained_max, self.settings.memory.retained_bytes());
+        let retained = self.delivery.retained_mut();
+        if retained.has(topic) {
+            return true;
+        }
+        if retained.reserved_count() >= max {
+            limit_reached!(
+                "mqtt: the message for \"{topic:.100}\" is not retained: the limit of {max} \
+                 retained topics (mqtt.retained_max) has been reached. Clear unused topics with \
+                 an empty retained message, or raise the limit"
+            );
+            return false;
+        }
+        if !retained.reserve(topic, bytes_max) {
+            limit_reached!(
+                "mqtt: the message for \"{topic:.100}\" is not retained: the names of {} retained \
+                 topics have reached their limit of {} MiB of memory. Clear unused ones with an \
+                 empty retained message",
+                retained.reserved_count(),
+                bytes_max >> 20
+            );
+            return false;
+        }
+        true
+    }
+
+    /// Rejects an MQTT 5 publish of QoS 1 or 2 with "quota exceeded".
+    pub(super) fn reject_over_quota(&mut self, key: Key, publish: &Publish) {
+        self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let answer = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
+        let number =
+            connection.owe_at_once(answer, publish.packet_identifier, reason::QUOTA_EXCEEDED);
+        self.answer(key, number);
+    }
+
+    pub(super) fn log_connections_limit(&self) {
+        limit_reached!(
+            "mqtt: the limit of {} connections (mqtt.connections_max) has been reached: new \
+             clients are rejected",
+            self.settings.connections_max
+        );
+    }
+
+    /// The keep-alive that replaces a client's own, if that is 0 or exceeds the limit.
+    ///
+    /// Only MQTT 5 can tell the client. An older one would be disconnected whenever it is idle, so
+    /// it gets "identifier rejected", as with Mosquitto's `max_keepalive` (`handle_connect.c`).
+    pub(super) fn server_keep_alive(&self, connect: &Connect) -> Result<Option<u16>, Refusal> {
+        let max = self.settings.keep_alive_max;
+        if max == 0 || (1..=max).contains(&connect.keep_alive) {
+            return Ok(None);
+        }
+        if connect.version == Version::V5 {
+            return Ok(Some(max));
+        }
+        limit_reached!(
+            "mqtt: client {:?} is rejected: it requests a keep-alive of {} seconds, and only MQTT \
+             5 clients can be given another one. Set its keep-alive to between 1 and {max} \
+             seconds, or change mqtt.keep_alive_max",
+            connect.client_id,
+            connect.keep_alive
+        );
+        let why = "its keep-alive is 0 or exceeds mqtt.keep_alive_max";
+        Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why))
+    }
+
+    /// Whether another persistent session may be created. At the limit, this evicts an offline
+    /// session with no queued messages: the oldest without subscriptions, or else the oldest with
+    /// some.
+    pub(super) fn has_place_for_session(&mut self) -> bool {
+        if self.sessions.persistent_count() < self.settings.sessions_max {
+            return true;
+        }
+        limit_reached!(
+            "mqtt: the limit of {} persistent sessions (mqtt.sessions_max) has been reached: a \
+             new session replaces an offline session with no queued messages, or is rejected if \
+             there is none",
+            self.settings.sessions_max
+        );
+        let unused = self.sessions.iter().filter(|(_, session)| {
+            session.lasts()
+                && session.connection.is_none()
+                && session.holds_nothing()
+                && session.subscriber.is_none_or(|it| self.delivery.is_drained(it))
+                && !super::republish::is_of_source(&session.client_id)
+        });
+        let oldest =
+            unused.min_by_key(|(_, session)| (session.subscriber.is_some(), session.ended));
+        oldest.map(|(key, _)| key).inspect(|key| self.forget(*key)).is_some()
+    }
+
+    /// Checks that there is memory for a client's will, which replaces its previous one.
+    pub(super) fn check_will(&mut self, client_id: &str, connect: &Connect) -> Result<(), Refusal> {
+        let bytes = connect.will.as_ref().map_or(0, |will| will.packet.len());
+        if bytes <= SMALL_WILL_BYTES {
+            return Ok(());
+        }
+        let others = self.sessions.iter().filter(|(_, one)| *one.client_id != *client_id);
+        let sizes = others.filter_map(|(_, one)| Some(one.will.as_ref()?.will.packet.len()));
+        let held: usize = sizes.filter(|bytes| *bytes > SMALL_WILL_BYTES).sum();
+        let max = self.settings.memory.wills_bytes();
+        if held + bytes <= max {
+            return Ok(());
+        }
+        limit_reached!(
+            "mqtt: client \"{client_id}\" is rejected: wills have reached their limit of {} MiB of \
+             memory. Use wills of at most {SMALL_WILL_BYTES} bytes, which always fit",
+            max >> 20
+        );
+        Err(Refusal::new(reason::QUOTA_EXCEEDED, "there is not enough memory for its will"))
+    }
+}

@@ -1,0 +1,486 @@
+//! Handles CONNECT, DISCONNECT and lost connections, and their effect on sessions.
+
+use super::{Hub, Step};
+use crate::connection::access::Owner;
+use crate::connection::{Applicant, Blocked, Phase};
+use crate::history::{Cause, cut};
+use crate::packet::{Connack, Connect, Refusal, Version, Will, connack, disconnect, reason};
+use crate::session::{Release, Session, SessionWill, WillState};
+use crate::slab::Key;
+use crate::topics::Internal;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
+const CLIENT_ID_BYTES_MAX: usize = 256;
+
+/// Maximum number of outgoing topic aliases per client. Each keeps a topic name in memory.
+const GIVEN_ALIASES_MAX: u16 = 32;
+
+impl Hub {
+    pub(crate) fn connect(
+        &mut self,
+        key: Key,
+        mut connect: Connect,
+        now: Instant,
+    ) -> Result<Step, Refusal> {
+        let version = connect.version;
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
+        connection.version = Some(version);
+        connection.is_bridge = connect.is_bridge;
+        connection.extras.applicant.get_or_insert_with(|| Box::new(applicant(&connect)));
+        if connection.surplus {
+            self.log_connections_limit();
+            return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
+        }
+        if let Some(auth) = connect.auth.take() {
+            return self.begins_scram(key, connect, &auth);
+        }
+        if !self.logs_in(key, &connect, now)? {
+            return Ok(self.comes_again(key, Blocked::Login, None));
+        }
+        let (client_id, assigned) = self.client_id(&connect)?;
+        let keep_alive = self.server_keep_alive(&connect)?;
+        if !assigned && !self.knows_sessions(key) {
+            return Ok(self.comes_again(key, Blocked::Elsewhere, Some(client_id)));
+        }
+        if self.is_of_another(key, &client_id) {
+            let why = "its client identifier belongs to another user";
+            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+        }
+        self.check_will(&client_id, &connect)?;
+        if let Some(why) = self.older_ends(key, &client_id, &connect, now) {
+            return Ok(self.comes_again(key, why, Some(client_id)));
+        }
+        let expiry_max = self.settings.session_expiry_max;
+        let expiry = connect.session_expiry.unwrap_or(expiry_max).min(expiry_max);
+        let known = self.sessions.find(&client_id);
+        let session_key = match known {
+            Some(session) => session,
+            None => self.check_room(expiry, now).map(|()| self.new_session(&client_id))?,
+        };
+        let answer = Connack {
+            auth: None,
+            session_present: known.is_some(),
+            receive_maximum: self.settings.receive_maximum,
+            packet_bytes_max: self.settings.packet_bytes_max,
+            topic_alias_maximum: self.settings.topic_alias_maximum,
+            session_expiry: (connect.session_expiry != Some(expiry)).then_some(expiry),
+            keep_alive,
+            assigned_client_id: assigned.then(|| client_id.to_string()),
+        };
+        let durable = self.attach(session_key, key, expiry, connect.will, now);
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
+        connection.session = Some(session_key);
+        (connection.client_id, connection.extras.applicant) = (client_id, None);
+        connection.receive_maximum = connect.receive_maximum;
+        connection.packet_bytes_max = connect.packet_bytes_max;
+        connection.given_aliases_max = connect.topic_alias_maximum.min(GIVEN_ALIASES_MAX);
+        connection.silence_ms_max = u32::from(keep_alive.unwrap_or(connect.keep_alive)) * 1_500;
+        connection.phase = Phase::Connecting(Box::new(answer));
+        if durable {
+            self.connected(key);
+        } else {
+            self.connections.block(key, Blocked::Session);
+        }
+        Ok(Step::Taken)
+    }
+
+    /// Rejects a new persistent session that exceeds a limit.
+    fn check_room(&mut self, expiry: u32, now: Instant) -> Result<(), Refusal> {
+        if expiry > 0 && !self.has_place_for_session() {
+            return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many sessions"));
+        }
+        // Its record would wait for disk space, and the device would get no response.
+        if expiry > 0 && self.ingest.is_full(now) {
+            let why = "there is no disk space for a persistent session";
+            return Err(Refusal::new(reason::QUOTA_EXCEEDED, why));
+        }
+        Ok(())
+    }
+
+    /// Blocks a CONNECT. That packet, or the AUTH that completed its login, is handled again later.
+    fn comes_again(&mut self, key: Key, why: Blocked, client_id: Option<Rc<str>>) -> Step {
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.version.take_if(|_| connection.peer.scram.is_none());
+            client_id.into_iter().for_each(|id| connection.client_id = id);
+        }
+        Step::Wait(why)
+    }
+
+    /// Whether a CONNECT must be delayed because two clients keep taking over the same session. The
+    /// delay slows their reconnects down, and a warning names both.
+    fn is_rival(&mut self, key: Key, client_id: &Rc<str>, now: Instant) -> bool {
+        const OFTEN: u32 = 5;
+        const PAUSE: Duration = Duration::from_secs(2);
+        let session = self.sessions.of_client(client_id);
+        let Some(old) = session.and_then(|session| session.connection) else { return false };
+        match self.connections.get(key) {
+            Some(connection) if connection.extras.slowed_until.is_some() => return true,
+            Some(connection) if !connection.was_slowed => {}
+            _ => return false,
+        }
+        let count = self.connections.count_takeover(client_id, now);
+        if count <= OFTEN {
+            return false;
+        }
+        let address = |key| {
+            let socket =
+                self.connections.get(key).and_then(|connection| connection.socket.as_ref());
+            socket.and_then(|socket| socket.peer_addr().ok()).map_or("?".into(), |a| a.to_string())
+        };
+        if count == OFTEN + 1 {
+            log::warn!(
+                "mqtt: two clients use the client identifier \"{client_id}\", from {} and {}, and \
+                 keep disconnecting each other: give one of them a different identifier",
+                address(old),
+                address(key)
+            );
+        }
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.extras.slowed_until = Some(now + PAUSE);
+        }
+        self.tick_by(Some(now + PAUSE));
+        true
+    }
+
+    /// Ends the client's older connection, and also its session if it requests a clean start.
+    /// Returns the reason if the CONNECT must wait. The new session's record replaces the one that
+    /// holds the previous will, so that will must be in the log first.
+    fn older_ends(
+        &mut self,
+        key: Key,
+        client_id: &Rc<str>,
+        connect: &Connect,
+        now: Instant,
+    ) -> Option<Blocked> {
+        if self.is_rival(key, client_id, now) {
+            return Some(Blocked::Rival);
+        }
+        if let Some(session) = self.sessions.find(client_id) {
+            self.expire_if_due(session, now);
+        }
+        if !self.is_session_here(client_id) {
+            return Some(Blocked::Elsewhere);
+        }
+        let known = self.sessions.find(client_id);
+        if let Some(old) = known.and_then(|session| self.sessions.get(session)?.connection) {
+            self.take_over(old, connect, now);
+        }
+        // Taking over may have ended the session.
+        let known = self.sessions.find(client_id);
+        if let Some(session) = known.filter(|_| connect.clean_start) {
+            let lasts = self.sessions.get(session).is_some_and(Session::lasts);
+            self.forget(session);
+            if lasts {
+                self.begins_anew(key, client_id);
+            }
+        }
+        if self.sessions.is_ending(client_id, self.ingest.done(self.place(Internal::Sessions))) {
+            self.begins_anew(key, client_id);
+        }
+        let waits = self.wills.is_unfinished(client_id) && !self.ingest.is_full(now);
+        waits.then_some(Blocked::Will)
+    }
+
+    /// Notes that a client's persistent session has ended. Its CONNACK waits until that is durable.
+    fn begins_anew(&mut self, key: Key, client_id: &Rc<str>) {
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.begins_anew = true;
+        }
+        let place = self.place(Internal::Sessions);
+        self.sessions.note_ended(client_id, self.ingest.pushed(place), self.ingest.done(place));
+    }
+
+    /// Returns the client's identifier, and whether the broker generated it.
+    fn client_id(&mut self, connect: &Connect) -> Result<(Rc<str>, bool), Refusal> {
+        if connect.client_id.len() > CLIENT_ID_BYTES_MAX {
+            let why = "its client identifier is longer than 256 bytes";
+            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+        }
+        if !connect.client_id.is_empty() {
+            return Ok((connect.client_id.as_str().into(), false));
+        }
+        let nameless = match connect.version {
+            Version::V3 => false,
+            Version::V4 => connect.clean_start,
+            Version::V5 => true,
+        };
+        if !nameless {
+            let why = "a persistent session requires a client identifier";
+            return Err(Refusal::new(reason::CLIENT_IDENTIFIER_NOT_VALID, why));
+        }
+        Ok((format!("weir-{:016x}", self.sessions.next_id()).into(), true))
+    }
+
+    fn new_session(&mut self, client_id: &Rc<str>) -> Key {
+        let id = self.sessions.next_id();
+        let epoch = self.remote.new_epoch();
+        self.sessions.insert(Session { epoch, ..Session::new(client_id.clone(), id) })
+    }
+
+    /// Attaches a connection to a session. Returns `false` if the CONNACK must wait for a record to
+    /// become durable.
+    fn attach(
+        &mut self,
+        session_key: Key,
+        key: Key,
+        expiry: u32,
+        will: Option<Will>,
+        now: Instant,
+    ) -> bool {
+        let is_full = self.ingest.is_full(now);
+        let Some(connection) = self.connections.get(key) else { return true };
+        let (begins_anew, owner) = (connection.begins_anew, Owner::of(&connection.peer));
+        let Some(session) = self.sessions.get_mut(session_key) else { return true };
+        let will =
+            will.map(|will| Box::new(SessionWill { will, state: WillState::Held, missing: None }));
+        let (first, has_will) = (!session.stored, will.is_some());
+        let changed = session.expiry != expiry || session.will != will || session.owner != owner;
+        (session.owner, session.address) = (owner, connection.peer.address);
+        (session.connection, session.ended, session.will) = (Some(key), None, will);
+        session.expiry = expiry;
+        // While the log is full, a will alone is not worth waiting for. A client that was told that
+        // its session has ended must not find it again after a power cut.
+        if first && (expiry > 0 || (has_will || begins_anew) && !is_full) {
+            self.sessions.store(session_key);
+        }
+        let Some(session) = self.sessions.get_mut(session_key) else { return true };
+        let writes = session.stored && (first || changed);
+        if writes && (first || has_will) {
+            session.admits = session.next_version();
+        }
+        let durable = !session.stored || session.is_durable(session.admits);
+        self.sessions.recount(session_key);
+        if writes {
+            self.sessions.mark_dirty(Some(session_key));
+        }
+        durable
+    }
+
+    /// Sends the CONNACK, once the session is as durable as it needs to be.
+    pub(crate) fn connected(&mut self, key: Key) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let Phase::Connecting(answer) = &mut connection.phase else { return };
+        let (mut answer, version) = (std::mem::take(&mut **answer), connection.version);
+        let scram = connection.peer.scram.as_mut();
+        answer.auth = scram.map(|it| (it.mechanism.name(), std::mem::take(&mut it.answer)));
+        connection.phase = Phase::Open;
+        log::debug!("mqtt: client \"{}\" is connected", connection.client_id);
+        self.stats.traffic().clients += 1;
+        let connections = self.stats.counters().connections.load(Relaxed);
+        self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
+        connack(version.unwrap_or(Version::V4), Ok(answer), self.output(key));
+        self.announce_later(key);
+        self.resume(key);
+    }
+
+    /// Ends a connection because a newer one has the same client identifier.
+    fn take_over(&mut self, old: Key, by: &Connect, now: Instant) {
+        let Some(connection) = self.connections.get(old) else { return };
+        let version = connection.version.unwrap_or(Version::V4);
+        let session_key = connection.session;
+        if let Some(session) = session_key.and_then(|session| self.sessions.get_mut(session))
+            && !by.clean_start
+            && session.expiry > 0
+            && session.will.as_ref().is_some_and(|will| will.will.delay > 0)
+        {
+            // The session resumes before the will delay expires, which cancels the will.
+            session.will = None;
+            self.sessions.mark_dirty(session_key);
+        }
+        disconnect(version, reason::SESSION_TAKEN_OVER, self.output(old));
+        self.end_because(old, Cause::TakenOver, now);
+    }
+
+    /// Ends a connection whose client and session have moved to another gateway.
+    pub(crate) fn end_taken_over(&mut self, key: Key, now: Instant) {
+        let Some(connection) = self.connections.get(key) else { return };
+        let version = connection.version.unwrap_or(Version::V4);
+        if connection.extras.source.is_some() {
+            return self.source_leaves(key, now);
+        }
+        disconnect(version, reason::SESSION_TAKEN_OVER, self.output(key));
+        self.end_because(key, Cause::Moved, now);
+    }
+
+    /// Handles a DISCONNECT. MQTT has no response to it, so closing the socket serves as one: a
+    /// client that waits for that knows that its will is withdrawn and its acknowledgements are
+    /// stored, even if the power fails next.
+    pub(super) fn disconnected(
+        &mut self,
+        key: Key,
+        with_will: bool,
+        expiry: Option<u32>,
+        now: Instant,
+    ) -> Result<(), Refusal> {
+        expiry.map_or(Ok(()), |expiry| self.change_expiry(key, expiry))?;
+        let session = self.connections.get(key).and_then(|it| self.sessions.get(it.session?));
+        let is_stored = session.is_some_and(|session| session.stored);
+        if !with_will {
+            self.take_back_will(key);
+        }
+        self.end_because(key, Cause::Left, now);
+        if is_stored && !self.ingest.is_full(now) {
+            self.flush_records(self.clock);
+            let place = self.place(Internal::Sessions);
+            if self.ingest.done(place) < self.ingest.pushed(place) {
+                self.connections.block(key, Blocked::Closing(self.ingest.pushed(place) as u32));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
+    fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
+        let expiry = expiry.min(self.settings.session_expiry_max);
+        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let session = session_key.and_then(|key| self.sessions.get_mut(key));
+        let Some(session) = session.filter(|session| session.expiry != expiry) else {
+            return Ok(());
+        };
+        if session.expiry == 0 {
+            return Err(Refusal::protocol(
+                "DISCONNECT sets a session expiry interval, but it was 0 in CONNECT",
+            ));
+        }
+        session.expiry = expiry;
+        if let Some(subscriber) = session.subscriber {
+            self.delivery.set_persistent(subscriber, session.stored && expiry > 0);
+        }
+        self.sessions.mark_dirty(session_key);
+        session_key.into_iter().for_each(|key| self.sessions.recount(key));
+        Ok(())
+    }
+
+    /// Ends a connection whose socket has failed or was closed.
+    pub(crate) fn end(&mut self, key: Key, now: Instant) {
+        self.end_because(key, Cause::Lost, now);
+    }
+
+    /// Ends a connection at the MQTT level. Its pending output is still written before the socket
+    /// is closed.
+    pub(super) fn end_because(&mut self, key: Key, cause: Cause, now: Instant) {
+        self.clock.go_on(now);
+        self.record_end(key, cause);
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        if connection.has_ended() {
+            return;
+        }
+        let was_let_in = !matches!(connection.phase, Phase::Connecting(_));
+        connection.phase = Phase::Ended;
+        connection.blocked = None;
+        if connection.extras.source.is_none() {
+            self.stats.counters().connections.fetch_sub(1, Relaxed);
+        }
+        let session_key = connection.session;
+        self.connections.wake(key);
+        let Some(session_key) = session_key else { return };
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        (session.connection, session.ended) = (None, Some(now));
+        if !session.releases.is_empty() {
+            session.releases.retain(|(_, release)| matches!(release, Release::Pubcomp(_)));
+        }
+        let (expiry, subscriber, lasts) = (session.expiry, session.subscriber, session.lasts());
+        let mut due = now + Duration::from_secs(expiry.into());
+        if !was_let_in && session.will.take().is_some() {
+            // The client never received a CONNACK, so its will was never accepted.
+            self.sessions.mark_dirty(Some(session_key));
+        } else if let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() {
+            due = now + Duration::from_secs(will.delay.min(expiry).into());
+            *state = WillState::Due(due);
+        }
+        self.tick_by((due > now).then_some(due));
+        subscriber.into_iter().for_each(|subscriber| self.delivery.disconnected(subscriber));
+        if expiry == 0 {
+            return self.forget(session_key);
+        }
+        if subscriber.is_some() && lasts {
+            self.sessions.mark_dirty(Some(session_key));
+        }
+        self.send_will(session_key, now);
+        self.come_to_rest(Some(session_key));
+    }
+
+    /// Ends and removes a connection whose socket is being closed.
+    pub fn closed(&mut self, key: Key, now: Instant) {
+        self.end(key, now);
+        self.release_room(key);
+        let Some(mut connection) = self.connections.remove(key) else { return };
+        connection.out.clear();
+        self.delivery.count_output(&mut connection);
+        if let Some(source) = connection.extras.source {
+            self.sources.on_socket_closed(source);
+        }
+    }
+
+    /// Clears the positions of an offline session once none of its records is in flight, so that a
+    /// restart need not search for them.
+    pub(super) fn come_to_rest(&mut self, session_key: Option<Key>) {
+        let session = session_key.and_then(|key| self.sessions.get_mut(key));
+        if let Some(session) = session
+            && session.connection.is_none()
+            && !session.positions.is_empty()
+            && session.all_durable()
+        {
+            session.positions.clear();
+            self.sessions.mark_dirty(session_key);
+        }
+        let moving =
+            session_key.filter(|key| self.sessions.get(*key).is_some_and(|s| s.moves_to.is_some()));
+        moving.into_iter().for_each(|key| self.give_away(key, self.clock));
+    }
+
+    /// Ends a session. Its record stays until its client's will is in the log.
+    pub(crate) fn forget(&mut self, session_key: Key) {
+        self.send_will_now(session_key);
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        session.subscriber.take().into_iter().for_each(|it| self.delivery.remove(it));
+        let waits = session.stored && session.will.is_some();
+        let client_id = session.client_id.clone();
+        self.sessions.end(session_key);
+        if !waits && self.drop_session(session_key) {
+            self.delete_record(&client_id);
+        }
+    }
+
+    /// Removes a session from memory. Returns whether it has a record.
+    pub(super) fn drop_session(&mut self, session_key: Key) -> bool {
+        let Some(session) = self.sessions.remove(session_key) else { return false };
+        session.subscriber.into_iter().for_each(|subscriber| self.delivery.remove(subscriber));
+        session.stored
+    }
+
+    /// Whether all accepted messages, including wills, are in the log.
+    pub fn is_idle(&self) -> bool {
+        self.wills.is_empty() && !self.has_unwritten() && self.ingest.is_idle()
+    }
+
+    /// Disconnects all clients for shutdown. They have not withdrawn their wills, so those are
+    /// published (MQTT 3.1.1, 3.1.2.5), as Mosquitto does.
+    pub fn shut_down(&mut self, now: Instant) {
+        let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();
+        for key in keys {
+            let Some(connection) = self.connections.get_mut(key) else { continue };
+            if connection.extras.source.is_some() {
+                self.source_leaves(key, now);
+                continue;
+            }
+            if let (Some(version), Phase::Open) = (connection.version, &connection.phase) {
+                disconnect(version, reason::SERVER_SHUTTING_DOWN, self.output(key));
+            }
+            self.end(key, now);
+        }
+        let lagging = self.sessions.iter().filter(|(_, session)| session.record_before.is_some());
+        for key in lagging.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.sessions.mark_dirty(Some(key));
+        }
+    }
+}
+
+fn applicant(Connect { client_id, user, .. }: &Connect) -> Applicant {
+    let is_valid = client_id.len() <= CLIENT_ID_BYTES_MAX;
+    let client_id = if is_valid { client_id.as_str() } else { cut(client_id) };
+    Applicant { client_id: client_id.into(), user: user.as_deref().map(|user| cut(user).into()) }
+}

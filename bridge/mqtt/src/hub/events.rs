@@ -1,0 +1,84 @@
+//! Records the events of clients in the [history](crate::history).
+
+use super::Hub;
+use super::login::WRONG;
+use crate::connection::Phase;
+use crate::connection::login::Login;
+use crate::history::{Cause, Event};
+use crate::slab::Key;
+use std::net::IpAddr;
+use std::rc::Rc;
+use weir_protocol::auth::Principal;
+
+impl Hub {
+    /// Records why a connection is about to end, and when it started.
+    pub(super) fn record_end(&mut self, key: Key, cause: Cause) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        if connection.has_ended() || connection.extras.source.is_some() {
+            return;
+        }
+        let applicant = connection.extras.existing().and_then(|extras| extras.applicant.take());
+        let (peer, since, now) = (&connection.peer, connection.since, self.clock.now);
+        let user = match &peer.principal {
+            Principal::User(user) => Some(user.clone()),
+            Principal::Anonymous | Principal::Gateway => None,
+        };
+        let (address, user) = (peer.address, user.as_deref());
+        let event = |at, cause| Event::new(at, cause, address, None);
+        let mut client_id = connection.client_id.clone();
+        if matches!(connection.phase, Phase::Open) {
+            self.record((&client_id, user), event(since, Cause::Connected));
+            return self.record((&client_id, user), event(now, cause));
+        }
+        let why = match cause {
+            // A client may disconnect before the delayed response to a wrong password.
+            _ if matches!(peer.login, Login::Wrong | Login::Refused) => WRONG.why,
+            Cause::Ended(refusal) => refusal.why,
+            // Health checks connect and leave without sending anything.
+            _ if applicant.is_none() && connection.session.is_none() => return,
+            Cause::Lost | Cause::Left => "it hung up before the gateway had accepted it",
+            _ => return self.record((&client_id, user), event(now, cause)),
+        };
+        let mut user = user;
+        if let Some(applicant) = &applicant {
+            (client_id, user) = (applicant.client_id.clone(), user.or(applicant.user.as_deref()));
+        }
+        self.record((&client_id, user), event(now, Cause::Refused(why)));
+    }
+
+    /// Records that a connected client was denied a topic or a filter.
+    pub(super) fn record_denial(&mut self, key: Key, what: &'static str, topic: &str) {
+        let connection = self.connections.get(key).filter(|it| it.extras.source.is_none());
+        let Some(connection) = connection else { return };
+        let user = match &connection.peer.principal {
+            Principal::User(user) => Some(user.clone()),
+            Principal::Anonymous | Principal::Gateway => None,
+        };
+        let (client_id, address) = (connection.client_id.clone(), connection.peer.address);
+        self.record_of((&client_id, user.as_deref()), Cause::Denied(what), address, Some(topic));
+    }
+
+    /// Records an event of a session that is about to end.
+    pub(super) fn record_session_end(&mut self, session_key: Key, cause: Cause) {
+        if let Some(client_id) = self.sessions.get(session_key).map(|it| it.client_id.clone())
+            && !super::republish::is_of_source(&client_id)
+        {
+            self.record_of((&client_id, None), cause, None, None);
+        }
+    }
+
+    pub(super) fn record_of(
+        &mut self,
+        client: (&Rc<str>, Option<&str>),
+        cause: Cause,
+        address: Option<IpAddr>,
+        topic: Option<&str>,
+    ) {
+        self.record(client, Event::new(self.clock.now, cause, address, topic));
+    }
+
+    fn record(&mut self, client: (&Rc<str>, Option<&str>), event: Event) {
+        let has_session = |client_id: &str| self.sessions.find(client_id).is_some();
+        self.stats.history_mut().add(client, event, &has_session);
+    }
+}

@@ -1,0 +1,197 @@
+//! Splits incoming bytes into packets, and pauses connections that must wait.
+//!
+//! A packet is buffered until it is complete. Memory for a large packet is reserved in full before
+//! it is read, so that thousands of devices sending a picture each cannot exhaust the gateway, and
+//! every packet that has started can finish. The others wait. Small packets need no reservation.
+//! A packet keeps its memory until it is taken, so the limit also holds while the log is slow.
+
+use super::{Hub, Step};
+use crate::clock::Clock;
+use crate::connection::oversize::Oversize;
+use crate::connection::{Blocked, OUTPUT_BYTES_MAX, Phase};
+use crate::packet::{Framed, Publish, Refusal, Version, frame, reason};
+use crate::slab::Key;
+use crate::topics::Internal;
+
+impl Hub {
+    /// Handles a connection's input and returns the number of bytes consumed. The caller passes the
+    /// rest again when more input arrives or the connection is unblocked.
+    pub fn bytes(&mut self, key: Key, bytes: &[u8], clock: Clock) -> usize {
+        self.clock = clock;
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.heard = clock.now;
+        }
+        let mut used = 0;
+        loop {
+            match self.connections.get(key) {
+                Some(connection) if !connection.has_ended() => {
+                    if connection.blocked.is_some() {
+                        return used;
+                    }
+                }
+                _ => return bytes.len(),
+            }
+            match self.next_packet(key, &bytes[used..], clock) {
+                Ok(Some((Step::Taken, len))) => used += len,
+                Ok(Some((Step::Wait(why), _))) => self.connections.block(key, why),
+                Ok(None) => return used,
+                Err(refusal) => self.refuse(key, refusal, clock.now),
+            }
+        }
+    }
+
+    /// Handles one packet, or one chunk of an oversized packet, and returns its length. Returns
+    /// `None` if more bytes are needed.
+    fn next_packet(
+        &mut self,
+        key: Key,
+        bytes: &[u8],
+        clock: Clock,
+    ) -> Result<Option<(Step, usize)>, Refusal> {
+        let Some(connection) = self.connections.get(key) else { return Ok(None) };
+        if let (Some(version), true) = (connection.version, connection.extras.oversize.is_some()) {
+            return self.oversize(key, version, bytes, clock);
+        }
+        let Some(first) = bytes.first().copied() else { return Ok(None) };
+        if connection.out.len() > OUTPUT_BYTES_MAX {
+            return Ok(Some((Step::Wait(Blocked::Output), 0)));
+        }
+        let (version, source) = (connection.version, connection.extras.source);
+        if version.is_none() && first >> 4 != 1 {
+            // Reject non-MQTT clients without waiting for a full packet.
+            return Err(Refusal::protocol("the first packet is not a CONNECT"));
+        }
+        let is_new = matches!(connection.phase, Phase::New) && source.is_none();
+        if is_new && version.is_some() && !matches!(first >> 4, 14 | 15) {
+            return Err(Refusal::protocol("an unexpected packet during authentication"));
+        }
+        let before_login_max = connection.peer.bytes_max().map_or(u32::MAX, |max| max as u32);
+        let bytes_max = self.settings.packet_bytes_max.min(before_login_max);
+        match frame(bytes, bytes_max) {
+            Ok(Framed::Incomplete(whole)) => match self.connections.reserve_input(
+                key,
+                whole,
+                self.settings.memory.mqtt_input_bytes(),
+            ) {
+                true => Ok(None),
+                false => Ok(Some((Step::Wait(Blocked::Memory), 0))),
+            },
+            Ok(Framed::Whole { first, body, packet }) => {
+                let step = match (version, source) {
+                    (Some(version), _) if first >> 4 == 3 => {
+                        self.publish(key, version, &Publish::parse(version, first, body)?, clock)
+                    }
+                    (Some(version), Some(_)) if matches!(first >> 4, 4 | 5 | 7) => {
+                        self.republished(key, version, first, body, clock.now).map(|()| Step::Taken)
+                    }
+                    (Some(version), Some(source)) => {
+                        self.source_packet(key, source, version, first, body, clock.now)
+                    }
+                    _ => self.packet(key, version, first, body, packet, clock.now),
+                }?;
+                if step == Step::Taken {
+                    self.stats.traffic().packets_received += 1;
+                    self.release_room(key);
+                } else {
+                    self.connections.hold_input(key, bytes.len());
+                }
+                Ok(Some((step, packet.len())))
+            }
+            Err(refusal) => match version {
+                Some(version)
+                    if (version != Version::V5 || source.is_some())
+                        && first >> 4 == 3
+                        && refusal.reason == reason::PACKET_TOO_LARGE =>
+                {
+                    self.begin_oversize(key, version, bytes, refusal)
+                }
+                _ => Err(refusal),
+            },
+        }
+    }
+
+    /// Handles the header of an oversized PUBLISH. Returns `refusal` if the header alone exceeds
+    /// the limit.
+    fn begin_oversize(
+        &mut self,
+        key: Key,
+        version: Version,
+        bytes: &[u8],
+        refusal: Refusal,
+    ) -> Result<Option<(Step, usize)>, Refusal> {
+        let Some((oversize, len)) = Oversize::begin(version, bytes)? else {
+            let endless = bytes.len() > self.settings.packet_bytes_max as usize;
+            return if endless { Err(refusal) } else { Ok(None) };
+        };
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.extras.oversize = Some(Box::new(oversize));
+        }
+        Ok(Some((Step::Taken, len)))
+    }
+
+    /// Continues with an oversized PUBLISH.
+    fn oversize(
+        &mut self,
+        key: Key,
+        version: Version,
+        bytes: &[u8],
+        clock: Clock,
+    ) -> Result<Option<(Step, usize)>, Refusal> {
+        let taken = self.connections.get_mut(key).and_then(|c| c.extras.oversize.take());
+        let Some(mut oversize) = taken else { return Ok(None) };
+        let (mut step, mut skipped) = (Step::Taken, 0);
+        let is_over = oversize.is_over();
+        if is_over {
+            step = self.publish(key, version, &oversize.publish(version)?, clock)?;
+            self.stats.traffic().packets_received += u64::from(step == Step::Taken);
+        } else {
+            skipped = oversize.skip(bytes);
+        }
+        if (!is_over || step != Step::Taken)
+            && let Some(connection) = self.connections.get_mut(key)
+        {
+            connection.extras.oversize = Some(oversize);
+        }
+        Ok((is_over || skipped > 0).then_some((step, skipped)))
+    }
+
+    /// Returns the size limit of a connection's next read, given `kept` buffered bytes. It is small
+    /// if the input may need to wait for memory.
+    pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
+        const FEW: usize = 4 << 10;
+        if let Some(max) = self.connections.get(key).and_then(|one| one.peer.bytes_max()) {
+            return max.saturating_sub(kept).max(1);
+        }
+        let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
+        let max = self.settings.memory.mqtt_input_bytes();
+        if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
+    }
+
+    /// Releases the input memory of a packet that has been handled or abandoned.
+    pub(super) fn release_room(&mut self, key: Key) {
+        if self.connections.release_input(key) {
+            self.unblock();
+        }
+    }
+
+    /// Resumes the connections that are no longer blocked.
+    pub fn unblock(&mut self) {
+        let window = usize::from(self.settings.receive_maximum) / 2;
+        let has_memory = self.connections.offer_input(self.settings.memory.mqtt_input_bytes());
+        let stored = self.ingest.done(self.place(Internal::Sessions)) as u32;
+        self.connections.resume(|connection| match connection.blocked {
+            Some(Blocked::Closing(records)) => stored.wrapping_sub(records) as i32 >= 0,
+            Some(Blocked::Room(place)) => self.ingest.has_room_again(place),
+            Some(Blocked::Window) => connection.pending_count() <= window,
+            Some(Blocked::Session) => matches!(connection.phase, Phase::Open),
+            Some(Blocked::Rival) => connection.extras.slowed_until.is_none(),
+            Some(Blocked::Subscription) => self.delivery.is_synced(connection.extras.sync),
+            Some(Blocked::Memory) => has_memory,
+            Some(Blocked::Will) => match connection.phase {
+                Phase::New => !self.wills.is_unfinished(&connection.client_id),
+                _ => !self.wills.is_due(&connection.client_id),
+            },
+            _ => true,
+        });
+    }
+}

@@ -1,0 +1,228 @@
+//! Lists the clients for an operator, and describes one of them.
+
+use super::Hub;
+use super::republish::is_of_source;
+use crate::clock::Clock;
+use crate::connection::access::Viewer;
+use crate::connection::{Connection, Phase};
+use crate::delivery::{BacklogRead, Message, PREVIEW_BYTES, plain_filter};
+use crate::devices::{self, Details, Device, Error, Group, Search, State};
+use crate::history::{Cause, Event};
+use crate::packet::{Framed, Publish, Version, Will, frame};
+use crate::session::Session;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Instant;
+use weir_net::auth::User;
+
+impl Hub {
+    pub fn viewer(&mut self, user: User) -> Viewer {
+        self.auth.access().viewer(user)
+    }
+
+    pub fn list_devices(&self, search: &Search, viewer: &Viewer, clock: Clock) -> Vec<Group> {
+        let text = search.text.to_lowercase();
+        let mut found: [(u64, BTreeSet<&str>); State::ALL.len()] = Default::default();
+        for (client_id, state) in self.all_devices() {
+            if search.state.is_some_and(|wanted| wanted != state)
+                || !text.is_empty() && !self.is_found(client_id, state, &text, viewer)
+            {
+                continue;
+            }
+            let (count, first) = &mut found[state as usize];
+            *count += 1;
+            // One more than the limit shows whether there is another page.
+            let is_early = first.len() <= search.limit || first.last() > Some(&client_id);
+            if is_early && search.after.as_deref().is_none_or(|after| client_id > after) {
+                first.insert(client_id);
+                if first.len() > search.limit + 1 {
+                    first.pop_last();
+                }
+            }
+        }
+        let states = State::ALL.into_iter().filter(|it| search.state.is_none_or(|one| one == *it));
+        let group = |state: State| {
+            let (count, first) = &found[state as usize];
+            let devices = first.iter().take(search.limit);
+            let devices = devices.map(|id| self.device(id, state, viewer, clock)).collect();
+            Group { state, count: *count, more: first.len() > search.limit, devices }
+        };
+        states.map(group).collect()
+    }
+
+    /// Describes a client. The read finds the waiting messages that are not in memory.
+    pub fn show_device(
+        &self,
+        client_id: &str,
+        viewer: &Viewer,
+        clock: Clock,
+    ) -> Result<(Details, Option<BacklogRead>), Error> {
+        let state = self.state_of(client_id);
+        let state = state.ok_or(Error::NoDevice { is_site: self.notices.is_site() })?;
+        let (session, connection) = self.session_in(client_id, state);
+        let will = session.and_then(|session| Some(&session.will.as_ref()?.will));
+        let shown_will = will.and_then(|will| describe_will(will, client_id, viewer));
+        let protocol = |version| match version {
+            Version::V3 => "3.1",
+            Version::V4 => "3.1.1",
+            Version::V5 => "5",
+        };
+        let transport = |it: &Connection| match (it.frames.is_some(), it.peer.is_encrypted) {
+            (false, false) => "TCP",
+            (false, true) => "TLS",
+            (true, false) => "WebSocket",
+            (true, true) => "WebSocket over TLS",
+        };
+        let mut details = Details {
+            device: self.device(client_id, state, viewer, clock),
+            protocol: connection.and_then(|it| it.version).map(|it| protocol(it).into()),
+            transport: connection.map(|it| transport(it).into()),
+            keep_alive_seconds: connection.map(|it| it.silence_ms_max / 1_500),
+            session_expiry_seconds: session.map(|session| session.expiry),
+            in_flight: 0,
+            lost: 0,
+            subscriptions: Vec::new(),
+            more_subscriptions: false,
+            in_flight_messages: Vec::new(),
+            waiting_messages: Vec::new(),
+            will_delay_seconds: will.filter(|_| shown_will.is_some()).map(|will| will.delay),
+            will: shown_will,
+            events: self.events_of((client_id, connection), usize::MAX, viewer, clock),
+        };
+        let subscriber = session.and_then(|session| session.subscriber);
+        let read = subscriber.and_then(|key| self.delivery.describe(key, viewer, &mut details));
+        Ok((details, read))
+    }
+
+    /// The gateway that has a client's session or is about to get it, if it is another one.
+    pub(super) fn other_gateway_of(&self, client_id: &str) -> Option<i32> {
+        let node = match self.sessions.of_client(client_id) {
+            Some(session) => session.moves_to,
+            None => self.remote.leader(client_id).map(|entry| entry.node),
+        };
+        node.map(|node| node.0)
+    }
+
+    /// Returns `None` for an unknown client. The sessions of sources are not those of clients.
+    pub(super) fn state_of(&self, client_id: &str) -> Option<State> {
+        if is_of_source(client_id) {
+            return None;
+        }
+        if self.other_gateway_of(client_id).is_some() {
+            return Some(State::Elsewhere);
+        }
+        Some(match self.sessions.of_client(client_id) {
+            Some(session) if session.connection.is_some() => State::Connected,
+            Some(_) => State::Offline,
+            None if self.stats.history().get(client_id)?.is_refused() => State::Refused,
+            None => State::Disconnected,
+        })
+    }
+
+    /// Every client, with each state under which it is listed.
+    fn all_devices(&self) -> impl Iterator<Item = (&str, State)> {
+        let local = self.sessions.current().filter_map(|key| self.sessions.get(key));
+        let remote = self.remote.client_ids().filter(|id| self.sessions.find(id).is_none());
+        let with_session = local.map(|session| &*session.client_id).chain(remote);
+        let with_session = with_session.filter_map(|id| Some((id, self.state_of(id)?)));
+        let has_session = |state: State| !matches!(state, State::Refused | State::Disconnected);
+        let recent =
+            self.stats.history().iter().filter_map(|(id, trail)| match self.state_of(id)? {
+                State::Connected => None,
+                _ if trail.is_refused() => Some((id, State::Refused)),
+                state => (state == State::Disconnected).then_some((id, state)),
+            });
+        with_session.filter(move |(_, state)| has_session(*state)).chain(recent)
+    }
+
+    fn is_found(&self, client_id: &str, state: State, text: &str, viewer: &Viewer) -> bool {
+        let (user, address) = self.identity(client_id, state, viewer);
+        let has_text = |it: &str| it.to_lowercase().contains(text);
+        has_text(client_id)
+            || user.is_some_and(has_text)
+            || address.is_some_and(|address| has_text(&address.to_string()))
+    }
+
+    /// The session and the connection that a client has here in a state.
+    fn session_in(&self, client_id: &str, state: State) -> (Option<&Session>, Option<&Connection>) {
+        let is_here = matches!(state, State::Connected | State::Offline);
+        let session = self.sessions.of_client(client_id).filter(|_| is_here);
+        (session, session.and_then(|session| self.connections.get(session.connection?)))
+    }
+
+    /// The user, if the viewer may know it, and the last address of a client.
+    fn identity(
+        &self,
+        client_id: &str,
+        state: State,
+        viewer: &Viewer,
+    ) -> (Option<&str>, Option<IpAddr>) {
+        let (user, address) = match (self.session_in(client_id, state).0, state) {
+            (Some(it), _) => (it.owner.as_ref().map(|owner| &*owner.user), it.address),
+            (None, State::Elsewhere) => (self.remote.owner(client_id).map(|it| &*it.user), None),
+            (None, _) => {
+                let trail = self.stats.history().get(client_id);
+                (trail.and_then(|it| it.user()), trail.and_then(|it| it.address()))
+            }
+        };
+        (user.filter(|user| viewer.may_see_user(user)), address.map(|it| it.to_canonical()))
+    }
+
+    fn device(&self, client_id: &str, state: State, viewer: &Viewer, clock: Clock) -> Device {
+        let (session, connection) = self.session_in(client_id, state);
+        let (user, address) = self.identity(client_id, state, viewer);
+        let seconds = |since: Instant| clock.now.saturating_duration_since(since).as_secs();
+        let subscriber = session.and_then(|session| session.subscriber);
+        let (waiting, waiting_is_estimate) =
+            subscriber.map_or((0, false), |key| self.delivery.waiting_for(key));
+        Device {
+            client_id: client_id.into(),
+            state,
+            user: user.map(String::from),
+            address: address.map(|address| address.to_string()),
+            gateway: self.other_gateway_of(client_id),
+            connected_seconds: connection.map(|it| seconds(it.since)),
+            silent_seconds: connection.map(|it| seconds(it.heard)),
+            offline_seconds: session.and_then(|session| session.ended).map(seconds),
+            waiting,
+            waiting_is_estimate,
+            last_event: self.events_of((client_id, connection), 1, viewer, clock).pop(),
+        }
+    }
+
+    /// The newest events of a client, including the start of its connection.
+    fn events_of(
+        &self,
+        (client_id, connection): (&str, Option<&Connection>),
+        limit: usize,
+        viewer: &Viewer,
+        clock: Clock,
+    ) -> Vec<devices::Event> {
+        let trail = self.stats.history().get(client_id);
+        let mut events: Vec<&Event> = trail.iter().flat_map(|trail| trail.events()).collect();
+        let open = connection.filter(|it| matches!(it.phase, Phase::Open));
+        let start = open.map(|it| Event::new(it.since, Cause::Connected, it.peer.address, None));
+        if let Some((connection, start)) = open.zip(start.as_ref()) {
+            let during = events.iter().take_while(|it| it.follows_start(connection.since)).count();
+            events.insert(during, start);
+        }
+        let describe = |event: &&Event| {
+            // ACLs cannot be applied to a topic that was cut.
+            let is_visible = event.topic().is_none_or(|(topic, is_complete)| {
+                viewer.sees_everything()
+                    || is_complete && viewer.may_see_filter(plain_filter(topic))
+            });
+            let described = event.describe(clock);
+            if is_visible { described } else { devices::Event { topic: None, ..described } }
+        };
+        events.iter().take(limit).map(describe).collect()
+    }
+}
+
+fn describe_will(will: &Will, client_id: &str, viewer: &Viewer) -> Option<devices::Message> {
+    let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else { return None };
+    let (publish, mut properties) = (Publish::parse(will.version, first, body).ok()?, Vec::new());
+    let message = Message::published((publish.topic, client_id), &publish, 0, &mut properties);
+    let shown = devices::Message { timestamp: None, ..message.preview(PREVIEW_BYTES) };
+    viewer.may_see(&message.for_rules(), None).then_some(shown)
+}

@@ -1,0 +1,258 @@
+//! Authenticates a client by its certificate or by the user name and password of its CONNECT, and
+//! limits the resources of unauthenticated clients.
+//!
+//! | login | event | next |
+//! |---|---|---|
+//! | unknown | a certificate, or no authentication is required | known |
+//! | unknown | CONNECT with a user name and password; the client waits | asked |
+//! | asked | the password is correct | right, or known if there were no recent failures |
+//! | asked | the password is wrong | wrong |
+//! | right | the delay after earlier failures has passed | known |
+//! | wrong | the same | refused |
+//!
+//! A password check takes milliseconds, so checks run on background threads, a few at a time. An
+//! unknown user takes as long to reject as a wrong password. Waiting clients are looked up by key,
+//! since 10,000 devices may be waiting. With [`super::scram`], a client can log in without sending
+//! its password.
+
+use super::Hub;
+use crate::clock::earlier;
+use crate::connection::Blocked;
+use crate::connection::access::Access;
+use crate::connection::login::{Login, PROOF_BYTES_MAX};
+use crate::delivery::Guard;
+use crate::history::cut;
+use crate::packet::{Connect, Password, Refusal, reason};
+use crate::slab::Key;
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+use weir_net::auth::Authority;
+use weir_net::listen::Admitted;
+use weir_protocol::auth::{Client, Principal};
+
+/// Maximum number of concurrent password checks. Each occupies a CPU core.
+const CHECKS_MAX: usize = 2;
+
+pub(crate) const WRONG: Refusal =
+    Refusal::new(reason::BAD_USER_NAME_OR_PASSWORD, "its user name or password is wrong");
+
+/// A pending password check.
+#[derive(Debug)]
+pub(crate) struct Ask {
+    pub connection: Key,
+    pub user: Arc<str>,
+    pub password: Password,
+}
+
+/// Authenticates clients and authorizes what they do.
+#[derive(Debug)]
+pub(super) struct Auth {
+    access: Access,
+    asked: VecDeque<Ask>,
+    checks_count: usize,
+    /// Whether the warning about unencrypted passwords has been logged.
+    is_plain_logged: bool,
+}
+
+impl Auth {
+    pub fn new(access: Access) -> Auth {
+        Auth { access, asked: VecDeque::new(), checks_count: 0, is_plain_logged: false }
+    }
+
+    pub fn access(&mut self) -> &mut Access {
+        &mut self.access
+    }
+
+    pub fn authority(&self) -> &Arc<Authority> {
+        self.access.authority()
+    }
+
+    fn next(&mut self) -> Option<Ask> {
+        if self.checks_count >= CHECKS_MAX {
+            return None;
+        }
+        let next = self.asked.pop_front()?;
+        self.checks_count += 1;
+        Some(next)
+    }
+}
+
+impl Hub {
+    pub fn authority(&self) -> &Arc<Authority> {
+        self.auth.authority()
+    }
+
+    /// Whether all clients must log in. This includes local ones, since remote clients may connect
+    /// through a local proxy.
+    pub fn wants_logins(&self) -> bool {
+        let rights = self.auth.authority().rights();
+        !rights.lets_in(&Client { principal: &Principal::Anonymous, host: "" })
+    }
+
+    /// Stores the address and TLS state of a new connection.
+    pub fn arrived(&mut self, key: Key, address: IpAddr, admitted: Admitted) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let peer = &mut connection.peer;
+        (peer.address, peer.is_encrypted) = (Some(address), admitted.tls.is_encrypted());
+        (peer.place, connection.tls) = (admitted.place.map(Box::new), admitted.tls);
+    }
+
+    /// Authenticates a CONNECT. Returns `false` if the result is not known yet, in which case the
+    /// packet is handled again later.
+    pub(crate) fn logs_in(
+        &mut self,
+        key: Key,
+        connect: &Connect,
+        now: Instant,
+    ) -> Result<bool, Refusal> {
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(true) };
+        match connection.peer.login {
+            Login::Known => return Ok(true),
+            Login::Asked | Login::Right | Login::Wrong => return Ok(false),
+            Login::Refused => return Err(WRONG),
+            Login::Unknown => {}
+        }
+        let rights = self.auth.access().rights();
+        let is_let_in = connection.peer.is_let_in(&rights);
+        let user = connect.user.as_deref().filter(|user| !user.is_empty());
+        match (user, &connect.password) {
+            (Some(user), password) if rights.has_user(user) => match password {
+                Some(password) if (1..=PROOF_BYTES_MAX).contains(&password.0.len()) => {
+                    connection.peer.login = Login::Asked;
+                    let (user, password) = (user.into(), password.clone());
+                    self.auth.asked.push_back(Ask { connection: key, user, password });
+                    self.is_readable(key);
+                }
+                _ => _ = self.judged(key, user, false, now),
+            },
+            // If anonymous clients are allowed, an unknown user name counts as anonymous.
+            _ if is_let_in => {
+                connection.peer.login = Login::Known;
+                return Ok(true);
+            }
+            (Some(user), _) => _ = self.judged(key, user, false, now),
+            (None, _) => {
+                return Err(Refusal::new(reason::NOT_AUTHORIZED, "authentication is required"));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the session of a client identifier belongs to a user other than the connecting one.
+    pub(crate) fn is_of_another(&mut self, key: Key, client_id: &str) -> bool {
+        let rights = self.auth.access().rights();
+        let session = self.sessions.of_client(client_id);
+        let owner = session.map_or_else(|| self.remote.owner(client_id), |s| s.owner.as_ref());
+        let Some(connection) = self.connections.get(key) else { return false };
+        owner.is_some_and(|owner| {
+            let user = Principal::User((*owner.user).into());
+            connection.peer.principal != user && owner.exists(&rights) && Guard::Owner.holds()
+        })
+    }
+
+    /// Returns the next password to check. The result goes to [`Hub::checked`]. Checks for clients
+    /// that have disconnected are skipped, since all devices retry repeatedly after a power cut.
+    pub fn next_login(&mut self) -> Option<Ask> {
+        while let Some(ask) = self.auth.next() {
+            if self.connections.get(ask.connection).is_some_and(|one| !one.has_ended()) {
+                return Some(ask);
+            }
+            self.auth.checks_count -= 1;
+        }
+        None
+    }
+
+    /// Handles the result of a password check.
+    pub fn checked(&mut self, ask: &Ask, is_right: bool, now: Instant) {
+        self.auth.checks_count -= 1;
+        let connection = self.connections.get_mut(ask.connection);
+        if connection.is_some_and(|one| one.peer.login == Login::Asked)
+            && self.judged(ask.connection, &ask.user, is_right, now)
+        {
+            self.connections.resume_from(ask.connection, Blocked::Login);
+        }
+    }
+
+    /// Records the result of a login attempt. Returns `true` if the client is logged in
+    /// immediately, and `false` if the response is delayed.
+    pub(crate) fn judged(&mut self, key: Key, user: &str, is_right: bool, now: Instant) -> bool {
+        let pending = self.auth.authority().pending();
+        let Some(connection) = self.connections.get_mut(key) else { return false };
+        let pause = pending.judged(connection.peer.address, user, is_right, now);
+        if is_right {
+            connection.peer.has_proved(user.into());
+            if pause.is_zero() {
+                return true;
+            }
+            connection.peer.login = Login::Right;
+        } else {
+            connection.peer.login = Login::Wrong;
+            // With SCRAM, the name is not in the CONNECT.
+            connection.extras.applicant.iter_mut().for_each(|it| it.user = Some(cut(user).into()));
+            let from = connection.peer.host();
+            log::info!(
+                "mqtt: login as {user:?} from {from} failed: unknown user or wrong password"
+            );
+        }
+        connection.extras.login_paused_until = Some(now + pause);
+        self.tick_by(Some(now + pause));
+        false
+    }
+
+    /// Warns once that a password was sent without TLS.
+    fn is_readable(&mut self, key: Key) {
+        let Some(connection) = self.connections.get(key) else { return };
+        let outside = connection.peer.address.filter(|one| !one.to_canonical().is_loopback());
+        if let Some(address) = outside.filter(|_| !connection.peer.is_encrypted)
+            && !std::mem::replace(&mut self.auth.is_plain_logged, true)
+        {
+            log::warn!(
+                "mqtt: {address} sends its password unencrypted: set mqtt.listen_tls and connect \
+                 devices to that port"
+            );
+        }
+    }
+
+    /// Disconnects the clients that changed permissions no longer allow. Returns whether the
+    /// permissions have changed.
+    pub fn look_at_rights(&mut self, now: Instant) -> bool {
+        if !self.auth.access().has_changed() {
+            return false;
+        }
+        let rights = self.auth.access().rights();
+        let others = self.connections.iter_mut().filter(|(_, connection)| {
+            let peer = &connection.peer;
+            let is_known = matches!(peer.login, Login::Known | Login::Right);
+            is_known && !connection.has_ended() && !peer.is_let_in(&rights)
+        });
+        let gone: Vec<Key> = others.map(|(key, _)| key).collect();
+        for key in gone {
+            let why = "its user no longer exists, or authentication is now required";
+            self.refuse(key, Refusal::new(reason::NOT_AUTHORIZED, why), now);
+        }
+        true
+    }
+
+    /// Resumes the logins whose delay has expired. Returns the time at which the next one does.
+    pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
+        let (mut next, mut over) = (None, Vec::new());
+        for (key, connection) in self.connections.iter_mut() {
+            let until = connection.extras.login_paused_until;
+            if until.is_none_or(|until| until > now) {
+                next = earlier(next, until);
+                continue;
+            }
+            connection.extras.login_paused_until = None;
+            connection.peer.login = match connection.peer.login {
+                Login::Right => Login::Known,
+                Login::Wrong => Login::Refused,
+                _ => continue,
+            };
+            over.push(key);
+        }
+        over.into_iter().for_each(|key| self.connections.resume_from(key, Blocked::Login));
+        next
+    }
+}

@@ -1,0 +1,387 @@
+//! The MQTT broker without its I/O: bytes in, packets out, records to the log.
+//!
+//! One thread owns the hub. It passes bytes from sockets to [`Hub::bytes`], and results to the
+//! method that their [`Action`] names. Then it calls [`Hub::settle`], writes to the connections
+//! that have output, and performs the new actions. So acknowledgements that are ready together
+//! share a write.
+//!
+//! The hub only connects its components, each of which owns its state and never sees the hub.
+//!
+//! ```text
+//! sockets    accepting and writing        input      bytes to packets
+//! connect    CONNECT and DISCONNECT       login      user names and passwords; scram: AUTH
+//! publish    PUBLISH; store: its records  outcomes   from a durable record to PUBACK
+//! subscribe  SUBSCRIBE, acknowledgements  sys        messages under `$SYS`; stats: counters
+//! wills      will messages                timers     timeouts and session expiry
+//! restore    sessions after a restart     takeover   sessions that move between gateways
+//! actions    the I/O that it requests     tails      partitions that it follows
+//! rounds     syncs and trimming           downlinks  messages from users' topics
+//! source     subscriptions at brokers     republish  messages to those brokers
+//! presence   clients without a stored session, on a site
+//! schemas    encoded records and dead letters
+//! capacity   limits on sessions, retained messages and wills
+//! events     the history of each client   inspect    what an operator is shown
+//! manage     an administrator's actions
+//! safekeeping  what a full disk must not delete with the delivery log
+//! ```
+
+mod actions;
+mod capacity;
+mod certificates;
+mod connect;
+mod downlinks;
+mod events;
+mod input;
+mod inspect;
+pub(super) mod login;
+mod manage;
+mod outcomes;
+mod presence;
+mod publish;
+mod republish;
+pub(super) mod restore;
+mod rounds;
+mod safekeeping;
+mod schemas;
+mod scram;
+mod sockets;
+mod source;
+mod stats;
+mod store;
+mod subscribe;
+pub(super) mod sys;
+mod tails;
+mod takeover;
+mod timers;
+mod wills;
+
+pub(crate) use actions::{Action, ReadResult};
+pub(crate) use downlinks::{Copies, Forward};
+pub(crate) use tails::Tail;
+
+use super::clock::{Clock, earlier};
+use super::connection::access::Access;
+use super::connection::{Blocked, Connections, Phase};
+use super::delivery::{Delivery, Outputs};
+use super::encoding::Encoder;
+use super::history::Cause;
+use super::notices::Notices;
+use super::packet::{
+    self, Packet, Refusal, Version, decode, disconnect, pingresp, reason, response,
+};
+use super::session::sources::Sources;
+use super::session::{Release, RemoteSessions, Session, SessionRecord, SessionStore, Wills};
+use super::status::Counters;
+use super::topics::{Internal, TopicMap};
+use crate::ingest::{Ingest, PartitionHandle, Record, Ticket};
+use crate::rules::Rules;
+use crate::rules::settings;
+use crate::slab::Key;
+use login::Auth;
+use rounds::Rounds;
+use stats::Stats;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+use weir_net::auth::Authority;
+
+pub(crate) struct Hub {
+    /// The time of the most recent event.
+    clock: Clock,
+    settings: settings::Mqtt,
+    connections: Connections,
+    auth: Auth,
+    sessions: SessionStore,
+    remote: RemoteSessions,
+    wills: Wills,
+    sources: Sources,
+    topics: TopicMap,
+    ingest: Ingest,
+    delivery: Delivery,
+    notices: Notices,
+    rounds: Rounds,
+    stats: Stats,
+    /// The earliest deadline that has arisen since the last [`Hub::tick`].
+    tick_before: Option<Instant>,
+}
+
+/// The dependencies of a hub, apart from its settings.
+pub(crate) struct Parts {
+    pub rules: Rules,
+    pub encoder: Encoder,
+    pub counters: Arc<Counters>,
+    pub authority: Arc<Authority>,
+    pub ingest: Ingest,
+    /// Whether other gateways may share the cluster.
+    pub is_site: bool,
+}
+
+/// The result of handling a valid packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Taken,
+    Wait(Blocked),
+}
+
+impl Hub {
+    pub fn new(settings: &settings::Mqtt, parts: Parts, clock: Clock) -> Hub {
+        let Parts { rules, encoder, counters, authority, mut ingest, is_site } = parts;
+        Hub {
+            clock,
+            settings: settings.clone(),
+            connections: Connections::default(),
+            auth: Auth::new(Access::new(authority).with_rules(rules.clone())),
+            sessions: SessionStore::default(),
+            remote: RemoteSessions::new(ingest.node(), is_site),
+            wills: Wills::default(),
+            sources: Sources::new(counters.clone()),
+            topics: TopicMap::new(rules, encoder, settings, &mut ingest),
+            notices: Notices::new(ingest.node(), is_site),
+            ingest,
+            delivery: Delivery::new(settings),
+            rounds: Rounds::new(clock.now),
+            stats: Stats::new(counters, clock.now),
+            tick_before: None,
+        }
+    }
+
+    /// Returns the Produce queues, for the tasks that send their requests.
+    pub fn ingest(&mut self) -> &mut Ingest {
+        &mut self.ingest
+    }
+
+    pub fn delivery(&mut self) -> &mut Delivery {
+        &mut self.delivery
+    }
+
+    pub fn notices(&mut self) -> &mut Notices {
+        &mut self.notices
+    }
+
+    pub fn counters(&self) -> &Counters {
+        self.stats.counters()
+    }
+
+    /// Completes the work that recent events have made possible.
+    pub fn settle(&mut self, clock: Clock) {
+        self.clock = clock;
+        if !self.wills.is_empty() {
+            self.publish_wills(clock);
+            self.tick_by(
+                self.wills.deadline().map(|_| clock.now + std::time::Duration::from_secs(1)),
+            );
+        }
+        self.advance_sync();
+        let claims_due = self.advance_claims();
+        self.tick_by(claims_due);
+        let (delivery, mut outputs) = self.outputs();
+        delivery.settle(&mut outputs);
+        self.keep_safe();
+        self.collect_unwritten();
+        self.tick_by(self.upkeep_deadline());
+        let (counters, counts) = (self.stats.counters(), self.delivery.counts());
+        for (counter, value) in [
+            (&counters.sessions, self.sessions.persistent_count() as u64),
+            (&counters.queued_bytes, self.ingest.queued_bytes() as u64),
+            (&counters.subscribers, self.delivery.subscribers_count() as u64),
+            (&counters.retained, self.delivery.retained().len() as u64),
+            (&counters.delivered, counts.delivered),
+            (&counters.dropped, counts.dropped),
+            (&counters.too_large, counts.too_large),
+            (&counters.withheld, counts.withheld),
+            (&counters.overtaken, counts.missed),
+        ] {
+            counter.store(value, Relaxed);
+        }
+    }
+
+    /// Takes the time by which [`Hub::tick`] must be called, if a new deadline has arisen.
+    pub fn take_deadline(&mut self) -> Option<Instant> {
+        self.tick_before.take()
+    }
+
+    fn tick_by(&mut self, when: Option<Instant>) {
+        self.tick_before = earlier(self.tick_before, when);
+    }
+
+    fn place(&self, topic: Internal) -> PartitionHandle {
+        self.topics.place(topic, &self.ingest)
+    }
+
+    fn outputs(&mut self) -> (&mut Delivery, Outputs<'_>) {
+        let (connections, access) = (&mut self.connections, self.auth.access());
+        (&mut self.delivery, Outputs { connections, access, clock: self.clock })
+    }
+
+    /// Handles any packet other than PUBLISH.
+    pub(super) fn packet(
+        &mut self,
+        key: Key,
+        version: Option<Version>,
+        first: u8,
+        body: &[u8],
+        packet: &[u8],
+        now: Instant,
+    ) -> Result<Step, Refusal> {
+        let packet = decode(version, first, body, packet).map_err(|(answer_in, refusal)| {
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.version = connection.version.or(answer_in);
+            }
+            refusal
+        })?;
+        let version = version.unwrap_or(Version::V4);
+        match packet {
+            Packet::Connect(connect) => return self.connect(key, *connect, now),
+            Packet::Auth(auth) => return self.authenticates(key, &auth, now),
+            Packet::PubRel { packet_identifier } => self.release(key, version, packet_identifier),
+            Packet::Acknowledgement(what) => self.acknowledged(key, version, what, now),
+            Packet::PingReq => pingresp(self.output(key)),
+            Packet::Subscribe { packet_identifier, filters } => {
+                return Ok(self.subscribe(key, version, packet_identifier, &filters));
+            }
+            Packet::Unsubscribe { packet_identifier, filters } => {
+                self.unsubscribe(key, version, packet_identifier, &filters);
+            }
+            Packet::Disconnect { with_will, session_expiry } => {
+                self.disconnected(key, with_will, session_expiry, now)?;
+            }
+        }
+        Ok(Step::Taken)
+    }
+
+    /// Returns a connection's output buffer, and counts one packet as sent.
+    pub fn output(&mut self, key: Key) -> &mut Vec<u8> {
+        self.stats.traffic().packets_sent += 1;
+        &mut self.connections.mark_dirty(key).expect("the connection has just sent a packet").out
+    }
+
+    /// Ends a connection because of an error, and sends the reason code if the protocol version
+    /// allows it.
+    pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
+        let Some(connection) = self.connections.get(key) else { return };
+        if let Some(source) = connection.extras.source {
+            self.sources.fail(source, refusal.why.into());
+            return self.end(key, now);
+        }
+        let (version, client) = (connection.version, connection.client_id.clone());
+        let new = matches!(connection.phase, Phase::New);
+        let host = connection.peer.host();
+        log::info!("mqtt: client \"{client}\" from {host} is refused: {}", refusal.why);
+        self.stats.counters().refused.fetch_add(1, Relaxed);
+        match version {
+            Some(version) if new && refusal.reason != 0 => {
+                packet::connack(version, Err(refusal.reason), self.output(key));
+            }
+            Some(version) if !new => disconnect(version, refusal.reason, self.output(key)),
+            _ => {}
+        }
+        self.end_because(key, Cause::Ended(refusal), now);
+    }
+
+    /// Handles a PUBREL by forgetting its packet identifier, durably if the session is persistent.
+    fn release(&mut self, key: Key, version: Version, packet_identifier: u16) {
+        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else { return };
+        let known = session.open.remove(&packet_identifier).is_some();
+        if known && session.lasts() {
+            let version = session.next_version();
+            session.releases.push_back((version, Release::Pubcomp(packet_identifier)));
+            self.sessions.mark_dirty(session_key);
+            return;
+        }
+        let is_it = |release: &Release| *release == Release::Pubcomp(packet_identifier);
+        if session.releases.iter().any(|(_, release)| is_it(release)) {
+            return;
+        }
+        let reason = match version {
+            Version::V5 if !known => reason::PACKET_IDENTIFIER_NOT_FOUND,
+            _ => reason::SUCCESS,
+        };
+        response::write(response::PUBCOMP, packet_identifier, reason, self.output(key));
+        self.stats.counters().acks.add(1);
+    }
+
+    fn collect_unwritten(&mut self) {
+        while let Some(key) = self.delivery.next_unwritten() {
+            self.sessions.mark_dirty(Some(key));
+        }
+    }
+
+    /// Schedules a session's record to be written with all its pages.
+    fn rewrite_session(&mut self, key: Key) {
+        self.subscriber_of(Some(key)).into_iter().for_each(|it| self.delivery.rewrite_pages(it));
+        self.sessions.mark_dirty(Some(key));
+    }
+
+    /// Whether [`Hub::flush_records`] has anything to write.
+    pub fn has_unwritten(&self) -> bool {
+        self.sessions.has_dirty() || self.notices.has_unwritten()
+    }
+
+    /// Whether all of this gateway's notices are durable.
+    pub fn are_notices_stored(&self) -> bool {
+        let place = self.place(Internal::Notices);
+        !self.notices.has_unwritten() && self.ingest.done(place) == self.ingest.pushed(place)
+    }
+
+    /// Produces the records of the sessions and notices that have changed. Call it before a request
+    /// is sent, so that many changes share one record.
+    pub fn flush_records(&mut self, clock: Clock) {
+        self.collect_unwritten();
+        for key in self.sessions.take_dirty() {
+            let Some(session) = self.sessions.get_mut(key) else { continue };
+            (session.dirty, session.written) = (false, session.next_version());
+            (session.acknowledged, session.record_before) = (0, None);
+            let (version, subscriber) = (session.written, session.subscriber);
+            let (client_id, epoch) = (session.client_id.clone(), session.epoch);
+            let record = self.sessions.get(key).map(|session| self.session_record(session));
+            let ticket = Ticket::Session { session: key, version };
+            self.push_record(&client_id, record.as_ref(), epoch, &[], ticket, clock);
+            let Some(subscriber) = subscriber else { continue };
+            self.delivery.record_written(subscriber, version);
+            if self.delivery.is_ahead_of_log(subscriber) {
+                self.record_soon(key, clock.now);
+            }
+        }
+        for (key, value) in self.notices.take_unwritten() {
+            let (place, retained) = (self.place(Internal::Notices), self.place(Internal::Retained));
+            let (key, value) = (key.as_bytes(), value.as_deref());
+            let record = Record { timestamp: clock.wall_ms, key, value, headers: &[] };
+            self.ingest.hurry(place);
+            // A retained message without an entry must be stored before a new filter is
+            // acknowledged, or that subscription would get neither.
+            match self.notices.is_site()
+                && self.ingest.done(retained) < self.ingest.pushed(retained)
+            {
+                true => self.ingest.push_behind(
+                    retained,
+                    false,
+                    place,
+                    &record,
+                    Ticket::Nobody,
+                    clock.now,
+                ),
+                false => self.ingest.push(place, &record, Ticket::Nobody, clock.now),
+            }
+        }
+    }
+
+    /// Builds the record of a session's current state.
+    fn session_record(&self, session: &Session) -> SessionRecord {
+        let log = self.place(Internal::Log);
+        let end = |place: PartitionHandle| {
+            let (topic, index) = self.ingest.name(place);
+            let read = if place == log { self.delivery.log_durable() } else { 0 };
+            // On a site, an entry can be read before the response to its own request arrives.
+            let is_answered = self.ingest.done(place) == self.ingest.pushed(place);
+            (topic, index, self.ingest.end(place).max(if is_answered { read } else { 0 }))
+        };
+        let subscriber = session.subscriber.filter(|_| session.lasts());
+        let subscriber = subscriber.and_then(|one| self.delivery.record(one)).map(Box::new);
+        let places = session.positions.iter().map(|it| it.place).filter(|place| *place != log);
+        let ids = places.map(|it| (self.ingest.name(it).0.into(), self.ingest.topic_id(it).0));
+        let topic_ids = Vec::from_iter(BTreeMap::from_iter(ids));
+        SessionRecord { subscriber, topic_ids, ..session.record(end) }
+    }
+}

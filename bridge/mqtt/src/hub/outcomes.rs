@@ -1,0 +1,190 @@
+//! Passes the results of Produce requests to the clients and sessions that are waiting for them.
+
+use super::Hub;
+use crate::clock::Clock;
+use crate::delivery::LOG;
+use crate::ingest::{LeftOut, NotAnAnswer, Outcome, Ticket};
+use crate::packet::{Refusal, pubrel, reason, response};
+use crate::session::Release;
+use crate::slab::Key;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::Frame;
+
+impl Hub {
+    /// Handles a broker's Produce response.
+    pub fn reply(&mut self, broker: usize, frame: Frame, clock: Clock) -> Result<(), NotAnAnswer> {
+        self.clock = clock;
+        let mut done = Vec::new();
+        let answer = self.ingest.reply(broker, frame, clock.now, &mut done)?;
+        self.connections.set_answered(clock.now);
+        self.log_answered();
+        for (since, records) in answer.durable {
+            self.stats
+                .counters()
+                .durable(clock.now.saturating_duration_since(since), records as u64);
+        }
+        for LeftOut { mqtt_topic, bytes, topic } in answer.left_out {
+            if topic == LOG {
+                weir_protocol::limit_reached!(
+                    "mqtt: a message of {bytes} bytes is too large for the delivery log, so only \
+                     subscribers that are ready for it will receive it. Raise flash.slot_bytes"
+                );
+                continue;
+            }
+            let limit = format!("max.message.bytes of topic {topic}");
+            self.stats.left_out(&mqtt_topic, bytes, &limit, clock.now);
+        }
+        for (ticket, outcome) in done {
+            self.outcome(ticket, outcome, clock.now);
+        }
+        self.publish_wills(clock);
+        self.unblock();
+        Ok(())
+    }
+
+    fn outcome(&mut self, ticket: Ticket, outcome: Outcome, now: Instant) {
+        let refused = match outcome {
+            Outcome::Durable => None,
+            Outcome::Refused(error) => {
+                self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
+                Some(reason_of(error))
+            }
+        };
+        match ticket {
+            Ticket::Nobody | Ticket::Lazy => {}
+            Ticket::Publish { connection, number, .. } => {
+                self.answer_or_end(connection, number, refused, now);
+            }
+            Ticket::Exactly { session, packet_identifier, .. } => {
+                self.exactly_done(session, packet_identifier, refused, now);
+            }
+            Ticket::Session { session, version } => match refused {
+                None => self.session_durable(session, version),
+                Some(_) => self.session_refused(session, now),
+            },
+            Ticket::Will { session } => match refused {
+                None => self.will_durable(session),
+                Some(reason) => {
+                    log::warn!("mqtt: the log has refused a will: reason {reason:#04x}");
+                    let session = self.sessions.get(session);
+                    session.into_iter().for_each(|one| self.wills.finished(&one.client_id));
+                }
+            },
+            Ticket::Receipt(receipt) => {
+                let error = if let Outcome::Refused(error) = outcome { Some(error) } else { None };
+                self.connections.receipts().on_outcome(receipt, error);
+            }
+            Ticket::Source { connection } => match refused {
+                None => self.source_durable(connection),
+                Some(_) => self.end(connection, now),
+            },
+        }
+    }
+
+    /// Acknowledges a publish. If its record was rejected, ends the connection instead, so that the
+    /// client resends it.
+    fn answer_or_end(&mut self, key: Key, number: u32, refused: Option<u8>, now: Instant) {
+        match refused {
+            None => self.answer(key, number),
+            Some(reason) => {
+                self.refuse(key, Refusal::new(reason, "the log rejected its record"), now);
+            }
+        }
+    }
+
+    /// Notes that a record of a publish is durable, and sends the acknowledgements that are due.
+    pub(super) fn answer(&mut self, key: Key, number: u32) {
+        let answers = self.connections.answer(key, number);
+        if answers == 0 {
+            return;
+        }
+        if let Some(source) = self.connections.get(key).and_then(|it| it.extras.source) {
+            self.stats.counters().source(source, |status| status.acks += answers);
+        }
+        self.stats.counters().acks.add(answers);
+        self.stats.traffic().packets_sent += answers;
+    }
+
+    pub(super) fn exactly_done(
+        &mut self,
+        session_key: Key,
+        packet_identifier: u16,
+        refused: Option<u8>,
+        now: Instant,
+    ) {
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        let Some(exchange) = session.open.get_mut(&packet_identifier) else { return };
+        exchange.pending = exchange.pending.saturating_sub(1);
+        if exchange.pending > 0 && refused.is_none() {
+            return;
+        }
+        exchange.missing = None;
+        let waiting = exchange.waiting.take();
+        if refused.is_some() {
+            session.open.remove(&packet_identifier);
+        }
+        if let Some((connection, number)) = waiting {
+            self.answer_or_end(connection, number, refused, now);
+        }
+        self.come_to_rest(Some(session_key));
+    }
+
+    fn session_durable(&mut self, session_key: Key, version: u32) {
+        self.sessions.on_durable(session_key, version);
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        if session.will.is_some() && !session.positions.is_empty() {
+            // The will may have been waiting for this position to become durable.
+            self.wills.retry_now();
+        }
+        let (connection, subscriber) = (session.connection, session.subscriber);
+        let mut released = Vec::new();
+        while session.releases.front().is_some_and(|(wanted, _)| session.is_durable(*wanted)) {
+            released.extend(session.releases.pop_front());
+        }
+        session.releases.free_if(|releases| releases.is_empty());
+        let admitted = session.is_durable(session.admits);
+        let Some(key) = connection else { return };
+        if admitted {
+            self.connected(key);
+        }
+        for (_, release) in released {
+            match release {
+                Release::Pubcomp(packet_identifier) => self.complete(key, packet_identifier),
+                Release::Pubrel(packet_identifier) => {
+                    pubrel(packet_identifier, 0, self.output(key))
+                }
+            }
+        }
+        if let Some(subscriber) = subscriber {
+            let (delivery, mut outputs) = self.outputs();
+            delivery.record_durable(subscriber, version, &mut outputs);
+        }
+    }
+
+    /// Sends the PUBCOMP that frees a QoS 2 packet identifier.
+    pub(crate) fn complete(&mut self, key: Key, packet_identifier: u16) {
+        let output = self.output(key);
+        response::write(response::PUBCOMP, packet_identifier, reason::SUCCESS, output);
+        self.stats.counters().acks.add(1);
+    }
+
+    /// Disconnects a client whose session record was rejected, since its session cannot be
+    /// persisted.
+    fn session_refused(&mut self, session_key: Key, now: Instant) {
+        let connection = self.sessions.get(session_key).and_then(|session| session.connection);
+        if let Some(key) = connection {
+            let reason = reason::IMPLEMENTATION_SPECIFIC_ERROR;
+            self.refuse(key, Refusal::new(reason, "the log rejected its session"), now);
+        }
+    }
+}
+
+fn reason_of(error: ErrorCode) -> u8 {
+    match error {
+        ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE => reason::PACKET_TOO_LARGE,
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED => reason::NOT_AUTHORIZED,
+        _ => reason::IMPLEMENTATION_SPECIFIC_ERROR,
+    }
+}

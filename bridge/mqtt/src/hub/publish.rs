@@ -1,0 +1,331 @@
+//! Handles a PUBLISH and turns it into a record in the open batch.
+
+use super::store::Storing;
+use super::{Hub, Step};
+use crate::clock::Clock;
+use crate::connection::Blocked;
+use crate::delivery::Guard;
+use crate::ingest::{PartitionHandle, Ticket, TopicNumber};
+use crate::packet::{Incoming, Publish, Refusal, Version, is_reserved, reason, response};
+use crate::session::{Exchange, Position, Session, exchange};
+use crate::slab::Key;
+use crate::topics::{Internal, Target};
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use weir_protocol::auth::{MqttAction, Principal};
+
+/// A client that publishes within this time of an acknowledgement is assumed to have waited for it,
+/// so its record is sent without delay.
+pub(super) const AT_ONCE: Duration = Duration::from_millis(1);
+
+impl Hub {
+    /// Handles a PUBLISH.
+    pub(crate) fn publish(
+        &mut self,
+        key: Key,
+        version: Version,
+        publish: &Publish,
+        clock: Clock,
+    ) -> Result<Step, Refusal> {
+        let named = self.alias(key, publish)?;
+        let topic = named.as_deref().unwrap_or(publish.topic);
+        let source = self.connections.get(key).and_then(|connection| connection.extras.source);
+        let local = source.and_then(|source| self.sources.get(source).incoming.remap(topic));
+        let topic = local.as_deref().unwrap_or(topic);
+        if let Some(wait) = self.window(key, version, publish)? {
+            return Ok(wait);
+        }
+        if publish.qos == 2 && self.repeated(key, publish) {
+            return Ok(Step::Taken);
+        }
+        if is_reserved(topic) && source.is_none() {
+            let may =
+                self.may_publish(key, topic, publish) && self.tells_sys(topic, publish.payload);
+            if !may {
+                self.record_denial(key, "Publish to a reserved topic denied", topic);
+            }
+            self.answer_at_once(key, version, publish, may);
+            return Ok(Step::Taken);
+        }
+        if Guard::Publish.holds() && !self.may_publish(key, topic, publish) {
+            return Ok(self.deny(key, version, topic, publish));
+        }
+        let unretained = Publish { retain: false, ..*publish };
+        let publish = if self.may_retain(topic, publish) {
+            publish
+        } else if version == Version::V5 && publish.qos > 0 && source.is_none() {
+            self.record_denial(key, "Publish rejected: too many retained topics", topic);
+            self.reject_over_quota(key, publish);
+            return Ok(Step::Taken);
+        } else {
+            &unretained
+        };
+        self.store_publish(key, version, topic, publish, clock)
+    }
+
+    /// Produces an authorized publish, after any will of the same client.
+    fn store_publish(
+        &mut self,
+        key: Key,
+        version: Version,
+        topic: &str,
+        publish: &Publish,
+        clock: Clock,
+    ) -> Result<Step, Refusal> {
+        let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
+        let source = connection.extras.source;
+        if !self.wills.is_empty() {
+            let client_id = connection.client_id.clone();
+            self.publish_wills(clock);
+            if self.wills.is_due(&client_id) {
+                return Ok(Step::Wait(Blocked::Will));
+            }
+        }
+        let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
+        if source.is_some() && publish.qos == 2 {
+            return Err(Refusal::protocol("a QoS 2 message for a subscription with QoS 1"));
+        }
+        let client_id = connection.client_id.clone();
+        let user = match &connection.peer.principal {
+            Principal::User(name) => Some(name.clone()),
+            Principal::Anonymous | Principal::Gateway => None,
+        };
+        let message = Incoming { client_id: &client_id, user: user.as_deref(), topic, publish };
+        let is_lazy = publish.qos == 0 && !self.notices.is_site();
+        let target = match self.target(&message, clock.now) {
+            Ok(target) if !self.may_divert(key, target) => {
+                return Ok(self.deny(key, version, topic, publish));
+            }
+            Ok(Target { place, .. })
+                if is_lazy && self.ingest.is_saturated(place)
+                    || self.ingest.is_busy_for(publish.payload.len()) =>
+            {
+                return Ok(Step::Wait(Blocked::Room(place)));
+            }
+            Ok(target) => target,
+            Err(why) => return Ok(Step::Wait(why)),
+        };
+        let of_source = source.map(|_| super::republish::session_name(&client_id));
+        let publisher = of_source.as_deref().unwrap_or(&client_id);
+        let ticket = if is_lazy { Ticket::Lazy } else { Ticket::Nobody };
+        let storing = Storing { target, publisher, identity: None, missing: None, ticket };
+        match publish.qos {
+            0 => _ = self.push(&message, storing, clock),
+            1 => self.at_least_once(key, &message, storing, clock),
+            _ => return Ok(self.exactly(key, &message, storing, clock)),
+        }
+        if let Some(source) = source {
+            self.stats.counters().source(source, |status| status.messages += 1);
+        }
+        Ok(Step::Taken)
+    }
+
+    fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let number = connection.owe(response::PUBACK, message.publish.packet_identifier, 1);
+        if connection.answered.is_some_and(|at| clock.now < at + AT_ONCE) {
+            self.ingest.hurry(storing.target.place);
+            self.ingest.hurry(self.place(Internal::Log));
+        }
+        let ticket = Ticket::Publish { connection: key, number };
+        let records = self.push(message, Storing { ticket, ..storing }, clock);
+        self.connections.get_mut(key).into_iter().for_each(|it| it.set_records(number, records));
+    }
+
+    /// Resolves or defines a topic alias. Returns `None` if the packet names its topic.
+    fn alias(&mut self, key: Key, publish: &Publish) -> Result<Option<Rc<str>>, Refusal> {
+        let Some(alias) = publish.alias else { return Ok(None) };
+        if alias > self.settings.topic_alias_maximum {
+            let why = "a topic alias exceeds the Topic Alias Maximum";
+            return Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, why));
+        }
+        let Some(connection) = self.connections.get_mut(key) else { return Ok(None) };
+        let at = usize::from(alias) - 1;
+        if publish.topic.is_empty() {
+            let known = connection.extras.aliases.get(at).cloned().flatten();
+            return known.map(Some).ok_or(Refusal::protocol("a topic alias has not been defined"));
+        }
+        if connection.extras.aliases.len() <= at {
+            connection.extras.aliases.resize(at + 1, None);
+        }
+        connection.extras.aliases[at] = Some(publish.topic.into());
+        Ok(None)
+    }
+
+    fn may_publish(&mut self, key: Key, topic: &str, publish: &Publish) -> bool {
+        let (access, connection) = (self.auth.access(), self.connections.get(key));
+        connection.is_some_and(|one| access.allows_publish((key, one), topic, publish.properties))
+    }
+
+    /// Whether the client may publish to the topic that its message is diverted to, if it is
+    /// diverted.
+    fn may_divert(&mut self, key: Key, target: Target) -> bool {
+        let topic = target.is_redirected().then(|| self.ingest.name(target.place).0);
+        let access = self.auth.access();
+        let both = self.connections.get(key).zip(topic);
+        both.is_none_or(|(one, topic)| access.allows_stored(one, MqttAction::Publish, topic))
+    }
+
+    pub(super) fn diverted_to(&self, target: Target) -> Option<&str> {
+        target.is_redirected().then(|| self.ingest.name(target.place).0)
+    }
+
+    fn deny(&mut self, key: Key, version: Version, topic: &str, publish: &Publish) -> Step {
+        self.record_denial(key, "Publish denied by the ACLs", topic);
+        self.stats.counters().publishes_denied.fetch_add(1, Relaxed);
+        self.answer_at_once(key, version, publish, false);
+        Step::Taken
+    }
+
+    /// Acknowledges a publish that is not stored.
+    fn answer_at_once(&mut self, key: Key, version: Version, publish: &Publish, may: bool) {
+        self.stats.counters().publishes_refused.fetch_add(u64::from(!may), Relaxed);
+        let answer = match publish.qos {
+            0 => return,
+            1 => response::PUBACK,
+            _ => response::PUBREC,
+        };
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        // MQTT 3.1.1 has no negative acknowledgement.
+        let says_no = !may && version == Version::V5;
+        let reason = if says_no { reason::NOT_AUTHORIZED } else { reason::SUCCESS };
+        let number = connection.owe_at_once(answer, publish.packet_identifier, reason);
+        self.answer(key, number);
+    }
+
+    /// Enforces the limit on publishes in flight. Exceeding it is an error in MQTT 5. In 3.1.1 the
+    /// publish waits, unless it depends on a PUBREL, which could be queued behind it.
+    fn window(
+        &self,
+        key: Key,
+        version: Version,
+        publish: &Publish,
+    ) -> Result<Option<Step>, Refusal> {
+        let window = usize::from(self.settings.receive_maximum);
+        let Some(connection) = self.connections.get(key) else { return Ok(None) };
+        let open = match connection.session.and_then(|session| self.sessions.get(session)) {
+            // After a restore the client may have released the stored ones long ago.
+            Some(session)
+                if publish.qos == 2
+                    && self.sessions.is_from_backup()
+                    && session.open.len() >= window =>
+            {
+                session.open.values().filter(|exchange| !exchange.is_restored).count()
+            }
+            Some(session) if publish.qos == 2 => session.open.len(),
+            _ => 0,
+        };
+        let known = publish.qos == 2 && publish.dup;
+        let full = connection.pending_count() >= window;
+        if publish.qos == 0 || (!full && (open < window || known)) {
+            return Ok(None);
+        }
+        if version == Version::V5 || !full {
+            let why = "more publishes are in flight than Receive Maximum allows";
+            return Err(Refusal::new(reason::RECEIVE_MAXIMUM_EXCEEDED, why));
+        }
+        Ok(Some(Step::Wait(Blocked::Window)))
+    }
+
+    /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.
+    fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
+        let Some(connection) = self.connections.get_mut(key) else { return false };
+        let (session_key, identifier) = (connection.session, publish.packet_identifier);
+        let is_from_backup = self.sessions.is_from_backup();
+        let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else {
+            return false;
+        };
+        let Some(exchange) = session.open.get_mut(&identifier) else { return false };
+        // A client sets DUP when it resends a publish (MQTT-3.3.1-1). If the session may come from
+        // a backup, a publish without it is treated as new. Otherwise the flag does not matter
+        // (MQTT-4.3.3-10).
+        if exchange.is_restored && !publish.dup && is_from_backup {
+            session.open.remove(&identifier);
+            self.sessions.mark_dirty(session_key);
+            return false;
+        }
+        if exchange.missing.is_some() && exchange.pending == 0 {
+            return false;
+        }
+        self.stats.counters().duplicates.fetch_add(1, Relaxed);
+        let number = connection.owe(response::PUBREC, identifier, 1);
+        if exchange.pending == 0 {
+            self.answer(key, number);
+        } else {
+            exchange.waiting = Some((key, number));
+        }
+        true
+    }
+
+    /// Stores a QoS 2 publish, or the part of it that was lost in a power cut. The session tracks
+    /// the exchange, and the records carry its identity.
+    fn exactly(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) -> Step {
+        let Some(session_key) = self.connections.get(key).and_then(|it| it.session) else {
+            return Step::Taken;
+        };
+        let lasts = self.sessions.get(session_key).is_some_and(|session| session.lasts());
+        if lasts && !self.has_positions(session_key, storing.target.place) {
+            return Step::Wait(Blocked::Session);
+        }
+        let both = self.sessions.get_mut(session_key).zip(self.connections.get_mut(key));
+        let Some((session, connection)) = both else { return Step::Taken };
+        let packet_identifier = message.publish.packet_identifier;
+        let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
+        let identity = lasts.then(|| exchange(session.id, session.next, packet_identifier));
+        let waiting = Some((key, connection.owe(response::PUBREC, packet_identifier, 1)));
+        let exchange = Exchange { waiting, ..Exchange::new(session.next, missing) };
+        session.next += 1;
+        let ticket = Ticket::Exactly { session: session_key, packet_identifier };
+        let storing = Storing { identity: identity.as_deref(), missing, ticket, ..storing };
+        let records = self.push(message, storing, clock);
+        if let Some(session) = self.sessions.get_mut(session_key) {
+            session
+                .open
+                .insert(packet_identifier, Exchange { pending: records.max(1), ..exchange });
+        }
+        if records == 0 {
+            self.exactly_done(session_key, packet_identifier, None, clock.now);
+        }
+        Step::Taken
+    }
+
+    /// Whether a restart would search a partition and the delivery log for a session's publishes.
+    /// If not, this schedules the session record that makes it do so.
+    pub(super) fn has_positions(&mut self, session_key: Key, place: PartitionHandle) -> bool {
+        let places = [place, self.place(Internal::Log)];
+        if self.add_positions(session_key, &places) {
+            return false;
+        }
+        self.sessions.get(session_key).is_none_or(|session| {
+            let mut positions = session.positions.iter().filter(|it| places.contains(&it.place));
+            positions.all(|position| session.is_durable(position.version))
+        })
+    }
+
+    /// Gives a session the positions that it lacks. Returns whether it lacked any.
+    fn add_positions(&mut self, session_key: Key, places: &[PartitionHandle]) -> bool {
+        let Some(session) = self.sessions.get_mut(session_key) else { return false };
+        let (version, known) = (session.next_version(), session.positions.len());
+        for &place in places {
+            if session.positions.iter().all(|position| position.place != place) {
+                session.positions.push(Position { place, version });
+            }
+        }
+        let is_new = session.positions.len() > known;
+        self.sessions.mark_dirty(is_new.then_some(session_key));
+        is_new
+    }
+
+    /// Gives the sessions that had positions in the `former` partitions of a recreated topic
+    /// positions in all of its new ones, since their waiting publishes may have moved to any.
+    pub(super) fn renew_positions(&mut self, former: &[PartitionHandle], topic: TopicNumber) {
+        let is_stale = |it: &Session| it.positions.iter().any(|one| former.contains(&one.place));
+        let stale = self.sessions.iter().filter(|(_, session)| is_stale(session));
+        let places: Vec<_> = self.ingest.places(topic).chain([self.place(Internal::Log)]).collect();
+        for key in stale.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.add_positions(key, &places);
+            self.sessions.mark_dirty(Some(key));
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Restores the state of an earlier run: sessions from their topic, and their unreleased QoS 2
+//! publishes from the partitions that they were writing to. See [`crate::session`].
+
+use super::Hub;
+use crate::delivery::{Ends, LOG, plain_filter};
+use crate::ingest::Wanted;
+use crate::packet::is_sys;
+use crate::session::{
+    Found, Missing, PageRecord, Role, Seen, Session, SessionRecord, parse_exchange,
+};
+use crate::slab::Key;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Instant;
+use weir_client::OwnedRecord;
+use weir_client::headers;
+use weir_protocol::types::NodeId;
+
+/// Time for which a gateway keeps a session that has moved here for a source that it does not have.
+/// The site may be in the middle of adding that source, or of removing it.
+const OBSOLETE_SOURCE_SECONDS: u32 = 24 * 3_600;
+
+/// Sessions read from the log, and their QoS 2 publishes that still await a PUBREL.
+#[derive(Debug, Default)]
+pub(crate) struct Restored {
+    /// Each with its epoch and this gateway's role.
+    sessions: BTreeMap<String, (SessionRecord, (u32, Role))>,
+    /// The last epoch of each session that this gateway has held, by its id.
+    held: BTreeMap<u64, u32>,
+    /// The newest pages of subscriptions, by client and number.
+    pages: BTreeMap<(String, u16), PageRecord>,
+    open: BTreeMap<String, Vec<Found>>,
+    records_count: usize,
+    /// Some of the records were written before the site was restored from a backup.
+    pub is_from_backup: bool,
+}
+
+impl Restored {
+    /// Starts restoring a single session.
+    pub fn one(client_id: &str, record: SessionRecord) -> Restored {
+        Restored {
+            sessions: [(client_id.into(), (record, (0, Role::Holder)))].into(),
+            ..Restored::default()
+        }
+    }
+
+    /// Ends [`Restored::one`]: returns the session, and its publishes that wait for a PUBREL.
+    pub fn into_one(mut self) -> Option<(SessionRecord, Vec<Found>)> {
+        self.join_pages();
+        let (client_id, (record, _)) = self.sessions.pop_first()?;
+        Some((record, self.open.remove(&client_id).unwrap_or_default()))
+    }
+
+    /// Applies the next record of the sessions' topic.
+    pub fn session(&mut self, record: &OwnedRecord, node: NodeId, now: Instant) {
+        self.records_count += 1;
+        let Some(Seen { client_id, entry, .. }) = Seen::of(record, node, now) else {
+            return self.page(record, |_| true);
+        };
+        let (epoch, role) = entry.map_or((0, Role::Holder), |entry| (entry.epoch, entry.role));
+        match record.value.as_deref().map(SessionRecord::decode) {
+            None => _ = self.sessions.remove(client_id),
+            Some(None) => log::error!("mqtt: the session of \"{client_id}\" cannot be read"),
+            Some(Some(session)) => {
+                if role == Role::Holder && epoch > 0 {
+                    self.held.insert(session.id, epoch);
+                }
+                self.sessions.insert(client_id.into(), (session, (epoch, role)));
+            }
+        }
+    }
+
+    /// Applies a record if it is a page of subscriptions for a client that `is_wanted`.
+    pub fn page(&mut self, record: &OwnedRecord, is_wanted: impl Fn(&str) -> bool) {
+        let both = record.key.as_deref().zip(record.value.as_deref());
+        let page = both.and_then(|(key, value)| PageRecord::decode(key, value));
+        if let Some((client_id, number, page)) = page.filter(|(client_id, ..)| is_wanted(client_id))
+        {
+            self.pages.insert((client_id.into(), number), page);
+        }
+    }
+
+    fn join_pages(&mut self) {
+        for ((client_id, number), page) in std::mem::take(&mut self.pages) {
+            if let Some((session, _)) = self.sessions.get_mut(&client_id) {
+                session.add_page(number, page);
+            }
+        }
+    }
+
+    /// The topics that subscribers of an earlier release were reading. `None`: there are no such
+    /// subscribers.
+    pub fn legacy_topics(&self) -> Option<Vec<String>> {
+        let mut legacy = self.sessions.values().filter_map(|it| it.0.legacy.as_ref()).peekable();
+        legacy.peek()?;
+        let topics: BTreeSet<&str> = legacy.flat_map(|it| it.topics()).collect();
+        Some(topics.into_iter().map(String::from).collect())
+    }
+
+    /// Returns the offset from which each partition must be searched for publishes.
+    pub fn positions(&self) -> BTreeMap<(String, i32), i64> {
+        let mut least = BTreeMap::new();
+        for (topic, index, offset) in self.sessions.values().flat_map(|(it, _)| &it.positions) {
+            let known = least.entry((topic.clone(), *index)).or_insert(*offset);
+            *known = (*known).min(*offset);
+        }
+        least
+    }
+
+    /// The topics that positions refer to, with the ids that they had then.
+    pub fn topic_ids(&self) -> BTreeSet<(String, [u8; 16])> {
+        self.sessions.values().flat_map(|(it, _)| it.topic_ids.iter().cloned()).collect()
+    }
+
+    /// Applies a record that was found in `topic` after a session's position.
+    pub fn publish(&mut self, topic: &str, record: &OwnedRecord) {
+        let header = |name: &str| {
+            let found = record.headers.iter().find(|(key, _)| key == name);
+            found.and_then(|(_, value)| value.as_deref()).filter(|_| !record.is_external)
+        };
+        let Some((id, sequence, identifier)) = header(headers::EXCHANGE).and_then(parse_exchange)
+        else {
+            return;
+        };
+        let client_id = header(headers::CLIENT_ID).and_then(|id| std::str::from_utf8(id).ok());
+        let Some((client_id, (session, _))) =
+            client_id.and_then(|it| self.sessions.get_key_value(it))
+        else {
+            return;
+        };
+        if session.id != id || !session.is_open(identifier, sequence) {
+            return;
+        }
+        // Earlier releases wrote no entries, and their sessions have no position in the log.
+        let has_entries = session.positions.iter().any(|(topic, ..)| topic == LOG);
+        let other = if topic == LOG { Missing::Record } else { Missing::Entry };
+        // Its other part was found by an earlier start.
+        let is_completion = session.open.contains(&(identifier, sequence, false))
+            && session.partial.iter().any(|(partial, _)| *partial == identifier);
+        let open = self.open.entry(client_id.clone()).or_default();
+        match open.iter_mut().find(|found| found.packet_identifier == identifier) {
+            Some(found) if found.sequence == sequence => {
+                _ = found.missing.take_if(|it| *it != other)
+            }
+            Some(found) if found.sequence > sequence => {}
+            _ => {
+                open.retain(|found| found.packet_identifier != identifier);
+                let missing = (has_entries && !is_completion).then_some(other);
+                open.push(Found { packet_identifier: identifier, sequence, missing });
+            }
+        }
+    }
+}
+
+impl Hub {
+    /// The topics that must be open before anything else happens.
+    pub fn internal_topics(&mut self) -> Vec<Wanted> {
+        let all = self.topics.internal().into_iter().chain(self.sources_topic());
+        all.map(|topic| self.ingest.wanted(topic)).collect()
+    }
+
+    /// Returns the topics of the rules whose topic name is fixed.
+    pub fn rule_topics(&self) -> Vec<Wanted> {
+        let fixed: BTreeSet<_> = self.topics.fixed().collect();
+        fixed.into_iter().map(|topic| self.ingest.wanted(topic)).collect()
+    }
+
+    /// Initializes the hub with the existing topics and a delivery log that ends at `log_end`. The
+    /// notices must have been read.
+    pub fn start<'a>(&mut self, topics: impl Iterator<Item = &'a str>, log_end: i64) {
+        topics.for_each(|name| self.topics.exists(name));
+        self.log_opened(log_end);
+    }
+
+    /// Converts the subscribers of earlier releases. `ends` were found after `log_end`.
+    pub fn upgrade(&self, restored: &mut Restored, ends: &Ends, log_end: i64) {
+        for (record, _) in restored.sessions.values_mut() {
+            let Some(legacy) = record.legacy.take() else { continue };
+            let is_made = |topic: &str, filter: &str| self.topics.is_made(topic, filter);
+            record.subscriber = Some(Box::new(legacy.upgrade(ends, log_end, is_made)));
+            record.is_upgraded = true;
+        }
+    }
+
+    /// Installs the restored sessions. Sessions that were connected get new records without
+    /// positions, so that a later start need not search the same records.
+    pub fn restored(&mut self, mut restored: Restored, now: Instant) {
+        self.clock.go_on(now);
+        restored.join_pages();
+        let Restored { sessions, held, open, records_count, is_from_backup, .. } = restored;
+        self.sessions.set_from_backup(is_from_backup);
+        self.sessions.count_written(records_count);
+        let node = self.ingest.node();
+        held.into_iter().for_each(|(id, epoch)| self.remote.note_held(id, (epoch, node)));
+        let history = self.remote.finish_start();
+        for (client_id, (record, (epoch, role))) in &sessions {
+            let found = open.get(client_id).map_or(&[][..], Vec::as_slice);
+            let (client_id, rank): (Rc<str>, _) = (client_id.as_str().into(), (*epoch, node));
+            let is_outbid = self.remote.leader(&client_id).is_some_and(|it| it.rank() > rank);
+            match role {
+                _ if history.get(&record.id) > Some(&rank) => self.delete_record(&client_id),
+                Role::Claimant if is_outbid => self.delete_record(&client_id),
+                Role::Claimant if self.remote.has_copy(&client_id) => self.remote.adopt(&client_id),
+                Role::Giver => self.remote.give(&client_id, record.clone(), *epoch, now),
+                Role::Holder => {
+                    self.restore_session(client_id.clone(), record, found, now, *epoch);
+                    self.remote.mark_changed(&client_id);
+                }
+                // The claim is the only copy. The previous gateway has dealt with the will.
+                Role::Claimant => {
+                    let record = SessionRecord { will: None, ..record.clone() };
+                    let key = self.restore_session(client_id, &record, found, now, *epoch);
+                    key.into_iter().for_each(|key| self.rewrite_session(key));
+                }
+            }
+        }
+        self.reconcile_sessions();
+        self.forget_obsolete_sources();
+        if !sessions.is_empty() {
+            let (count, open) = (sessions.len(), open.values().map(Vec::len).sum::<usize>());
+            log::info!(
+                "mqtt: restored {count} sessions and {open} QoS 2 publishes without a PUBREL"
+            );
+        }
+    }
+
+    /// Installs a stored session, without a connection. Returns `None` if it has ended.
+    pub(super) fn restore_session(
+        &mut self,
+        client_id: Rc<str>,
+        record: &SessionRecord,
+        found: &[Found],
+        now: Instant,
+        epoch: u32,
+    ) -> Option<Key> {
+        let mut session = Session::restored(client_id.clone(), record, found, now);
+        if self.sources.is_obsolete(&client_id) {
+            session.expiry = session.expiry.min(OBSOLETE_SOURCE_SECONDS);
+        }
+        let key = self.sessions.insert(Session { epoch, ..session });
+        self.remote.hold(&client_id, record.id, epoch);
+        if record.expiry == 0 {
+            // The session ended with its connection, and only its will remains.
+            self.forget(key);
+            return None;
+        }
+        if let Some(stored) = &record.subscriber {
+            let subscriber = self.delivery.restore((key, client_id), stored, self.clock);
+            self.sessions.get_mut(key)?.subscriber = Some(subscriber);
+            for path in self.delivery.paths_of(subscriber).filter(|path| !is_sys(path)) {
+                self.notices.cover(plain_filter(path));
+            }
+            let pin = self.delivery.pin_of(subscriber);
+            self.notices.set_keep_from(pin.min(self.notices.own_keep_from()));
+        }
+        if !record.positions.is_empty() || record.is_upgraded {
+            self.rewrite_session(key);
+        }
+        self.send_will(key, now);
+        // The tick finds when a delayed will is due, and when the session expires.
+        self.tick_by(Some(now));
+        Some(key)
+    }
+}

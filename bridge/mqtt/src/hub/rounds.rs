@@ -1,0 +1,328 @@
+//! The hub's recurring work on the delivery log: syncs for new subscriptions, and the maintenance
+//! that allows the log to be trimmed.
+//!
+//! | sync step | waits until |
+//! |---|---|
+//! | announcing | this gateway's writes are durable, and all gateways log its announced filters |
+//! | asking, on a site or for a lazy flush | it knows where the log and retained messages end |
+//! | reading | this gateway has read both up to those offsets |
+//!
+//! | maintenance step | waits until |
+//! |---|---|
+//! | old messages expire, small backlogs are parked | the sessions' records are durable |
+//! | its notice names the lowest offset that it needs | the trimming gateway has read it |
+//! | that gateway announces the trim offset, so no session counts it as a loss | it is durable |
+//! | the records are deleted | |
+
+use super::safekeeping::Safekeeping;
+use super::{Action, Hub};
+use crate::clock::Clock;
+use crate::slab::Key;
+use crate::topics::Internal;
+use std::time::{Duration, Instant};
+
+/// Maintenance runs after this many bytes were logged, so its flushes add little to those of the
+/// messages.
+const UPKEEP_BYTES: u64 = 1 << 20;
+
+/// It also runs at this interval to apply the age limit, but then it only rarely writes.
+const UPKEEP_EVERY: Duration = Duration::from_secs(60);
+
+/// Interval at which a quiet log is trimmed and unused filters are withdrawn.
+const TRIM_EVERY: Duration = Duration::from_secs(600);
+
+/// Time after which a sync looks up the end offsets again, since the partitions may have been
+/// truncated.
+const READ_WITHIN: Duration = Duration::from_secs(2);
+
+const TICK: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Rounds {
+    sync: Sync,
+    /// On a standalone gateway, the offset of the first entry that this run has logged.
+    log_base: i64,
+    /// Times of the last maintenance run and the last tick, and the bytes logged by then.
+    upkeep_at: Instant,
+    ticked_at: Instant,
+    upkeep_bytes: u64,
+    /// An offset to keep the log from, once this many session records are durable.
+    pending_pin: Option<(i64, u64)>,
+    /// The log must keep this offset for downlinks whose position is not stored yet.
+    feeds_pin: Option<i64>,
+    periodic_at: Instant,
+    /// The offset of the last trim. `None` requests another.
+    trimmed_for: Option<i64>,
+    is_trimming: bool,
+    asks_log_start: bool,
+    /// Whether the next tick should find out how far the log can be trimmed.
+    is_trim_wanted: bool,
+    safekeeping: Safekeeping,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sync {
+    Idle,
+    /// With the number of records that were pushed to the retained messages and to the log.
+    Announcing([u64; 2]),
+    Asking {
+        is_asked: bool,
+    },
+    Reading {
+        log_end: i64,
+        retained_end: i64,
+        until: Instant,
+    },
+}
+
+impl Rounds {
+    pub fn new(now: Instant) -> Rounds {
+        Rounds {
+            sync: Sync::Idle,
+            log_base: 0,
+            upkeep_at: now,
+            ticked_at: now,
+            upkeep_bytes: 0,
+            pending_pin: None,
+            feeds_pin: None,
+            periodic_at: now,
+            trimmed_for: Some(0),
+            is_trimming: false,
+            asks_log_start: false,
+            is_trim_wanted: false,
+            safekeeping: Safekeeping::default(),
+        }
+    }
+
+    pub fn safekeeping(&mut self) -> &mut Safekeeping {
+        &mut self.safekeeping
+    }
+}
+
+impl Hub {
+    /// Initializes a delivery log that ends at `end`.
+    pub(super) fn log_opened(&mut self, end: i64) {
+        self.rounds.log_base = end;
+        self.delivery.reset_log(end, end);
+        self.delivery.set_trimmed(self.notices.trimmed_to().min(end));
+    }
+
+    /// Tells the delivery how far the log of a standalone gateway is durable.
+    pub(super) fn log_answered(&mut self) {
+        if self.notices.is_site() {
+            return;
+        }
+        let place = self.place(Internal::Log);
+        let (durable, done) = (self.ingest.end(place), self.ingest.done(place) as i64);
+        let expected = self.rounds.log_base + done;
+        if durable != expected {
+            log::warn!(
+                "mqtt: the delivery log ends at {durable} instead of {expected}, so subscribers \
+                 that are catching up may miss messages or receive them twice"
+            );
+            self.rounds.log_base = durable - done;
+            self.delivery.reset_log(durable, durable + self.delivery.log_end() - expected);
+        }
+        let (delivery, mut outputs) = self.outputs();
+        delivery.flushed(durable, &mut outputs);
+    }
+
+    /// Whether the index of retained messages is up to date.
+    pub(super) fn is_retained_synced(&self) -> bool {
+        !self.notices.is_site() && self.is_retained_read_back()
+    }
+
+    /// Whether the index lacks retained messages that wait for a lazy flush. Requesting the end
+    /// offset of their partition starts that flush.
+    fn is_retained_unflushed(&self) -> bool {
+        let place = self.place(Internal::Retained);
+        let known_durable = self.ingest.end(place).max(self.delivery.retained().end());
+        known_durable < self.ingest.accepted_end(place)
+    }
+
+    /// Requests a sync, and returns its number.
+    pub fn request_sync(&mut self) -> u64 {
+        self.delivery.syncs().request()
+    }
+
+    pub fn is_synced(&self, number: u64) -> bool {
+        self.delivery.is_synced(number)
+    }
+
+    /// Advances the current sync as far as possible.
+    pub(super) fn advance_sync(&mut self) {
+        let now = self.clock.now;
+        loop {
+            self.rounds.sync = match self.rounds.sync {
+                Sync::Idle if self.delivery.syncs().begin() => {
+                    Sync::Announcing(self.synced_places().map(|place| self.ingest.pushed(place)))
+                }
+                Sync::Announcing([retained, log]) => {
+                    let places = self.synced_places();
+                    let done = places.map(|place| self.ingest.done(place));
+                    if done[0] < retained || done[1] < log {
+                        return;
+                    }
+                    if let Err(until) = self.notices.check_announced(now) {
+                        return self.tick_by(until);
+                    }
+                    match self.notices.is_site() || self.is_retained_unflushed() {
+                        true => Sync::Asking { is_asked: false },
+                        false => reading(0, self.ingest.end(places[0]), now),
+                    }
+                }
+                Sync::Reading { log_end, retained_end, until } => {
+                    let retained = self.delivery.retained().end();
+                    if self.delivery.log_end() >= log_end && retained >= retained_end {
+                        self.finish_sync();
+                        Sync::Idle
+                    } else if now >= until {
+                        Sync::Asking { is_asked: false }
+                    } else {
+                        return;
+                    }
+                }
+                Sync::Idle | Sync::Asking { .. } => return,
+            };
+        }
+    }
+
+    fn synced_places(&self) -> [crate::ingest::PartitionHandle; 2] {
+        [self.place(Internal::Retained), self.place(Internal::Log)]
+    }
+
+    fn finish_sync(&mut self) {
+        let (delivery, mut outputs) = self.outputs();
+        delivery.syncs().finish();
+        delivery.resume(&mut outputs);
+        self.unblock();
+    }
+
+    /// Handles the result of an [`Action::AskEnds`]: the end offsets of the log and the retained
+    /// messages.
+    pub fn ends_found(&mut self, ends: Option<(i64, i64)>, now: Instant) {
+        let again = Sync::Asking { is_asked: false };
+        self.rounds.sync = ends.map_or(again, |(log, retained)| reading(log, retained, now));
+    }
+
+    pub(super) fn poll_rounds(&mut self) -> Option<Action> {
+        if let Sync::Asking { is_asked: is_asked @ false } = &mut self.rounds.sync {
+            *is_asked = true;
+            return Some(Action::AskEnds);
+        }
+        if std::mem::take(&mut self.rounds.asks_log_start) {
+            return Some(Action::AskLogStart);
+        }
+        let keep_from = Some(self.notices.keep_from());
+        let is_due = !self.rounds.is_trimming && self.rounds.trimmed_for != keep_from;
+        (is_due && self.notices.trims(self.clock.now)).then(|| {
+            (self.rounds.is_trimming, self.rounds.trimmed_for) = (true, keep_from);
+            Action::TrimLog
+        })
+    }
+
+    /// Ends an [`Action::TrimLog`].
+    pub fn trim_done(&mut self) {
+        self.rounds.is_trimming = false;
+    }
+
+    /// Handles the result of an [`Action::AskLogStart`].
+    pub fn log_starts_at(&mut self, start: i64, clock: Clock) {
+        self.clock = clock;
+        let (delivery, mut outputs) = self.outputs();
+        delivery.log_starts_at(start.min(delivery.log_durable()), &mut outputs);
+    }
+
+    /// Sets or clears the offset from which the log must be kept for the feeds' copies.
+    pub fn set_feeds_pin(&mut self, offset: Option<i64>) {
+        self.rounds.feeds_pin = offset;
+    }
+
+    /// Whether the log holds copies that the stored positions of the feeds do not cover.
+    pub(super) fn has_feeds_pin(&self) -> bool {
+        self.rounds.feeds_pin.is_some()
+    }
+
+    /// Schedules a trim without waiting for the log to grow, because a session has released it.
+    pub(super) fn trim_soon(&mut self) {
+        self.rounds.is_trim_wanted = true;
+    }
+
+    fn pin(&mut self, now: Instant) -> i64 {
+        self.delivery.pin(now).min(self.rounds.feeds_pin.unwrap_or(i64::MAX))
+    }
+
+    /// Returns the time at which [`Hub::run_upkeep`] is next due. An idle gateway without
+    /// subscribers needs none.
+    pub(super) fn upkeep_deadline(&self) -> Option<Instant> {
+        let Rounds { upkeep_at, upkeep_bytes, pending_pin, ticked_at, .. } = self.rounds;
+        let has_grown = self.delivery.appended_bytes() - upkeep_bytes >= UPKEEP_BYTES;
+        if pending_pin.is_some() || has_grown || self.rounds.is_trim_wanted {
+            return Some(ticked_at + TICK);
+        }
+        let is_in_use = self.delivery.subscribers_count() > 0
+            || self.notices.is_site()
+            || !self.notices.groups().is_empty()
+            || self.notices.own_keep_from() < self.delivery.log_durable();
+        is_in_use.then(|| (upkeep_at + self.upkeep_period()).max(ticked_at + TICK))
+    }
+
+    fn upkeep_period(&self) -> Duration {
+        (Duration::from_secs(self.settings.session_queue_seconds.into()) / 8).min(UPKEEP_EVERY)
+    }
+
+    pub(super) fn run_upkeep(&mut self, clock: Clock) {
+        let (now, sessions) = (clock.now, self.place(Internal::Sessions));
+        self.rounds.ticked_at = now;
+        let done = self.ingest.done(sessions);
+        if let Some((pin, _)) = self.rounds.pending_pin.take_if(|(_, after)| *after <= done) {
+            let pin = pin.min(self.pin(now));
+            self.notices.set_keep_from(pin);
+        }
+        let has_grown = self.delivery.appended_bytes() - self.rounds.upkeep_bytes >= UPKEEP_BYTES;
+        let is_wanted =
+            self.rounds.pending_pin.is_none() && std::mem::take(&mut self.rounds.is_trim_wanted);
+        if !has_grown && !is_wanted && now < self.rounds.upkeep_at + self.upkeep_period() {
+            return;
+        }
+        self.rounds.upkeep_at = now;
+        self.rounds.asks_log_start = self.delivery.has_queued();
+        let (delivery, mut outputs) = self.outputs();
+        delivery.run_upkeep(&mut outputs);
+        let is_periodic = now >= self.rounds.periodic_at + TRIM_EVERY;
+        if is_periodic {
+            (self.rounds.periodic_at, self.rounds.trimmed_for) = (now, None);
+            if self.notices.is_site() {
+                self.notices.shrink(self.delivery.all_filters());
+            }
+        }
+        if has_grown || is_periodic || is_wanted {
+            self.rounds.upkeep_bytes = self.delivery.appended_bytes();
+            let pin = self.pin(now);
+            if self.rounds.pending_pin.is_none() && pin != self.notices.own_keep_from() {
+                self.record_open_publishes();
+                self.flush_records(clock);
+                self.rounds.pending_pin = Some((pin, self.ingest.pushed(sessions)));
+            }
+        }
+    }
+
+    /// Writes the sessions with unreleased QoS 2 publishes before the log is trimmed, since a
+    /// restart would otherwise search the log for them.
+    fn record_open_publishes(&mut self) {
+        for key in self.sessions_with_open_publishes() {
+            self.sessions.mark_dirty(Some(key));
+        }
+    }
+
+    /// The stored sessions that have an unreleased QoS 2 publish.
+    pub(super) fn sessions_with_open_publishes(&self) -> Vec<Key> {
+        let open =
+            self.sessions.iter().filter(|(_, it)| !it.open.is_empty() && !it.positions.is_empty());
+        open.map(|(key, _)| key).collect()
+    }
+}
+
+fn reading(log_end: i64, retained_end: i64, now: Instant) -> Sync {
+    Sync::Reading { log_end, retained_end, until: now + READ_WITHIN }
+}

@@ -1,0 +1,116 @@
+//! Routes the messages of rules with a subject: encoded to the rule's topic, or unchanged to its
+//! dead-letter topic.
+//!
+//! The choice is made before anything is written, so order, QoS 2 and ACLs treat a dead-letter
+//! topic like any other.
+
+use super::Hub;
+use super::store::with_headers;
+use crate::connection::Blocked;
+use crate::encoding::{Form, Verdict};
+use crate::packet::Incoming;
+use crate::topics::Target;
+use std::time::Instant;
+use weir_client::headers;
+use weir_protocol::batch::HEADER_BYTES;
+
+/// Upper bound on the bytes that a record needs for its length, attributes, deltas, and the lengths
+/// of its key, value and headers.
+const RECORD_OVERHEAD_BYTES: usize = 18;
+
+/// Upper bound on the bytes that encode the lengths of a header's name and value.
+const HEADER_OVERHEAD_BYTES: usize = 7;
+
+/// The longest value of [`headers::EXCHANGE`].
+const LONGEST_EXCHANGE: &str = "ffffffffffffffff.18446744073709551615.65535";
+
+impl Hub {
+    /// Retries the publishes and wills that wait for a schema.
+    pub fn schemas_changed(&mut self) {
+        self.wills.retry_now();
+        self.unblock();
+    }
+
+    /// Chooses the partition and the form of the message that was mapped last.
+    pub(super) fn route_by_schema(
+        &mut self,
+        message: &Incoming,
+        now: Instant,
+    ) -> Result<Target, Blocked> {
+        if message.publish.clears_retained() {
+            let target = self.topics.route(message, &mut self.ingest, now)?;
+            if target.tombstone {
+                return Ok(target);
+            }
+        }
+        match self.topics.encode(message, now) {
+            Verdict::Wait(until) => {
+                self.tick_by(Some(until));
+                return Err(Blocked::Schema);
+            }
+            Verdict::Rejected => {}
+            Verdict::Fits => {
+                if let Some(target) = self.route_encoded(message, now)? {
+                    return Ok(target);
+                }
+            }
+        }
+        self.topics.route_dead_letter(message, &mut self.ingest, now)
+    }
+
+    /// Returns `None` if the encoded record is too large for its topic.
+    fn route_encoded(
+        &mut self,
+        message: &Incoming,
+        now: Instant,
+    ) -> Result<Option<Target>, Blocked> {
+        let target = self.topics.route(message, &mut self.ingest, now)?;
+        // Consumers of the default topic expect payloads as they were published.
+        let Some(subject) = self.topics.subject().filter(|_| target.diverted.is_none()) else {
+            return Ok(Some(target));
+        };
+        let form = Form::Encoded { keeps_original: subject.keeps_original };
+        let bytes = self.batch_bytes(message, form);
+        let limit = self.ingest.batch_bytes_max(target.place, bytes, now).ok_or(Blocked::Topic)?;
+        if bytes <= limit {
+            return Ok(Some(Target { form, ..target }));
+        }
+        let (topic, _) = self.ingest.name(target.place);
+        self.topics.reject(format!(
+            "the encoded record of about {bytes} bytes is too large for {topic}, whose \
+             max.message.bytes is {limit}"
+        ));
+        Ok(None)
+    }
+
+    /// An upper bound for the size of a batch that holds only this message.
+    pub(super) fn batch_bytes(&self, message: &Incoming, form: Form) -> usize {
+        let mut bytes = HEADER_BYTES + RECORD_OVERHEAD_BYTES;
+        bytes += self.topics.record_key(message).len();
+        with_headers(message, Some((headers::EXCHANGE, LONGEST_EXCHANGE)), |plain| {
+            let plain = (message.publish.payload, plain);
+            self.topics.encoder().with_record(form, plain, |value, headers| {
+                bytes += value.len();
+                for (name, value) in headers {
+                    bytes += HEADER_OVERHEAD_BYTES + name.len() + value.map_or(0, <[u8]>::len);
+                }
+            });
+        });
+        bytes
+    }
+
+    /// Counts an encoded record or a dead letter, and logs the latter.
+    pub(super) fn count_checked(&self, message: &Incoming, target: Target) {
+        let Some(subject) = self.topics.subject() else { return };
+        if target.form != Form::DeadLetter {
+            return self.stats.counters().subject(&subject.name, |status| status.encoded += 1);
+        }
+        self.stats.counters().subject(&subject.name, |status| status.dead_letters += 1);
+        weir_protocol::limit_reached!(
+            "mqtt: a message for {:?} is stored in the dead-letter topic {}: {:?}",
+            message.topic,
+            self.ingest.name(target.place).0,
+            self.topics.encoder().reason()
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! The hub's side of sockets: accepting, writing, and the lists that the status shows.
+
+use super::Hub;
+use super::publish::AT_ONCE;
+use crate::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX, Phase};
+use crate::slab::Key;
+use crate::status::ClientStatus;
+use std::io::ErrorKind;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+use weir_protocol::auth::Principal;
+
+/// Number of connections beyond the limit that are accepted only to be rejected with a CONNACK.
+const SURPLUS_MAX: usize = 64;
+
+/// Maximum number of clients in a listing.
+const CLIENTS_MAX: usize = 2_000;
+
+impl Hub {
+    /// The connections, for the code that reads their sockets.
+    pub fn connections(&mut self) -> &mut Connections {
+        &mut self.connections
+    }
+
+    /// Adds a connection for a new socket. Returns `None` if there are too many even to send a
+    /// rejection.
+    pub fn accepted(&mut self, now: Instant) -> Option<Key> {
+        let count = self.connections.len();
+        if count >= self.settings.connections_max + SURPLUS_MAX {
+            return None;
+        }
+        self.stats.counters().connected.fetch_add(1, Relaxed);
+        self.stats.counters().connections.fetch_add(1, Relaxed);
+        Some(self.connections.accept(now, count >= self.settings.connections_max))
+    }
+
+    /// Returns how long the sockets may go unread because publishes would only wait in the open
+    /// batches. That is not the case while a subscriber is connected, nor right after a response,
+    /// to which a client may be reacting.
+    pub fn read_pause(&self, now: Instant) -> Duration {
+        let has_responded = self.connections.written_at().is_some_and(|at| now < at + AT_ONCE);
+        match has_responded || self.delivery.has_connected_subscribers() {
+            true => Duration::ZERO,
+            false => self.ingest.read_pause(now),
+        }
+    }
+
+    pub fn count_received(&mut self, bytes: usize) {
+        self.stats.traffic().bytes_received += bytes as u64;
+    }
+
+    /// Writes as much of a connection's output as its socket accepts.
+    pub fn write(&mut self, key: Key, now: Instant) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        connection.dirty = false;
+        if connection.socket.is_none() {
+            return;
+        }
+        if let Some(frames) = &mut connection.frames {
+            frames.frame(&mut connection.out);
+        }
+        let (written, result) = connection.write_socket();
+        self.stats.traffic().bytes_sent += written as u64;
+        match result {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => connection.writable = false,
+            Err(_) => {
+                connection.out.clear();
+                return self.end(key, now);
+            }
+        }
+        self.connections.note_written(now);
+        self.output_taken(key, written > 0);
+    }
+
+    /// Continues after a connection's socket was offered its output.
+    pub fn output_taken(&mut self, key: Key, has_room: bool) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        self.delivery.count_output(connection);
+        let (session, has_ended) = (connection.session, connection.has_ended());
+        if connection.out.len() <= OUTPUT_BYTES_MAX / 2 {
+            self.connections.resume_from(key, Blocked::Output);
+        }
+        if has_ended {
+            self.connections.wake(key);
+        } else if has_room && let Some(subscriber) = self.subscriber_of(session) {
+            let (delivery, mut outputs) = self.outputs();
+            delivery.flush(subscriber, &mut outputs);
+        }
+    }
+
+    /// Updates the parts of the status that are too costly to maintain continuously.
+    pub fn update_status(&self) {
+        if let Ok(mut behind) = self.stats.counters().behind.lock() {
+            *behind = self.delivery.behind();
+        }
+        if let Ok(mut missed) = self.stats.counters().missed.lock() {
+            *missed = self.delivery.most_missed();
+        }
+    }
+
+    /// The connected clients, sorted by name.
+    pub fn clients(&self, now: Instant) -> Vec<ClientStatus> {
+        let open = self.connections.iter().map(|(_, connection)| connection);
+        let open = open.filter(|it| matches!(it.phase, Phase::Open) && it.extras.source.is_none());
+        let status = |it: &Connection| ClientStatus {
+            client_id: it.client_id.to_string(),
+            user: match &it.peer.principal {
+                Principal::User(user) => Some(user.to_string()),
+                _ => None,
+            },
+            address: it.peer.host(),
+            connected_seconds: now.saturating_duration_since(it.since).as_secs(),
+            silent_seconds: now.saturating_duration_since(it.heard).as_secs(),
+        };
+        let mut clients: Vec<ClientStatus> = open.take(CLIENTS_MAX).map(status).collect();
+        clients.sort_by(|one, other| one.client_id.cmp(&other.client_id));
+        clients
+    }
+}

@@ -1,0 +1,138 @@
+//! Connects [`Sources`] to the connections, the timers and the log.
+
+use super::{Hub, Step};
+use crate::clock::earlier;
+use crate::connection::{Blocked, Connection, Phase};
+use crate::ingest::{Kind, Record, Ticket, TopicNumber};
+use crate::packet::client::{self, Answer};
+use crate::packet::{Refusal, Version};
+use crate::session::sources::{Hello, Outcome, Source, Sources, TOPIC};
+use crate::slab::Key;
+use async_channel::Receiver;
+use std::time::{Duration, Instant};
+use weir_protocol::auth::Principal;
+
+const CONNACK_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Hub {
+    pub fn set_sources(&mut self, sources: &[Source]) {
+        sources.iter().for_each(|source| self.sources.add(source.clone()));
+    }
+
+    pub fn sources(&mut self) -> &mut Sources {
+        &mut self.sources
+    }
+
+    /// The topic of the sources' records, if there are any sources.
+    pub(super) fn sources_topic(&mut self) -> Option<TopicNumber> {
+        (self.sources.count() > 0).then(|| self.ingest.topic(TOPIC, 1, Kind::Compacted))
+    }
+
+    /// A random number, to spread reconnects.
+    pub fn random(&mut self) -> u64 {
+        self.sessions.next_id()
+    }
+
+    /// Adds the connection of a source and sends CONNECT. The channel closes with the socket.
+    pub fn source_connected(
+        &mut self,
+        number: usize,
+        hello: Hello,
+        now: Instant,
+    ) -> (Key, Receiver<()>) {
+        self.clock.go_on(now);
+        let name = self.sources.get(number).settings.name.as_str();
+        let mut connection = Connection::new(now, false, name.into());
+        connection.peer.principal = Principal::Gateway;
+        connection.phase = Phase::Open;
+        connection.silence_ms_max = CONNACK_TIMEOUT.as_millis() as u32;
+        connection.extras.source = Some(number);
+        let (key, mut packet) = (self.connections.insert(connection), Vec::new());
+        let receive_maximum = self.settings.receive_maximum;
+        let (version, closed) =
+            self.sources.connect(number, key, hello, receive_maximum, &mut packet);
+        self.connections.get_mut(key).into_iter().for_each(|it| it.version = Some(version));
+        self.output(key).extend(packet);
+        (key, closed)
+    }
+
+    /// Handles a packet of a source's broker that is neither a PUBLISH nor its acknowledgement.
+    pub(crate) fn source_packet(
+        &mut self,
+        key: Key,
+        number: usize,
+        version: Version,
+        first: u8,
+        body: &[u8],
+        now: Instant,
+    ) -> Result<Step, Refusal> {
+        match self.sources.on_packet(number, Answer::parse(version, first, body)?, now) {
+            Outcome::Nothing => {}
+            Outcome::Accepted { has_requests } => {
+                if has_requests {
+                    self.store_source(number, Ticket::Source { connection: key });
+                }
+                self.start_republishing(number, version, now);
+                self.tick_by(Some(now));
+            }
+            Outcome::Store => self.store_source(number, Ticket::Nobody),
+            Outcome::Leave => self.source_leaves(key, now),
+            Outcome::Close => self.end(key, now),
+        }
+        Ok(Step::Taken)
+    }
+
+    fn store_source(&mut self, number: usize, ticket: Ticket) {
+        let Some(topic) = self.sources_topic() else { return };
+        let (value, clock) = (self.sources.record(number).encode(), self.clock);
+        let key = self.sources.get(number).settings.name.as_bytes();
+        let record = Record { timestamp: clock.wall_ms, key, value: Some(&value), headers: &[] };
+        let place = self.ingest.place(topic, key);
+        self.ingest.push(place, &record, ticket, clock.now);
+    }
+
+    /// Sends the requests that waited for a source's record.
+    pub(crate) fn source_durable(&mut self, key: Key) {
+        let connection = self.connections.get(key).filter(|it| !it.has_ended());
+        let Some(number) = connection.and_then(|it| it.extras.source) else { return };
+        for packet in self.sources.requests(number) {
+            self.output(key).extend(packet);
+        }
+    }
+
+    /// Sends pings, ends pauses and updates the brokers' time-outs. Returns when more is due.
+    pub(super) fn tick_sources(&mut self, now: Instant) -> Option<Instant> {
+        let mut next = None;
+        for number in 0..self.sources.count() {
+            let Some((key, link)) = self.sources.link(number) else { continue };
+            let connection = self.connections.get_mut(key).filter(|it| !it.has_ended());
+            let Some(connection) = connection else { continue };
+            let (due, session) = (link.tick(now), connection.session);
+            connection.silence_ms_max = link.silence_max().as_millis() as u32;
+            if connection.blocked == Some(Blocked::Output) {
+                // The broker's responses are not read until it has read more of the output.
+                connection.heard = now;
+            }
+            if due.ping {
+                client::pingreq(self.output(key));
+            }
+            if let Some(subscriber) = self.subscriber_of(session).filter(|_| due.resume) {
+                let (delivery, mut outputs) = self.outputs();
+                delivery.flush(subscriber, &mut outputs);
+            }
+            if let Some(session) = session.filter(|_| due.store) {
+                self.record_soon(session, now);
+            }
+            next = earlier(next, due.next);
+        }
+        next
+    }
+
+    /// Disconnects a source. The broker keeps its session for the next connection.
+    pub fn source_leaves(&mut self, key: Key, now: Instant) {
+        if self.connections.get(key).is_some_and(|connection| !connection.has_ended()) {
+            client::leave(self.output(key));
+            self.end(key, now);
+        }
+    }
+}

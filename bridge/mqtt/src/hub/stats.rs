@@ -1,0 +1,81 @@
+//! Statistics of the MQTT thread: the shared counters for the status, the totals for `$SYS`, and
+//! the history of each client.
+
+use crate::history::History;
+use crate::status::Counters;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+/// Maximum number of log lines per minute about oversized payloads. A camera may send a picture
+/// each second.
+const LEFT_OUT_LINES_MAX: u32 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Stats {
+    counters: Arc<Counters>,
+    traffic: Traffic,
+    history: History,
+    sys: super::sys::Sys,
+    /// Start of the current minute, and the number of oversized payloads in it.
+    left_out_logged: (Option<Instant>, u32),
+}
+
+/// Totals since the start that no counter has.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+    pub packets_received: u64,
+    /// All packets except messages to subscribers.
+    pub packets_sent: u64,
+    pub payload_bytes_received: u64,
+    /// Number of clients accepted, and the peak number of connections.
+    pub clients: u64,
+    pub clients_max: u64,
+    pub sessions_expired: u64,
+}
+
+impl Stats {
+    pub fn new(counters: Arc<Counters>, now: Instant) -> Stats {
+        let sys = super::sys::Sys::new(now);
+        let (traffic, history) = (Traffic::default(), History::default());
+        Stats { counters, traffic, history, sys, left_out_logged: (None, 0) }
+    }
+
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    pub fn traffic(&mut self) -> &mut Traffic {
+        &mut self.traffic
+    }
+
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub fn history_mut(&mut self) -> &mut History {
+        &mut self.history
+    }
+
+    pub fn sys(&mut self) -> &mut super::sys::Sys {
+        &mut self.sys
+    }
+
+    /// Counts and logs a message whose payload is not stored because it exceeds `limit`.
+    pub fn left_out(&mut self, mqtt_topic: &str, bytes: usize, limit: &str, now: Instant) {
+        self.counters.left_out.fetch_add(1, Relaxed);
+        let (since, lines) = &mut self.left_out_logged;
+        if since.is_none_or(|since| now.saturating_duration_since(since).as_secs() >= 60) {
+            (*since, *lines) = (Some(now), 0);
+        }
+        *lines += 1;
+        if *lines <= LEFT_OUT_LINES_MAX {
+            log::warn!(
+                "mqtt: a message of {bytes} bytes for \"{mqtt_topic}\" is larger than {limit} \
+                 allows: only its headers are stored"
+            );
+        }
+    }
+}

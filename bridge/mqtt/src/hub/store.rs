@@ -1,0 +1,274 @@
+//! Writes an accepted publish: its record, its retained copy and its entry in the delivery log.
+//!
+//! The retained copy comes first, so that a subscription that is too late for the entry finds the
+//! copy. The publish is acknowledged when all of them are durable.
+
+use super::Hub;
+use crate::clock::Clock;
+use crate::connection::Blocked;
+use crate::delivery::{Guard, Message, Outputs, entry};
+use crate::encoding::{Form, Header};
+use crate::ingest::{LEFT_OUT, PartitionHandle, Record, Ticket};
+use crate::packet::sparkplug::{certificate_of, is_certificate};
+use crate::packet::{Incoming, Value, is_gateways, property};
+use crate::session::Missing;
+use crate::topics::{Internal, Target};
+use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+use weir_client::headers;
+
+/// Parameters for storing a publish.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Storing<'a> {
+    pub target: Target,
+    /// The name by which No Local recognizes its sender.
+    pub publisher: &'a str,
+    /// The value of [`headers::EXCHANGE`], for a publish that must be stored only once.
+    pub identity: Option<&'a str>,
+    /// The part to write if the rest has survived a power cut.
+    pub missing: Option<Missing>,
+    /// Completed once for each record.
+    pub ticket: Ticket,
+}
+
+impl Hub {
+    /// Chooses the partition of a message, or returns the reason why it must wait.
+    pub(super) fn target(&mut self, message: &Incoming, now: Instant) -> Result<Target, Blocked> {
+        self.topics.map(message, &mut self.ingest);
+        let target = match self.topics.subject() {
+            None => self.topics.route(message, &mut self.ingest, now)?,
+            Some(_) => self.route_by_schema(message, now)?,
+        };
+        let (log, retained) = (self.place(Internal::Log), self.place(Internal::Retained));
+        let certificate = certificate_of(message.topic);
+        if certificate.is_some() && !self.ingest.has_room(retained) {
+            return Err(Blocked::Room(retained));
+        }
+        let mut topics = certificate.as_deref().into_iter().chain([message.topic]);
+        let mut is_unneeded =
+            || self.notices.is_site() && !topics.any(|it| self.notices.is_needed(it, now));
+        if self.ingest.has_room(log) || is_unneeded() {
+            Ok(target)
+        } else {
+            Err(Blocked::Room(log))
+        }
+    }
+
+    /// Appends the records of a publish to the open batches, and returns their number.
+    pub(super) fn push(&mut self, message: &Incoming, storing: Storing, clock: Clock) -> u8 {
+        let (publish, Storing { target, identity, missing, ticket, .. }) =
+            (message.publish, storing);
+        self.count_publish(message, target, clock.now);
+        let certified = self.certify(message, storing, clock);
+        let is_retained = publish.retain && missing.is_none() && !is_certificate(message.topic);
+        let copy = is_retained.then(|| {
+            let is_dead_letter = target.form == Form::DeadLetter;
+            let topic = is_dead_letter.then(|| self.ingest.name(target.place).0.to_string());
+            let stored_in = topic.as_deref().map(|topic| (headers::STORED_IN, topic));
+            self.retain(message, stored_in, ticket, clock)
+        });
+        let mut records = certified.records + u8::from(copy.is_some());
+        let copy = copy.filter(|_| Guard::CopyFirst.holds());
+        // Another broker's status messages are stored but not delivered.
+        if missing != Some(Missing::Record)
+            && (self.notices.is_site() || self.delivery.has_audience())
+            && publish.left_out.is_none()
+            && !is_gateways(message.topic)
+        {
+            let copy = copy.or(certified.copy);
+            records += u8::from(self.deliver_publish(message, None, storing, copy, clock));
+        }
+        // A birth's record waits for its certificate only if a restart would treat the record as
+        // proof of it. Otherwise data with another key could overtake the birth.
+        let copy = copy.or(certified.copy.filter(|_| identity.is_some()));
+        if missing == Some(Missing::Entry) {
+            return records;
+        }
+        if target.form != Form::Plain {
+            self.count_checked(message, target);
+        }
+        let (key, is_alone) = (self.topics.record_key(message), !self.notices.is_site());
+        let identity = identity.map(|identity| (headers::EXCHANGE, identity));
+        let write = |value: &[u8], headers: &[Header]| {
+            let value = (!target.tombstone).then_some(value);
+            let record = Record { timestamp: clock.wall_ms, key, value, headers };
+            match copy {
+                Some(copy) => self.ingest.push_behind(
+                    copy,
+                    is_alone,
+                    target.place,
+                    &record,
+                    ticket,
+                    clock.now,
+                ),
+                None => self.ingest.push(target.place, &record, ticket, clock.now),
+            }
+        };
+        with_headers(message, identity, |headers| {
+            self.topics.encoder().with_record(target.form, (publish.payload, headers), write);
+        });
+        records + 1
+    }
+
+    fn count_publish(&mut self, message: &Incoming, target: Target, now: Instant) {
+        let publish = message.publish;
+        self.stats.counters().publishes[usize::from(publish.qos)].add(1);
+        self.stats.traffic().payload_bytes_received += publish.payload.len() as u64;
+        if let Some(bytes) = publish.left_out {
+            self.stats.left_out(message.topic, bytes, "mqtt.packet_bytes_max", now);
+        }
+        if let Some(why) = target.diverted {
+            self.stats.counters().diverted[why as usize].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Delivers a publish, or its certificate under the given topic. Returns whether that gets an
+    /// entry in the delivery log.
+    pub(super) fn deliver_publish(
+        &mut self,
+        incoming: &Incoming,
+        certificate: Option<&str>,
+        storing: Storing,
+        copy: Option<PartitionHandle>,
+        clock: Clock,
+    ) -> bool {
+        let mut properties = Vec::new();
+        let names = (incoming.topic, storing.publisher);
+        let message = Message::published(names, incoming.publish, clock.wall_ms, &mut properties);
+        let message =
+            Message { stored_in: Some(self.ingest.name(storing.target.place).0), ..message };
+        let message = certificate.map_or(message, |topic| message.certificate(topic));
+        let (encoded, entry);
+        let value = if self.notices.is_site() {
+            encoded =
+                self.notices.is_needed(message.topic, clock.now).then(|| entry::encode(&message));
+            encoded.as_deref()
+        } else {
+            let (connections, access) = (&mut self.connections, self.auth.access());
+            entry = self.delivery.publish(message, &mut Outputs { connections, access, clock });
+            entry.as_ref().map(|entry| entry.bytes())
+        };
+        let Some(value) = value else { return false };
+        let identified = storing.identity.map(|identity| {
+            let client_id = incoming.client_id.as_bytes();
+            [(headers::EXCHANGE, Some(identity.as_bytes())), (headers::CLIENT_ID, Some(client_id))]
+        });
+        let headers = identified.as_ref().map_or(&[][..], |headers| headers);
+        self.push_entry((value, headers), copy, storing.ticket, clock);
+        true
+    }
+
+    /// Appends an entry to the delivery log, behind the retained copy that was pushed last if there
+    /// is one. All entries have the same key, so none overtakes one that waits for its copy.
+    pub(super) fn push_entry(
+        &mut self,
+        (value, headers): (&[u8], &[Header]),
+        copy: Option<PartitionHandle>,
+        ticket: Ticket,
+        clock: Clock,
+    ) {
+        let (log, is_alone) = (self.place(Internal::Log), !self.notices.is_site());
+        // Subscribers are waiting to read the entry, and sessions store its offset.
+        let ticket = if ticket == Ticket::Lazy { Ticket::Nobody } else { ticket };
+        let record = Record { timestamp: clock.wall_ms, key: b"", value: Some(value), headers };
+        match copy {
+            Some(copy) => self.ingest.push_behind(copy, is_alone, log, &record, ticket, clock.now),
+            None => self.ingest.push(log, &record, ticket, clock.now),
+        }
+    }
+
+    /// Replaces the retained message of a topic; an empty one clears it (MQTT-3.3.1-6).
+    pub(super) fn retain(
+        &mut self,
+        message: &Incoming,
+        copied: Option<(&str, &str)>,
+        ticket: Ticket,
+        clock: Clock,
+    ) -> PartitionHandle {
+        let place = self.place(Internal::Retained);
+        retained_record(message, copied, clock.wall_ms, |record| {
+            self.ingest.push(place, record, ticket, self.clock.now);
+        });
+        place
+    }
+}
+
+/// Builds the record of a retained message. `copied` is a header that identifies the record that it
+/// comes from.
+pub(super) fn retained_record(
+    message: &Incoming,
+    copied: Option<(&str, &str)>,
+    timestamp: i64,
+    push: impl FnOnce(&Record),
+) {
+    let (publish, key) = (message.publish, message.topic.as_bytes());
+    let is_there = !publish.payload.is_empty() && publish.left_out.is_none();
+    with_headers(message, copied, |headers| {
+        let value = is_there.then_some(publish.payload);
+        push(&Record { timestamp, key, value, headers });
+    });
+}
+
+/// Builds a record's headers: its origin, its MQTT metadata, then the user properties. False and
+/// absent values are omitted, so `mqtt.retain` and `mqtt.dup` appear only when set.
+pub(super) fn with_headers(
+    message: &Incoming,
+    identity: Option<(&str, &str)>,
+    push: impl FnOnce(&[Header]),
+) {
+    let publish = message.publish;
+    let qos = [b'0' + publish.qos];
+    let mut fixed: [Header; 8] = [("", None); 8];
+    let left_out = publish.left_out.map(|bytes| bytes.to_string());
+    let mut count = 0;
+    let mut add = |name, value| {
+        fixed[count] = (name, Some(value));
+        count += 1;
+    };
+    add(headers::TOPIC, message.topic.as_bytes());
+    add(headers::CLIENT_ID, message.client_id.as_bytes());
+    add(headers::QOS, &qos);
+    if let Some(user) = message.user {
+        add(headers::USER, user.as_bytes());
+    }
+    if publish.retain {
+        add(headers::RETAIN, b"1");
+    }
+    if publish.dup {
+        add(headers::DUP, b"1");
+    }
+    if let Some((name, identity)) = identity {
+        add(name, identity.as_bytes());
+    }
+    if let Some(left_out) = &left_out {
+        add(LEFT_OUT, left_out.as_bytes());
+    }
+    if publish.properties.is_empty() {
+        return push(&fixed[..count]);
+    }
+    let mut all = fixed[..count].to_vec();
+    let expiry = publish.properties.number(property::MESSAGE_EXPIRY_INTERVAL);
+    let expiry = expiry.map(|seconds| seconds.to_string());
+    if let Some(expiry) = &expiry {
+        all.push((headers::EXPIRY, Some(expiry.as_bytes())));
+    }
+    let properties: Vec<_> = publish.properties.iter().filter_map(property_header).collect();
+    all.extend(properties.iter().map(|(name, value)| (&**name, Some(*value))));
+    push(&all);
+}
+
+/// Returns the header that stores a property, if the property is forwarded to subscribers.
+fn property_header((id, value): (u8, Value<'_>)) -> Option<(Cow<'_, str>, &[u8])> {
+    let (name, value): (&str, &[u8]) = match (id, value) {
+        (property::PAYLOAD_FORMAT, Value::Number(1)) => (headers::PAYLOAD_FORMAT, b"1"),
+        (property::CONTENT_TYPE, Value::Text(text)) => (headers::CONTENT_TYPE, text.as_bytes()),
+        (property::RESPONSE_TOPIC, Value::Text(text)) => (headers::RESPONSE_TOPIC, text.as_bytes()),
+        (property::CORRELATION_DATA, Value::Binary(data)) => (headers::CORRELATION_DATA, data),
+        (_, Value::Pair(name, value)) => {
+            return Some((headers::of_property(name), value.as_bytes()));
+        }
+        _ => return None,
+    };
+    Some((name.into(), value))
+}

@@ -1,0 +1,335 @@
+//! Moves a session to the gateway of the site that its client connects to.
+//!
+//! Each gateway writes its sessions to its own topic and reads those of all others, so gateways
+//! need no agreement before they write. A session that moves gets a higher epoch. The highest epoch
+//! wins, and among equals the higher node id.
+//!
+//! ```text
+//! new gateway                                   old gateway
+//! a CONNECT waits for a check
+//! a record claims the session               ->  the old connection ends; its writes complete
+//! the session is loaded                     <-  a final record hands it over, with its will
+//! a record says that it is held here        ->  the old record is deleted
+//! ```
+//!
+//! A check reads the other gateways' topics to their ends. A gateway runs one before it answers a
+//! CONNECT, after it has written a claim, and before it publishes a will. So of two gateways that
+//! race, at least one sees the other, and a gateway that was frozen learns what it has lost before
+//! it acts. A record is deleted only when its session has ended or another gateway holds it, never
+//! for a mere claim.
+//!
+//! If the old gateway is offline or does not answer, the session is loaded from its last record,
+//! and its client's publishes are searched for in the log (see [`super::restore`]). The first
+//! online gateway adopts the sessions of one that stays offline, so that their wills are published.
+//! A claim for a client that is waiting outranks an adoption.
+//!
+//! Why not one topic for the site, whose partitions' leaders would own the sessions: a client would
+//! wait for two gateways with each subscription, and depend on a gateway that it does not use.
+
+use super::Hub;
+use crate::clock::Clock;
+use crate::ingest::{Record, Ticket};
+use crate::session::{Entry, Found, RemoteSessions, Role, Seen, Session, SessionRecord, WillState};
+use crate::slab::Key;
+use crate::topics::Internal;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Instant;
+use weir_client::headers;
+use weir_protocol::auth::Rights;
+use weir_protocol::types::NodeId;
+
+/// Sessions that move to this gateway.
+impl Hub {
+    pub fn remote(&mut self) -> &mut RemoteSessions {
+        &mut self.remote
+    }
+
+    /// Whether this gateway knows where all sessions were when a connection was opened.
+    pub(super) fn knows_sessions(&mut self, key: Key) -> bool {
+        let connection = self.connections.get(key).filter(|_| self.notices.is_site());
+        connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since))
+    }
+
+    /// Handles the result of an [`super::Action::CheckSessions`].
+    pub fn sessions_checked(&mut self, has_passed: bool, clock: Clock) {
+        self.clock = clock;
+        self.reconcile_sessions();
+        match has_passed {
+            true => self.remote.checks().pass(),
+            false => self.remote.checks().fail(self.notices.is_current(clock.now), clock.now),
+        }
+        if self.remote.replace_unannounced(false) {
+            let next = self.announce_clients(clock);
+            self.tick_by(next);
+        }
+        self.wills.retry_now();
+        self.unblock();
+    }
+
+    /// Whether a client's session is here or does not exist. Otherwise it is fetched.
+    pub(crate) fn is_session_here(&mut self, client_id: &Rc<str>) -> bool {
+        if let Some(session) = self.sessions.of_client(client_id) {
+            return session.moves_to.is_none();
+        }
+        if self.remote.leader(client_id).is_none() && self.remote.given(client_id).is_none() {
+            return !self.remote.is_claimed(client_id);
+        }
+        match self.remote.contested_until(client_id, self.clock.now) {
+            Some(until) => self.tick_by(Some(until)),
+            None => self.remote.claim(client_id),
+        }
+        false
+    }
+
+    /// Writes the claim for a session whose record has been read.
+    pub fn write_claim(&mut self, client_id: &str, record: &SessionRecord, clock: Clock) {
+        self.clock = clock;
+        let Some(epoch) = self.remote.unwritten_epoch(client_id) else { return };
+        let (place, claimed) = (self.place(Internal::Sessions), Some(&b"1"[..]));
+        let headers = [(headers::SESSION_CLAIMED, claimed)];
+        self.ingest.hurry(place);
+        self.push_record(client_id, Some(record), epoch, &headers, Ticket::Nobody, clock);
+        self.remote.claim_written(client_id, self.ingest.pushed(place));
+    }
+
+    pub(super) fn advance_claims(&mut self) -> Option<Instant> {
+        let done = self.ingest.done(self.place(Internal::Sessions));
+        self.remote.advance(done, self.clock.now)
+    }
+
+    /// Serves a session that was loaded from `source`. `found` are its unreleased QoS 2 publishes.
+    pub fn take_up(
+        &mut self,
+        (client_id, source): (&Rc<str>, &Entry),
+        record: &SessionRecord,
+        found: &[Found],
+        clock: Clock,
+    ) {
+        self.clock = clock;
+        self.reconcile(client_id);
+        let Some(epoch) = self.remote.finish_claim(client_id, source) else { return };
+        let from = source.node.0;
+        log::info!("mqtt: the session of \"{client_id}\" has moved here from gateway {from}");
+        // The other gateways must see that it was held here, even if it ends right away.
+        if record.expiry == 0 {
+            self.push_record(client_id, Some(record), epoch, &[], Ticket::Nobody, clock);
+        }
+        if let Some(key) = self.restore_session(client_id.clone(), record, found, clock.now, epoch)
+        {
+            self.sessions.get_mut(key).into_iter().for_each(|it| it.admits = it.next_version());
+            self.rewrite_session(key);
+            self.flush_records(clock);
+        }
+        if self.wills.is_due(client_id) {
+            // Session records store no address, so ACLs check the will against the client's new
+            // one.
+            let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id == *client_id);
+            self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer.address));
+        }
+        self.remote.keep_stale_until(self.ingest.pushed(self.place(Internal::Sessions)));
+        self.unblock();
+    }
+
+    /// Updates the list of online gateways. The first of them adopts the sessions of gateways that
+    /// stay offline.
+    pub fn gateways_are(&mut self, online: &BTreeSet<NodeId>, clock: Clock) {
+        self.clock = clock;
+        self.notices.set_present(online, clock.now);
+        let lost = self.remote.set_online(online);
+        for client_id in self.remote.unclaimed() {
+            if self.remote.given(&client_id).is_some_and(|(record, _)| record.expiry > 0) {
+                self.remote.adopt(&client_id);
+            } else if self.remote.forget_given(&client_id) {
+                self.delete_record(&client_id);
+            }
+        }
+        let is_first = online.first() == Some(&self.ingest.node());
+        if lost.is_empty() || !is_first || !self.notices.is_current(clock.now) {
+            return;
+        }
+        let done = self.ingest.done(self.place(Internal::Sessions));
+        let leftovers = self.remote.take_leftovers(&lost, done);
+        for (place, client_id) in leftovers.stale {
+            let key = client_id.as_bytes();
+            let record = Record { timestamp: clock.wall_ms, key, value: None, headers: &[] };
+            self.ingest.push(place, &record, Ticket::Nobody, clock.now);
+        }
+        for client_id in leftovers.orphans {
+            if self.sessions.find(&client_id).is_none() {
+                self.remote.adopt(&client_id);
+            }
+        }
+    }
+}
+
+/// Sessions that leave this gateway.
+impl Hub {
+    /// Handles a record from another gateway's topic. [`Hub::reconcile_sessions`] acts on it once
+    /// the topic has been read to its end, because a later record may revoke it.
+    pub(super) fn session_seen(&mut self, seen: Seen) {
+        if let Some(user) = seen.connected_as {
+            self.client_is_at(seen.client_id, (seen.node, user));
+        }
+        // A record that another gateway holds the session is final, even if the session has since
+        // ended there.
+        if let Some(entry) = seen.entry.as_ref().filter(|entry| entry.role == Role::Holder)
+            && let Some((key, session)) = self.local_session(seen.client_id)
+            && session.id == entry.session_id
+            && entry.rank() > (session.epoch, self.ingest.node())
+        {
+            self.abandon(key, entry.node);
+        }
+        self.remote.on_record(seen);
+    }
+
+    /// Brings this gateway's sessions and claims in line with the other gateways' new records.
+    pub fn reconcile_sessions(&mut self) {
+        let changed = self.remote.take_changed();
+        changed.iter().for_each(|client_id| self.reconcile(client_id));
+        if !changed.is_empty() {
+            self.unblock();
+        }
+    }
+
+    fn reconcile(&mut self, client_id: &Rc<str>) {
+        let is_outdated =
+            self.remote.given(client_id).is_none() && self.remote.forget_given(client_id);
+        if self.remote.drop_lost_claim(client_id) {
+            // The claim has replaced this gateway's previous record.
+            match self.remote.given(client_id).zip(self.remote.leader(client_id)) {
+                Some(((record, epoch), leader)) => {
+                    self.push_given(client_id, &record.clone(), (epoch, leader.node));
+                }
+                None => self.delete_record(client_id),
+            }
+        } else if is_outdated && !self.remote.is_claimed(client_id) {
+            self.delete_record(client_id);
+        }
+        let rights = self.auth.access().rights();
+        let Some((key, session)) = self.local_session(client_id) else { return };
+        let winner =
+            self.remote.leader(client_id).filter(|entry| self.outranks(entry, session, &rights));
+        let winner = winner.map(|entry| (entry.node, entry.role));
+        let (id, epoch, is_stored) = (session.id, session.epoch, session.stored);
+        let connection = session.connection;
+        let Some((node, role)) = winner else {
+            self.sessions.get_mut(key).into_iter().for_each(|session| session.moves_to = None);
+            return self.remote.hold(client_id, id, epoch);
+        };
+        if role == Role::Holder && is_stored && !self.notices.is_current(self.clock.now) {
+            return self.abandon(key, node);
+        }
+        let is_handed_over = role == Role::Claimant && is_stored;
+        if let Some(session) = self.sessions.get_mut(key) {
+            session.moves_to = is_handed_over.then_some(node);
+        }
+        if let Some(connection) = connection {
+            log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
+            self.end_taken_over(connection, self.clock.now);
+        }
+        match is_handed_over {
+            true => self.give_away(key, self.clock),
+            // The client has started a new session there.
+            false => self.forget(key),
+        }
+    }
+
+    /// The current session of a client, or an ended one whose will has not been published.
+    fn local_session(&self, client_id: &str) -> Option<(Key, &Session)> {
+        let key = self.sessions.find(client_id).or_else(|| self.wills.session_of(client_id))?;
+        Some((key, self.sessions.get(key)?))
+    }
+
+    fn outranks(&self, entry: &Entry, session: &Session, rights: &Rights) -> bool {
+        let is_other_user = |own| entry.owner.as_ref() != Some(own);
+        // Another user may have taken the identifier there before that gateway knew of this one.
+        if let Some(own) = session.owner.as_ref().filter(|own| is_other_user(*own))
+            && entry.session_id != session.id
+            && own.exists(rights)
+        {
+            return false;
+        }
+        match session.stored {
+            true => entry.rank() > (session.epoch, self.ingest.node()),
+            // The other gateway could not know of it. Earlier releases begin with epoch 0.
+            false => entry.epoch >= session.epoch || entry.epoch == 0,
+        }
+    }
+
+    /// Hands a claimed session over, once none of its records is in flight.
+    pub(crate) fn give_away(&mut self, key: Key, clock: Clock) {
+        let Some(session) = self.sessions.get(key) else { return };
+        let Some(node) = session.moves_to else { return };
+        let is_due = session.will.as_ref().is_some_and(|it| matches!(it.state, WillState::Sent(_)));
+        if session.connection.is_some()
+            || !session.all_durable()
+            || is_due && !self.wills.cancel(key)
+        {
+            return;
+        }
+        let (client_id, epoch) = (session.client_id.clone(), session.epoch);
+        let (mut record, subscriber) = (self.session_record(session), session.subscriber);
+        // The claimant publishes the will, since it does so too if this record comes late.
+        record.will.iter_mut().filter(|_| is_due).for_each(|will| will.delay = 0);
+        self.push_given(&client_id, &record, (epoch, node));
+        subscriber.into_iter().for_each(|it| self.delivery.hand_over(it, clock.now));
+        self.remote.give(&client_id, record, epoch, clock.now);
+        self.drop_session(key);
+        self.unblock();
+    }
+
+    /// Drops a session that another gateway has taken over without a handover. That gateway has
+    /// dealt with the will.
+    fn abandon(&mut self, key: Key, node: NodeId) {
+        let Some(session) = self.sessions.get_mut(key) else { return };
+        let (client_id, connection) = (session.client_id.clone(), session.connection);
+        (session.will, session.moves_to) = (None, None);
+        log::info!("mqtt: gateway {} has taken over the session of \"{client_id}\"", node.0);
+        self.wills.cancel(key);
+        self.wills.finished(&client_id);
+        connection.into_iter().for_each(|key| self.end_taken_over(key, self.clock.now));
+        self.forget(key);
+    }
+
+    fn push_given(&mut self, client_id: &str, record: &SessionRecord, (epoch, to): (u32, NodeId)) {
+        let to = to.0.to_string();
+        let given = [(headers::SESSION_GIVEN, Some(to.as_bytes()))];
+        self.ingest.hurry(self.place(Internal::Sessions));
+        self.push_record(client_id, Some(record), epoch, &given, Ticket::Nobody, self.clock);
+    }
+
+    /// Deletes this gateway's record for a client, unless it belongs to a session that is here.
+    pub(super) fn delete_record(&mut self, client_id: &str) {
+        if self.sessions.of_client(client_id).is_none_or(|session| !session.stored) {
+            self.push_record(client_id, None, 0, &[], Ticket::Nobody, self.clock);
+        }
+    }
+
+    /// Writes a record to the topic of this gateway's sessions.
+    pub(crate) fn push_record(
+        &mut self,
+        client_id: &str,
+        session: Option<&SessionRecord>,
+        epoch: u32,
+        more: &[(&str, Option<&[u8]>)],
+        ticket: Ticket,
+        clock: Clock,
+    ) {
+        let key = client_id.as_bytes();
+        let place = self.place(Internal::Sessions);
+        let pages = session.map(|session| session.encode_pages(client_id)).unwrap_or_default();
+        for (key, value) in &pages {
+            let page = Record { timestamp: clock.wall_ms, key, value: Some(value), headers: &[] };
+            self.ingest.push(place, &page, Ticket::Nobody, clock.now);
+        }
+        let value = session.map(SessionRecord::encode);
+        let epoch = epoch.to_string();
+        let mut headers = vec![(headers::SESSION_EPOCH, Some(epoch.as_bytes()))];
+        headers.extend_from_slice(more);
+        let headers = if epoch == "0" { more } else { &headers };
+        let record = Record { timestamp: clock.wall_ms, key, value: value.as_deref(), headers };
+        self.ingest.push(place, &record, ticket, clock.now);
+        self.sessions.count_written(1 + pages.len());
+    }
+}

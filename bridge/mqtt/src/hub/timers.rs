@@ -1,0 +1,108 @@
+//! Handles timers: keep-alive, delayed wills and session expiry.
+
+use super::Hub;
+use crate::clock::{Clock, earlier};
+use crate::connection::{Phase, silence_ends};
+use crate::history::Cause;
+use crate::packet::{Refusal, reason};
+use crate::session::{Session, WillState};
+use crate::slab::Key;
+use crate::topics::Internal;
+use std::time::{Duration, Instant};
+
+/// Returns the expiry time of an offline session. A session with a will lasts until that has been
+/// published.
+fn expires_at(session: &Session) -> Option<Instant> {
+    let ended = session.ended.filter(|_| session.will.is_none())?;
+    Some(ended + Duration::from_secs(session.expiry.into()))
+}
+
+impl Hub {
+    /// Checks the timeouts of all connections and sessions. Returns the next deadline.
+    pub fn tick(&mut self, clock: Clock) -> Option<Instant> {
+        self.clock = clock;
+        let now = clock.now;
+        let (mut silent, mut next) = (Vec::new(), self.tick_sources(now));
+        for (key, connection) in self.connections.iter_mut() {
+            match connection.extras.slowed_until {
+                Some(until) if until <= now => {
+                    (connection.extras.slowed_until, connection.was_slowed) = (None, true);
+                }
+                until => next = earlier(next, until),
+            }
+            match silence_ends(connection) {
+                Some(end) if end <= now => silent.push(key),
+                end => next = earlier(next, end),
+            }
+            if now.saturating_duration_since(connection.heard) > Duration::from_secs(1) {
+                connection.shrink();
+            }
+        }
+        self.connections.forget_old_takeovers(now);
+        next = earlier(next, self.look_at_logins(now));
+        self.unblock();
+        for key in silent {
+            self.silent(key, now);
+        }
+        let (mut over, mut due, mut late) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, session) in self.sessions.iter() {
+            match session.record_before {
+                Some(before) if before <= now => late.push(key),
+                before => next = earlier(next, before),
+            }
+            match (session.will.as_ref().map(|will| will.state), expires_at(session)) {
+                (Some(WillState::Due(when)), _) if when <= now => due.push(key),
+                (Some(WillState::Due(when)), _) => next = earlier(next, Some(when)),
+                (Some(WillState::Held | WillState::Sent(_)), _) => {}
+                (None, Some(end)) if end <= now => over.push(key),
+                (None, end) => next = earlier(next, end),
+            }
+        }
+        for key in due {
+            self.send_will_now(key);
+            next = Some(now);
+        }
+        next = earlier(next, self.advance_claims());
+        next = earlier(next, self.announce_clients(clock));
+        for key in late {
+            self.sessions.mark_dirty(Some(key));
+        }
+        for key in over {
+            self.expire_if_due(key, now);
+        }
+        self.wills.retry_now();
+        self.publish_wills(clock);
+        for key in self.sessions.begin_trim(self.ingest.end(self.place(Internal::Sessions))) {
+            self.rewrite_session(key);
+        }
+        self.run_upkeep(clock);
+        next = earlier(next, self.upkeep_deadline());
+        earlier(earlier(next, self.wills.deadline()), self.tell_all_figures(now))
+    }
+
+    /// Ends a session that has expired. A tick may be a second late, so CONNECT checks this too.
+    pub(super) fn expire_if_due(&mut self, key: Key, now: Instant) {
+        if self.sessions.get(key).and_then(expires_at).is_some_and(|end| end <= now) {
+            log::info!("mqtt: a session has expired");
+            self.stats.traffic().sessions_expired += 1;
+            self.record_session_end(key, Cause::SessionExpired);
+            self.forget(key);
+        }
+    }
+
+    fn silent(&mut self, key: Key, now: Instant) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        if connection.has_ended() {
+            // The client is not reading its output, or its session cannot be stored.
+            connection.out.clear();
+            connection.blocked = None;
+            self.connections.wake(key);
+            return;
+        }
+        let reason = match connection.phase {
+            Phase::Open => reason::KEEP_ALIVE_TIMEOUT,
+            _ => 0,
+        };
+        self.refuse(key, Refusal::new(reason, "it timed out"), now);
+    }
+}

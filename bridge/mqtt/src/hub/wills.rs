@@ -1,0 +1,166 @@
+//! Wills: published when a client vanishes, and remembered until they are durable.
+
+use super::Hub;
+use super::store::Storing;
+use crate::clock::Clock;
+use crate::history::Cause;
+use crate::ingest::Ticket;
+use crate::packet::{Framed, Incoming, Publish, frame, is_reserved};
+use crate::session::{DueWill, SessionWill, WILL, WillState};
+use crate::slab::Key;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+impl Hub {
+    /// Publishes the wills that are due, if their topics are open and have queue capacity.
+    pub fn publish_wills(&mut self, clock: Clock) {
+        self.clock = clock;
+        let mut has_published = false;
+        for mut will in self.wills.take_due(clock.now) {
+            match self.publish_will(&mut will, clock) {
+                true => has_published = true,
+                false => self.wills.postpone(will, clock.now),
+            }
+        }
+        if has_published {
+            self.unblock();
+        }
+    }
+
+    /// Withdraws the will of a client that disconnects normally.
+    pub(crate) fn take_back_will(&mut self, key: Key) {
+        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let session = session_key.and_then(|key| self.sessions.get_mut(key));
+        if let Some(session) = session
+            && session.will.take().is_some()
+            && session.lasts()
+        {
+            self.sessions.mark_dirty(session_key);
+        }
+    }
+
+    /// Schedules a session's will for publication if it is due.
+    pub(crate) fn send_will(&mut self, session_key: Key, now: Instant) {
+        let will = self.sessions.get(session_key).and_then(|session| session.will.as_ref());
+        if will.is_some_and(|will| matches!(will.state, WillState::Due(when) if when <= now)) {
+            self.send_will_now(session_key);
+        }
+    }
+
+    /// Schedules a session's will regardless of its delay, as when the session ends.
+    pub(crate) fn send_will_now(&mut self, session_key: Key) {
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        let Some(SessionWill { will, state, .. }) = session.will.as_deref_mut() else { return };
+        if !matches!(state, WillState::Sent(_)) {
+            *state = WillState::Sent(1);
+            let (version, packet) = (will.version, will.packet.clone());
+            let (client_id, owner) = (session.client_id.clone(), session.owner.clone());
+            self.wills.schedule(DueWill {
+                session: session_key,
+                client_id,
+                owner,
+                address: session.address,
+                version,
+                packet,
+                ready_at: None,
+            });
+        }
+    }
+
+    /// Notes that a record of a will is durable. Once all are, the session forgets the will.
+    pub(crate) fn will_durable(&mut self, session_key: Key) {
+        let Some(session) = self.sessions.get_mut(session_key) else { return };
+        match session.will.as_mut().map(|will| &mut will.state) {
+            Some(WillState::Sent(records)) if *records > 1 => return *records -= 1,
+            Some(WillState::Sent(_)) => {}
+            _ => return,
+        }
+        session.will = None;
+        session.open.remove(&WILL);
+        self.wills.finished(&session.client_id);
+        let expires = session.ended.map(|at| at + Duration::from_secs(session.expiry.into()));
+        if session.connection.is_none() && session.expiry == 0 {
+            self.forget(session_key);
+        } else {
+            self.sessions.mark_dirty(Some(session_key));
+            self.tick_by(expires);
+        }
+        self.come_to_rest(Some(session_key));
+    }
+
+    /// Tries to publish a will. Returns `false` if it must be retried.
+    fn publish_will(&mut self, will: &mut DueWill, clock: Clock) -> bool {
+        let ready_at = will.ready_at.take().unwrap_or(clock.now);
+        let Ok(Framed::Whole { first, body, .. }) = frame(&will.packet, u32::MAX) else {
+            return true;
+        };
+        let Ok(publish) = Publish::parse(will.version, first, body) else { return true };
+        let owner = will.owner.as_ref();
+        let (client_id, user) = (&*will.client_id, owner.map(|owner| &*owner.user));
+        let message = Incoming { client_id, user, topic: publish.topic, publish: &publish };
+        // The first check keeps a will that is denied from creating its rule's topic.
+        let sender = (owner, will.address);
+        if !self.auth.access().allows_will(sender, &message, None) {
+            return self.deny_will(will, publish.topic);
+        }
+        if is_reserved(publish.topic) {
+            self.tells_sys(publish.topic, publish.payload);
+            self.will_durable(will.session);
+            return true;
+        }
+        let stored = Publish {
+            retain: publish.retain && self.may_retain(publish.topic, &publish),
+            ..publish
+        };
+        let message = Incoming { publish: &stored, ..message };
+        let Ok(target) = self.target(&message, clock.now) else { return false };
+        if let Some(topic) = self.diverted_to(target).map(String::from)
+            && !self.auth.access().allows_will(sender, &message, Some(&topic))
+        {
+            return self.deny_will(will, publish.topic);
+        }
+        let session = self.sessions.get(will.session);
+        let is_stored = session.is_some_and(|session| session.stored);
+        let missing = session.and_then(|session| session.will.as_ref()?.missing);
+        // A restart would publish any will that is in a durable session record.
+        let is_durable = is_stored && session.is_some_and(|it| it.is_durable(it.admits));
+        if is_durable && !self.has_positions(will.session, target.place) {
+            return false;
+        }
+        if is_stored && !self.has_kept_sessions(ready_at, clock.now) {
+            will.ready_at = Some(ready_at);
+            return false;
+        }
+        let session = self.sessions.get_mut(will.session).filter(|_| is_durable);
+        let identity = session.map(|session| session.publishes_will(missing));
+        let (identity, ticket) = (identity.as_deref(), Ticket::Will { session: will.session });
+        let storing = Storing { target, publisher: client_id, identity, missing, ticket };
+        let records = self.push(&message, storing, clock);
+        let held = self.sessions.get_mut(will.session).and_then(|session| session.will.as_mut());
+        if let Some(WillState::Sent(pending)) = held.map(|will| &mut will.state) {
+            *pending = records;
+        }
+        if records == 0 {
+            self.will_durable(will.session);
+        }
+        true
+    }
+
+    /// Whether this gateway would know if another one had claimed a session by `time`, and with it
+    /// the will. That happens when this gateway is frozen or cut off.
+    fn has_kept_sessions(&mut self, time: Instant, now: Instant) -> bool {
+        let checks = self.remote.checks();
+        !self.notices.is_site()
+            || checks.covers(time)
+            || checks.is_hopeless(now) && self.notices.is_current(now)
+    }
+
+    fn deny_will(&mut self, will: &DueWill, topic: &str) -> bool {
+        let client = (&will.client_id, will.owner.as_ref().map(|owner| &*owner.user));
+        self.record_of(client, Cause::Denied("Will denied by the ACLs"), will.address, Some(topic));
+        log::info!("mqtt: client \"{}\" may not publish its will", will.client_id);
+        self.stats.counters().publishes_denied.fetch_add(1, Relaxed);
+        self.will_durable(will.session);
+        true
+    }
+}

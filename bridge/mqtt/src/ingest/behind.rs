@@ -1,0 +1,138 @@
+//! Records that must wait until another record is durable.
+//!
+//! A retained message is two records in two partitions. They cannot be written atomically, because
+//! the partitions may have different leaders and either may fail. So the retained copy is written
+//! first, and the message itself is sent once the copy is durable. A reader that finds the message
+//! therefore also finds the copy. If only the copy exists, the publish was not acknowledged and the
+//! client sends it again.
+//!
+//! On a standalone gateway, one request carries both, the copy first, in a single commit.
+//!
+//! A record with the same key as a waiting record is queued behind it.
+
+use super::partition::Partition;
+use super::{Ingest, PartitionHandle, REQUEST_BYTES, Record, Ticket, TopicNumber};
+use std::collections::{HashMap, VecDeque};
+use std::time::Instant;
+use weir_client::murmur2;
+use weir_protocol::batch::{self, Builder, HEADER_BYTES, Header};
+
+#[derive(Debug, Default)]
+pub(super) struct Behind {
+    waiting: VecDeque<Waiting>,
+    /// Number of deferred records for each partition and key hash.
+    keys: HashMap<(usize, u32), usize>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    number: usize,
+    key: u32,
+    /// The partition that this record waits for, and the number of its records that must complete
+    /// first.
+    first: (PartitionHandle, u64),
+    /// The record, encoded as a batch of one.
+    batch: Vec<u8>,
+    ticket: Ticket,
+}
+
+impl Behind {
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+impl Ingest {
+    /// Appends a record that must be stored after the last record pushed to `first`. `is_alone`
+    /// means that no other gateway is involved in either partition.
+    pub fn push_behind(
+        &mut self,
+        first: PartitionHandle,
+        is_alone: bool,
+        place: PartitionHandle,
+        record: &Record,
+        ticket: Ticket,
+        now: Instant,
+    ) {
+        let go_together = is_alone
+            && self.partitions[first.index()].sends_all()
+            && self.queued_bytes() < REQUEST_BYTES;
+        match go_together {
+            true => self.push(place, record, ticket, now),
+            false => self.hold((first, self.pushed(first)), place, record, ticket),
+        }
+    }
+
+    /// Returns the records that a new record with this key must wait for, if any.
+    pub(super) fn is_behind(
+        &self,
+        place: PartitionHandle,
+        key: &[u8],
+    ) -> Option<(PartitionHandle, u64)> {
+        let last = self.behind.waiting.back()?;
+        let key = (place.index(), murmur2(key));
+        self.behind.keys.contains_key(&key).then_some(last.first)
+    }
+
+    pub(super) fn hold(
+        &mut self,
+        first: (PartitionHandle, u64),
+        place: PartitionHandle,
+        record: &Record,
+        ticket: Ticket,
+    ) {
+        let mut builder = Builder::new();
+        builder.push(record.timestamp, Some(record.key), record.value, record.headers);
+        let (number, key, batch) = (place.index(), murmur2(record.key), builder.build(None));
+        *self.behind.keys.entry((number, key)).or_default() += 1;
+        self.holds(number, |held| held + batch.len());
+        self.behind.waiting.push_back(Waiting { number, key, first, batch, ticket });
+    }
+
+    /// Appends the deferred records whose predecessors have completed.
+    pub(super) fn release(&mut self, now: Instant) {
+        while let Some(Waiting { first: (place, count), .. }) = self.behind.waiting.front()
+            && self.done(*place) >= *count
+            && let Some(one) = self.behind.waiting.pop_front()
+        {
+            let Waiting { number, key, batch, ticket, .. } = one;
+            if let Some(count) = self.behind.keys.get_mut(&(number, key)) {
+                *count -= 1;
+                if *count == 0 {
+                    self.behind.keys.remove(&(number, key));
+                }
+            }
+            self.holds(number, |held| held - batch.len());
+            let topic = TopicNumber(self.partitions[number].topic);
+            self.push_batch(&batch, [ticket], topic, now);
+        }
+    }
+
+    /// Appends the records of a batch to a topic, partitioning them by key.
+    pub(super) fn push_batch(
+        &mut self,
+        bytes: &[u8],
+        tickets: impl IntoIterator<Item = Ticket>,
+        to: TopicNumber,
+        now: Instant,
+    ) {
+        let header = Header::parse(bytes).expect("a batch that was built here has a header");
+        let records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
+        for (record, ticket) in records.zip(tickets) {
+            let record = record.expect("a batch that was built here has its records");
+            let key = record.key.unwrap_or_default();
+            let headers: Vec<_> = record.headers.iter().collect();
+            let timestamp = header.base_timestamp + record.timestamp_delta;
+            let record = Record { timestamp, key, value: record.value, headers: &headers };
+            self.append(self.place(to, key), &record, ticket, now);
+        }
+    }
+
+    /// Updates the number of deferred bytes that count against a partition.
+    fn holds(&mut self, number: usize, change: impl FnOnce(usize) -> usize) {
+        let partition: &mut Partition = &mut self.partitions[number];
+        let before = partition.queued_bytes();
+        partition.held_bytes = change(partition.held_bytes);
+        self.room.changed(before, partition.queued_bytes());
+    }
+}

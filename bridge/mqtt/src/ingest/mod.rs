@@ -1,0 +1,404 @@
+//! Batches records into Produce requests, and reports when each record is durable.
+//!
+//! MQTT connections, sources and sessions push records directly into the open batch of their
+//! partition, along with a [`Ticket`] that identifies the sender. Nothing is copied or queued
+//! before that, and there is no linger timer: batches are sent when the callers have nothing more
+//! to push, so records that arrive together are sent together. [`Ingest`] itself performs no I/O.
+//!
+//! There is one request queue for each gateway that leads partitions; the first is the local one. A
+//! partition's batches go to one broker at a time, and switch only when none is in flight.
+
+mod behind;
+mod brokers;
+mod opening;
+mod pace;
+mod partition;
+mod places;
+mod rebuild;
+mod remedy;
+mod request;
+mod room;
+mod sealed;
+mod size_limit;
+pub(crate) mod topics;
+
+use crate::slab::Key;
+use behind::Behind;
+pub(crate) use brokers::LOCAL;
+use brokers::{BrokerQueue, Sent};
+use bytes::Bytes;
+use opening::Topic;
+pub(crate) use opening::{Found, FoundPartition, Kind, Wanted};
+use partition::Partition;
+pub(crate) use room::QUEUED_BYTES_MAX;
+use room::Room;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+use weir_client::partition_of_key;
+use weir_client::without_size;
+use weir_protocol::batch::ProducerStamp;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::{Frame, decode_response, produce};
+
+/// Time for which new sessions are rejected after the node reports that its storage is full.
+const FULL_FOR: Duration = Duration::from_secs(1);
+
+/// Size at which no further batch is added to a Produce request. Its batches are in memory twice
+/// while it is encoded.
+const REQUEST_BYTES: usize = 2 << 20;
+
+const PRODUCE_VERSION: i16 = 11;
+
+/// Record header that holds the original size of a value that was dropped as too large.
+pub(crate) const LEFT_OUT: &str = "mqtt.left_out_bytes";
+
+/// Identifies the sender to notify when a record becomes durable or is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ticket {
+    Nobody,
+    /// A QoS 0 publish on a standalone gateway. Nothing depends on its being durable, so it counts
+    /// as done once the node has accepted it, and the node may flush it lazily.
+    Lazy,
+    /// A QoS 1 publish, identified by its sequence number on the connection.
+    Publish {
+        connection: Key,
+        number: u32,
+    },
+    /// A QoS 2 publish, which belongs to its session.
+    Exactly {
+        session: Key,
+        packet_identifier: u16,
+    },
+    /// One version of a session's record.
+    Session {
+        session: Key,
+        version: u32,
+    },
+    /// The will of a session's client.
+    Will {
+        session: Key,
+    },
+    /// The state record of a source, whose connection waits for it.
+    Source {
+        connection: Key,
+    },
+    /// An administrator's publish, which has no connection.
+    Receipt(Key),
+}
+
+/// The result of producing a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Durable,
+    Refused(ErrorCode),
+}
+
+/// A record to append to a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record<'a> {
+    /// Milliseconds since 1970.
+    pub timestamp: i64,
+    pub key: &'a [u8],
+    pub value: Option<&'a [u8]>,
+    pub headers: &'a [(&'a str, Option<&'a [u8]>)],
+}
+
+/// Index of a topic in an [`Ingest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TopicNumber(usize);
+
+/// Index of a partition in an [`Ingest`], unique across topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct PartitionHandle(u32);
+
+impl PartitionHandle {
+    fn new(index: usize) -> PartitionHandle {
+        PartitionHandle(index as u32)
+    }
+
+    fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ingest {
+    topics: Vec<Topic>,
+    by_name: HashMap<String, TopicNumber>,
+    partitions: Vec<Partition>,
+    /// Request queues, starting with the local gateway's.
+    brokers: Vec<BrokerQueue>,
+    /// Partitions that are backing off.
+    paused: Vec<usize>,
+    wanted: Vec<TopicNumber>,
+    /// Fallback topic for the records of unusable topics.
+    default: Option<TopicNumber>,
+    /// Topics that need a leader lookup.
+    sought: Vec<TopicNumber>,
+    correlation_id: i32,
+    producer: ProducerStamp,
+    room: Room,
+    /// Partitions whose last records were sent lazily, and may not be durable yet.
+    unflushed: Vec<usize>,
+    /// Records that are deferred until others are durable.
+    behind: Behind,
+    full_until: Option<Instant>,
+}
+
+/// The results of a Produce response, apart from the outcomes of its records.
+#[derive(Debug, Default)]
+pub(crate) struct Answer {
+    /// Creation time and record count of each batch that became durable.
+    pub durable: Vec<(Instant, usize)>,
+    pub left_out: Vec<LeftOut>,
+}
+
+/// A record whose value was dropped because it exceeds the topic's size limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LeftOut {
+    pub mqtt_topic: String,
+    /// Size of the dropped value.
+    pub bytes: usize,
+    pub topic: String,
+}
+
+impl Ingest {
+    /// Creates the producer of gateway `node`, with a producer id that the gateway allocated.
+    pub fn new(node: NodeId, producer_id: i64, producer_epoch: i16) -> Ingest {
+        let producer =
+            ProducerStamp { producer_id, producer_epoch, base_sequence: 0, transactional: false };
+        Ingest { producer, brokers: vec![BrokerQueue::new(node)], ..Ingest::default() }
+    }
+
+    /// Whether the node recently reported that its storage is full.
+    pub fn is_full(&self, now: Instant) -> bool {
+        self.full_until.is_some_and(|until| now < until)
+    }
+
+    /// Maps a key to a partition of an open topic.
+    pub fn place(&self, topic: TopicNumber, key: &[u8]) -> PartitionHandle {
+        let partitions = &self.topics[topic.0].partitions;
+        let index = partition_of_key(key, partitions.len() as u32);
+        PartitionHandle::new(partitions[index as usize])
+    }
+
+    /// Appends a record to the open batch of its partition.
+    pub fn push(&mut self, place: PartitionHandle, record: &Record, ticket: Ticket, now: Instant) {
+        match self.is_behind(place, record.key) {
+            Some(first) => self.hold(first, place, record, ticket),
+            None => self.append(place, record, ticket, now),
+        }
+    }
+
+    fn append(&mut self, place: PartitionHandle, record: &Record, ticket: Ticket, now: Instant) {
+        let partition = &mut self.partitions[place.index()];
+        let before = partition.queued_bytes();
+        partition.push(record, ticket, now);
+        self.room.changed(before, partition.queued_bytes());
+        let is_waited_for = matches!(
+            ticket,
+            Ticket::Session { .. }
+                | Ticket::Will { .. }
+                | Ticket::Source { .. }
+                | Ticket::Receipt(_)
+        );
+        self.brokers[partition.broker].pace.pushed(is_waited_for);
+        brokers::list(partition, place.index(), &mut self.brokers);
+    }
+
+    /// Sends the partition's next request without delay, because a client is blocked on the next
+    /// record.
+    pub fn hurry(&mut self, place: PartitionHandle) {
+        let broker = self.partitions[place.index()].broker;
+        self.brokers[broker].pace.hurry();
+    }
+
+    /// Returns the time until which a broker's next request should wait for more records, or `None`
+    /// to send it immediately.
+    pub fn sends_at(&self, broker: usize) -> Option<Instant> {
+        let BrokerQueue { pace, requests, .. } = &self.brokers[broker];
+        pace.next(requests.len())
+    }
+
+    /// Whether no record is queued or in flight.
+    pub fn is_idle(&self) -> bool {
+        let answered = self.brokers.iter().all(|broker| broker.requests.is_empty());
+        answered && self.behind.is_empty() && self.partitions.iter().all(Partition::is_empty)
+    }
+
+    /// Builds a broker's next Produce request, without the size prefix. It holds one batch from
+    /// each partition that is ready.
+    pub fn request(&mut self, broker: usize, now: Instant) -> Option<Bytes> {
+        if self.brokers[broker].is_full() {
+            return None;
+        }
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut listed = std::mem::take(&mut self.brokers[broker].listed);
+        listed.retain(|number| {
+            let partition = &mut self.partitions[*number];
+            partition.listed = partition.is_ready();
+            if partition.listed && bytes < REQUEST_BYTES {
+                bytes += partition.send().len();
+                taken.push(*number);
+                partition.listed = partition.is_ready();
+            }
+            partition.listed
+        });
+        self.brokers[broker].listed = listed;
+        if taken.is_empty() {
+            return None;
+        }
+        let BrokerQueue { pace, listed, .. } = &mut self.brokers[broker];
+        pace.sent(now, !listed.is_empty());
+        if listed.iter().any(|number| self.partitions[*number].has_full_batch()) {
+            pace.batch_filled();
+        }
+        taken.sort_unstable_by_key(|number| self.partitions[*number].topic);
+        let is_lazy = taken.iter().all(|number| self.partitions[*number].is_sent_lazy());
+        let request = self.encode(&taken, bytes, is_lazy);
+        let correlation_id = self.correlation_id;
+        self.brokers[broker].requests.push_back(Sent {
+            correlation_id,
+            partitions: taken,
+            at: now,
+            is_lazy,
+        });
+        Some(request)
+    }
+
+    /// Handles a broker's response to its oldest request. On `Err` the frame is not that response,
+    /// and the connection must be replaced.
+    pub fn reply(
+        &mut self,
+        broker: usize,
+        frame: Frame,
+        now: Instant,
+        done: &mut Vec<(Ticket, Outcome)>,
+    ) -> Result<Answer, NotAnAnswer> {
+        let frame = without_size(frame);
+        let (correlation_id, response) =
+            decode_response::<produce::ProduceRequest>(&frame, PRODUCE_VERSION)
+                .map_err(|_| NotAnAnswer)?;
+        let sent = self.brokers[broker].requests.pop_front().ok_or(NotAnAnswer)?;
+        if sent.correlation_id != correlation_id {
+            return Err(NotAnAnswer);
+        }
+        self.brokers[broker].pace.answered(now.saturating_duration_since(sent.at));
+        let mut answer = Answer::default();
+        let mut unanswered = sent.partitions;
+        for topic in response.responses {
+            let Some(known) = self.by_name.get(&topic.name).copied() else { continue };
+            for part in topic.partition_responses {
+                let found = unanswered.iter().position(|number| {
+                    let partition = &self.partitions[*number];
+                    partition.topic == known.0 && partition.index == part.index
+                });
+                let Some(found) = found else { continue };
+                let number = unanswered.swap_remove(found);
+                self.answered(number, part.error_code, part.base_offset, now, done, &mut answer);
+                if !part.error_code.is_error() {
+                    self.accepted(number, sent.is_lazy);
+                }
+            }
+        }
+        for number in unanswered {
+            let error = ErrorCode::UNKNOWN_SERVER_ERROR;
+            self.answered(number, error, -1, now, done, &mut answer);
+        }
+        if sent.is_lazy {
+            answer.durable.clear();
+        }
+        self.release(now);
+        Ok(answer)
+    }
+
+    /// Tracks which records are known to be durable. Lazily flushed records become durable with any
+    /// later record that is flushed.
+    fn accepted(&mut self, number: usize, is_lazy: bool) {
+        if !is_lazy {
+            for number in self.unflushed.drain(..).chain([number]) {
+                self.partitions[number].flushed();
+            }
+        } else if !self.unflushed.contains(&number) {
+            self.unflushed.push(number);
+        }
+    }
+
+    fn answered(
+        &mut self,
+        number: usize,
+        error: ErrorCode,
+        base_offset: i64,
+        now: Instant,
+        done: &mut Vec<(Ticket, Outcome)>,
+        answer: &mut Answer,
+    ) {
+        let partition = &mut self.partitions[number];
+        let before = partition.queued_bytes();
+        let answered = partition.answered(error, base_offset, now, done);
+        self.room.changed(before, partition.queued_bytes());
+        let topic = TopicNumber(partition.topic);
+        answer.durable.extend(answered.durable);
+        if answered.storage_full {
+            self.full_until = Some(now + FULL_FOR);
+        } else if !error.is_error() {
+            self.full_until = None;
+        }
+        if let Some((mqtt_topic, bytes)) = answered.left_out {
+            let topic = self.name_of(topic).to_string();
+            answer.left_out.push(LeftOut { mqtt_topic, bytes, topic });
+        }
+        if answered.refused && !self.unusable(topic, &error, now) {
+            let partition = &mut self.partitions[number];
+            let before = partition.queued_bytes();
+            partition.refuse(error, now, done);
+            self.room.changed(before, partition.queued_bytes());
+        }
+        self.list(number);
+        if let Some(bytes) = answered.larger {
+            let wanted = &mut self.topics[topic.0].wanted;
+            wanted.batch_bytes = wanted.batch_bytes.max(Some(bytes));
+        }
+        if answered.reopen || answered.larger.is_some() {
+            self.want(topic);
+        }
+        if answered.seek {
+            self.seek(topic);
+        }
+    }
+
+    /// Returns the time at which the next backoff ends.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.paused.iter().filter_map(|number| self.partitions[*number].deadline()).min()
+    }
+
+    /// Resumes the partitions whose backoff has expired.
+    pub fn resume(&mut self, now: Instant) {
+        let Ingest { partitions, brokers, paused, .. } = self;
+        paused.retain(|number| {
+            let partition = &mut partitions[*number];
+            if partition.resume(now) {
+                brokers::list(partition, *number, brokers);
+            }
+            partition.deadline().is_some()
+        });
+    }
+
+    /// Adds a partition to its broker's send list or to the backoff list, as needed.
+    fn list(&mut self, number: usize) {
+        let partition = &mut self.partitions[number];
+        brokers::list(partition, number, &mut self.brokers);
+        if partition.deadline().is_some() && !self.paused.contains(&number) {
+            self.paused.push(number);
+        }
+    }
+}
+
+/// The node sent a frame that is not the response to the oldest request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NotAnAnswer;
+
+#[cfg(test)]
+mod tests;

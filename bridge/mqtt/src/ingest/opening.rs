@@ -1,0 +1,319 @@
+//! Tracks the state of the topics that records are produced to, and falls back to the default topic
+//! when one cannot be used.
+//!
+//! | state | event | next |
+//! |---|---|---|
+//! | closed | a record arrives | opening: created if missing, its partitions are counted |
+//! | opening | the topic exists | open |
+//! | opening | creation fails or hangs | its records go to the default topic for a minute |
+//! | open | the topic was deleted | opening; queued records are kept |
+//! | open | a record is permanently rejected | its records go to the default topic for a minute |
+//! | open | in use for ten seconds | its partitions are counted again, since topics can grow |
+//!
+//! A name collision, a policy or a limit therefore never blocks a client indefinitely. Records wait
+//! only for the default topic and the gateway's internal topics.
+
+use super::partition::Partition;
+use super::size_limit::SizeLimit;
+use super::{Ingest, PartitionHandle, TopicNumber};
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+use weir_protocol::types::{NodeId, TopicId, is_reserved};
+
+/// Time for which an unusable topic's records go to the default topic before it is retried.
+const UNUSABLE_FOR: Duration = Duration::from_secs(60);
+
+/// Interval at which the partition count of a topic in use is refreshed. Kafka's producers, which
+/// need the network for it, use five minutes (`metadata.max.age.ms`).
+const COUNT_EVERY: Duration = Duration::from_secs(10);
+
+/// Maximum age of a topic's cached `cleanup.policy`.
+const CONFIGS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A topic to open, which means creating it if it is missing and reading its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub topic: TopicNumber,
+    pub name: String,
+    /// Partition count to use if the topic must be created.
+    pub partitions: u32,
+    pub kind: Kind,
+    /// The largest batch that the topic must accept, if that exceeds Kafka's default.
+    pub batch_bytes: Option<usize>,
+    /// Whether [`Found::batch_bytes_max`] is needed.
+    pub needs_size_limit: bool,
+}
+
+/// Selects the configs of a new topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Plain,
+    Compacted,
+    /// This retention is also set if the topic exists already.
+    Expiring {
+        retention_ms: i64,
+    },
+}
+
+/// A topic's metadata, as reported by the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Found {
+    pub id: TopicId,
+    /// Indexed by partition.
+    pub partitions: Vec<FoundPartition>,
+    /// Its `cleanup.policy` contains "compact".
+    pub compacted: bool,
+    /// The largest batch that it accepts or can be made to accept, if that was requested.
+    pub batch_bytes_max: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FoundPartition {
+    pub end: i64,
+    pub leader: NodeId,
+}
+
+#[derive(Debug)]
+pub(super) struct Topic {
+    pub wanted: Wanted,
+    /// The topic's id when it was last opened.
+    pub id: TopicId,
+    /// Indexes into `Ingest::partitions`, in partition order. Empty until the topic is open.
+    pub partitions: Vec<usize>,
+    compacted: bool,
+    size_limit: SizeLimit,
+    state: State,
+    /// Time until which its records go to the default topic.
+    unusable_until: Option<Instant>,
+    /// Whether the warning that the topic is unusable has been logged.
+    said: bool,
+    /// Times of the last opening and of the next refresh of the partition count.
+    opened_at: Option<Instant>,
+    recount_at: Option<Instant>,
+    /// Whether a leader lookup is pending.
+    pub seeking: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Closed,
+    Opening,
+    Open,
+}
+
+impl Ingest {
+    /// Registers a topic, without opening it, and returns its index. If the topic must be created,
+    /// it gets the highest partition count that any caller has requested. Callers that only read it
+    /// request one.
+    pub fn topic(&mut self, name: &str, partitions: u32, kind: Kind) -> TopicNumber {
+        if let Some(number) = self.by_name.get(name) {
+            let wanted = &mut self.topics[number.0].wanted;
+            wanted.partitions = wanted.partitions.max(partitions);
+            return *number;
+        }
+        let topic = TopicNumber(self.topics.len());
+        let wanted = Wanted {
+            topic,
+            name: name.into(),
+            partitions,
+            kind,
+            batch_bytes: None,
+            needs_size_limit: false,
+        };
+        self.topics.push(Topic {
+            wanted,
+            id: TopicId::NONE,
+            partitions: Vec::new(),
+            compacted: kind == Kind::Compacted,
+            size_limit: SizeLimit::default(),
+            state: State::Closed,
+            unusable_until: None,
+            said: false,
+            opened_at: None,
+            recount_at: None,
+            seeking: false,
+        });
+        self.by_name.insert(name.into(), topic);
+        topic
+    }
+
+    /// Sets the fallback topic for the records of unusable topics.
+    pub fn set_default(&mut self, topic: TopicNumber) {
+        self.default = Some(topic);
+    }
+
+    pub fn name_of(&self, topic: TopicNumber) -> &str {
+        &self.topics[topic.0].wanted.name
+    }
+
+    pub fn knows(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Whether records can be pushed to a topic. If not, schedules it to be opened.
+    pub fn is_open(&mut self, topic: TopicNumber) -> bool {
+        let known = !self.topics[topic.0].partitions.is_empty();
+        if !known {
+            self.want(topic);
+        }
+        known
+    }
+
+    /// Returns the topic that currently receives the records of `topic`: itself or the default
+    /// topic. `None` means that it must be opened first, which is scheduled.
+    pub fn taken_by(&mut self, topic: TopicNumber, now: Instant) -> Option<TopicNumber> {
+        if let Some(until) = self.topics[topic.0].unusable_until {
+            if until <= now {
+                self.want(topic);
+            }
+            return self.default_for(topic);
+        }
+        if !self.is_open(topic) {
+            return None;
+        }
+        let recount_at = self.topics[topic.0].recount_at.get_or_insert_with(|| now + COUNT_EVERY);
+        if now > *recount_at {
+            *recount_at = now + COUNT_EVERY;
+            self.seek(topic);
+        }
+        Some(topic)
+    }
+
+    /// Returns the default topic if it is open and may replace `topic`. It never replaces the
+    /// gateway's internal topics, whose records its consumers must not see.
+    fn default_for(&self, topic: TopicNumber) -> Option<TopicNumber> {
+        let default =
+            self.default.filter(|it| *it != topic && !is_reserved(self.name_of(topic)))?;
+        (!self.topics[default.0].partitions.is_empty()).then_some(default)
+    }
+
+    /// Whether an open topic is compacted. Returns `None` if the cached config is too old, and
+    /// schedules the topic to be reopened.
+    pub fn is_compacted(&mut self, topic: TopicNumber, now: Instant) -> Option<bool> {
+        let known = &self.topics[topic.0];
+        let fresh = known.opened_at.is_some_and(|at| now < at + CONFIGS_AGE_MAX);
+        if fresh {
+            return Some(known.compacted);
+        }
+        self.want(topic);
+        None
+    }
+
+    /// Returns the size limit of a partition's topic for a batch of `bytes`. Returns `None` if the
+    /// limit must be read first, and schedules the topic to be reopened.
+    pub fn batch_bytes_max(
+        &mut self,
+        place: PartitionHandle,
+        bytes: usize,
+        now: Instant,
+    ) -> Option<usize> {
+        let number = TopicNumber(self.partitions[place.index()].topic);
+        let topic = &mut self.topics[number.0];
+        let limit = topic.size_limit.for_batch(bytes, now);
+        if limit.is_none() {
+            topic.wanted.needs_size_limit = true;
+            self.want(number);
+        }
+        limit
+    }
+
+    pub(super) fn want(&mut self, topic: TopicNumber) {
+        let state = &mut self.topics[topic.0].state;
+        if *state != State::Opening {
+            *state = State::Opening;
+            self.wanted.push(topic);
+        }
+    }
+
+    /// Returns the settings with which a topic is opened.
+    pub fn wanted(&self, topic: TopicNumber) -> Wanted {
+        self.topics[topic.0].wanted.clone()
+    }
+
+    /// Returns the next topic to open. The caller reports the result with [`Ingest::opened`] or
+    /// [`Ingest::unusable`].
+    pub fn next_wanted(&mut self) -> Option<Wanted> {
+        self.wanted.pop().map(|topic| self.topics[topic.0].wanted.clone())
+    }
+
+    /// Applies the metadata of a topic that has been opened.
+    pub fn opened(&mut self, topic: TopicNumber, found: &Found, now: Instant) {
+        let known = std::mem::take(&mut self.topics[topic.0].partitions);
+        let before = std::mem::replace(&mut self.topics[topic.0].id, found.id);
+        let another = before != found.id;
+        let mut numbers = Vec::with_capacity(found.partitions.len());
+        for (index, FoundPartition { end, leader }) in found.partitions.iter().enumerate() {
+            numbers.push(known.get(index).copied().unwrap_or(self.partitions.len()));
+            if let Some(number) = known.get(index) {
+                self.partitions[*number].reopened(another.then_some(*end), now);
+            } else {
+                let partition = Partition::new(topic.0, index as i32, *end, self.producer);
+                self.partitions.push(partition);
+            }
+            self.led_by(numbers[index], *leader, now);
+        }
+        for (index, gone) in known.iter().enumerate().skip(found.partitions.len()) {
+            let successor = numbers[index % numbers.len()];
+            if let Ok([successor, gone]) = self.partitions.get_disjoint_mut([successor, *gone]) {
+                successor.adopt(gone);
+            }
+        }
+        for number in &numbers {
+            self.list(*number);
+        }
+        self.room.divide(self.partitions.iter().map(Partition::queued_bytes));
+        let topic = &mut self.topics[topic.0];
+        (topic.partitions, topic.compacted) = (numbers, found.compacted);
+        (topic.state, topic.unusable_until, topic.said) = (State::Open, None, false);
+        (topic.opened_at, topic.recount_at) = (Some(now), Some(now + COUNT_EVERY));
+        if found.batch_bytes_max.is_some() {
+            topic.size_limit.read(found.batch_bytes_max, now);
+        }
+    }
+
+    /// Handles a failure to refresh a topic's metadata. Returns whether the topic remains usable
+    /// with its cached metadata.
+    pub fn goes_on(&mut self, topic: TopicNumber, now: Instant) -> bool {
+        let known = &mut self.topics[topic.0];
+        let waits = |number: &usize| self.partitions[*number].waits_for_topic();
+        let goes_on = !known.partitions.is_empty()
+            && known.unusable_until.is_none()
+            && !known.partitions.iter().any(waits);
+        if goes_on {
+            (known.state, known.opened_at) = (State::Open, Some(now));
+            known.size_limit.read(None, now);
+        }
+        goes_on
+    }
+
+    /// Handles a topic that cannot be opened or permanently rejects records. Its queued records,
+    /// and those of the next minute, go to the default topic. Returns `false` if there is no
+    /// default topic, in which case the caller must retry.
+    pub fn unusable(&mut self, topic: TopicNumber, why: &dyn Display, now: Instant) -> bool {
+        let Some(default) = self.default_for(topic) else { return false };
+        if !std::mem::replace(&mut self.topics[topic.0].said, true) {
+            let (name, default) = (self.name_of(topic), self.name_of(default));
+            log::warn!(
+                "mqtt: topic {name} cannot be used: {why}; its messages go to {default}, and the \
+                 topic is retried every minute"
+            );
+        }
+        self.topics[topic.0].state = State::Closed;
+        self.topics[topic.0].unusable_until = Some(now + UNUSABLE_FOR);
+        for number in self.topics[topic.0].partitions.clone() {
+            self.transfer(number, default, now);
+        }
+        self.release(now);
+        true
+    }
+
+    /// Moves a partition's queued records to another topic, partitioning them by key.
+    fn transfer(&mut self, number: usize, to: TopicNumber, now: Instant) {
+        let before = self.partitions[number].queued_bytes();
+        let waiting = self.partitions[number].take_waiting();
+        self.room.changed(before, self.partitions[number].queued_bytes());
+        for (bytes, tickets) in waiting {
+            self.push_batch(&bytes, tickets, to, now);
+        }
+    }
+}

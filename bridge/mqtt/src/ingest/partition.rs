@@ -1,0 +1,482 @@
+//! The producer state of one partition: its open batch, its batches in flight, and error recovery.
+//!
+//! ```text
+//! state     event                               next
+//! healthy   a batch is sent                     healthy; at most five are in flight
+//! healthy   response: durable                   its senders are notified
+//! healthy   response: an error                  retrying; nothing more is sent
+//! retrying  the last batch in flight completes  the error is handled, a backoff starts
+//! retrying  the backoff ends                    healthy; the rest is resent in order
+//! ```
+//!
+//! An idempotent producer preserves order: when a batch fails, the node rejects the later ones. A
+//! batch that is resent unchanged keeps its sequence, so it is appended once. A modified batch
+//! (split, or with rejected records removed) gets a new epoch and sequence 0, and the later ones
+//! follow it. That happens only after errors which guarantee that nothing was appended.
+//!
+//! When storage is full, queued records are retried until there is space. MQTT has no retriable
+//! error: a device discards a publish that is answered with a failure (MQTT-4.4.0-2).
+
+use super::rebuild::{rebuilt, restamped, untimed, without_value};
+use super::remedy::Remedy;
+use super::sealed::{Sealed, builder_for};
+use super::{Outcome, Ticket};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+use weir_net::runtime;
+use weir_protocol::batch::{Builder, ProducerStamp};
+use weir_protocol::error::ErrorCode;
+
+/// Size at which the open batch is sealed.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// Kafka keeps the sequences of five batches of each producer.
+const IN_FLIGHT_MAX: usize = 5;
+
+const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Number of times a batch is resent after its timestamps are rejected, since the gateways of a
+/// site set their clocks at different times. The retries take three seconds.
+const TIMESTAMPS_TRIED_MAX: u32 = 6;
+
+/// Maximum backoff before a leader lookup. It is short, because the lookup is local and clients are
+/// waiting.
+const SEEK_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub topic: usize,
+    pub index: i32,
+    /// Whether the partition is on its broker's send list.
+    pub listed: bool,
+    /// Index of the queue of the last known leader.
+    pub broker: usize,
+    /// Offset below which all records are durable. Unacknowledged records lie at or above it.
+    pub end: i64,
+    /// Like `end`, but including records that the node has accepted and may not have flushed yet.
+    pub accepted_end: i64,
+    /// Number of records pushed since startup.
+    pub pushed: u64,
+    open: Builder,
+    tickets: Vec<Ticket>,
+    since: Option<Instant>,
+    /// Sealed batches in order: first the ones in flight, then the unsent ones.
+    queue: VecDeque<Batch>,
+    in_flight: usize,
+    producer: ProducerStamp,
+    /// Whether a batch of the current epoch is in the log. Until then only one batch may be in
+    /// flight: a partition accepts any sequence from an unknown producer, so a second batch could
+    /// overtake the first.
+    known: bool,
+    trouble: Option<Trouble>,
+    pause: Duration,
+    /// Number of times the oldest batch was rejected for its timestamps.
+    timestamps_tried: u32,
+    /// The largest batch size for which a higher topic limit has been requested.
+    asked_bytes: usize,
+    /// The size of the largest recent batch, as a guess for the next.
+    batch_bytes: usize,
+    /// Total size of the batches in `queue`.
+    sealed_bytes: usize,
+    /// Total size of this partition's records that are deferred until others are durable.
+    pub held_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Batch {
+    bytes: Sealed,
+    tickets: Vec<Ticket>,
+    since: Instant,
+}
+
+#[derive(Debug)]
+struct Trouble {
+    error: ErrorCode,
+    /// Number of batches at the front of the queue that have failed.
+    failed: usize,
+    /// End of the backoff. `None` while batches are in flight, or until the topic is reopened.
+    until: Option<Instant>,
+}
+
+/// Follow-up work for the caller of [`Partition::answered`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Answered {
+    /// Creation time and record count of the batch that became durable.
+    pub durable: Option<(Instant, usize)>,
+    /// The topic must be reopened.
+    pub reopen: bool,
+    /// The partition's leader must be looked up.
+    pub seek: bool,
+    pub storage_full: bool,
+    /// The topic must be reopened, with its limit raised to fit a batch of this size.
+    pub larger: Option<usize>,
+    /// The topic rejects these records. The caller must move them to another topic or call
+    /// [`Partition::refuse`].
+    pub refused: bool,
+    /// MQTT topic and original size of a record whose value was dropped.
+    pub left_out: Option<(String, usize)>,
+}
+
+impl Partition {
+    pub fn new(topic: usize, index: i32, end: i64, producer: ProducerStamp) -> Partition {
+        Partition {
+            topic,
+            index,
+            listed: false,
+            broker: super::brokers::LOCAL,
+            end,
+            accepted_end: end,
+            pushed: 0,
+            open: Builder::new(),
+            tickets: Vec::new(),
+            since: None,
+            queue: VecDeque::new(),
+            in_flight: 0,
+            producer,
+            known: false,
+            trouble: None,
+            pause: PAUSE,
+            timestamps_tried: 0,
+            asked_bytes: 0,
+            batch_bytes: 0,
+            sealed_bytes: 0,
+            held_bytes: 0,
+        }
+    }
+
+    /// Appends a record to the open batch.
+    pub fn push(&mut self, record: &super::Record, ticket: Ticket, now: Instant) {
+        if self.open.len() >= BATCH_BYTES {
+            self.close();
+        }
+        if self.open.is_empty() {
+            self.since = Some(now);
+            self.open = builder_for(record, self.batch_bytes);
+        }
+        self.open.push(record.timestamp, Some(record.key), record.value, record.headers);
+        self.tickets.push(ticket);
+        self.pushed += 1;
+    }
+
+    /// Returns the number of records that are queued or in flight.
+    pub fn records_waiting(&self) -> usize {
+        let sealed: usize = self.queue.iter().map(|batch| batch.tickets.len()).sum();
+        sealed + self.tickets.len()
+    }
+
+    /// Returns the number of bytes that are queued or in flight.
+    pub fn queued_bytes(&self) -> usize {
+        let open = if self.open.is_empty() { 0 } else { self.open.len() };
+        self.sealed_bytes + open + self.held_bytes
+    }
+
+    pub fn batch_sizes(&self) -> impl Iterator<Item = usize> {
+        self.queue.iter().map(|batch| batch.bytes.len()).chain([self.open.len()])
+    }
+
+    fn count_sealed(&mut self) {
+        self.sealed_bytes = self.queue.iter().map(|batch| batch.bytes.len()).sum();
+    }
+
+    /// Whether its batches are being accepted.
+    pub fn is_moving(&self) -> bool {
+        self.trouble.is_none()
+    }
+
+    /// Whether a batch can be sent now.
+    pub fn is_ready(&self) -> bool {
+        self.trouble.is_none()
+            && self.in_flight < if self.known { IN_FLIGHT_MAX } else { 1 }
+            && (self.queue.len() > self.in_flight || !self.open.is_empty())
+    }
+
+    /// Whether the next batch to be sent is full or sealed.
+    pub fn has_full_batch(&self) -> bool {
+        self.queue.len() > self.in_flight || self.open.len() >= BATCH_BYTES
+    }
+
+    /// Whether the next batch contains all unsent records.
+    pub fn sends_all(&self) -> bool {
+        self.is_ready() && self.queue.len() == self.in_flight
+    }
+
+    /// Whether no record is queued or in flight.
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.open.is_empty()
+    }
+
+    /// Seals the open batch.
+    fn close(&mut self) {
+        let open = std::mem::take(&mut self.open);
+        self.batch_bytes = open.len().max(self.batch_bytes / 8 * 7).min(BATCH_BYTES / 4 * 5);
+        let stamp = self.next_stamp(open.records_count());
+        let bytes = Sealed::new(open, stamp);
+        self.sealed_bytes += bytes.len();
+        self.queue.push_back(Batch {
+            bytes,
+            tickets: std::mem::take(&mut self.tickets),
+            since: self.since.take().unwrap_or_else(runtime::now),
+        });
+    }
+
+    /// Returns the producer stamp for a batch of `records_count` records, and advances the
+    /// sequence.
+    fn next_stamp(&mut self, records_count: i32) -> Option<ProducerStamp> {
+        let stamp = self.producer;
+        self.producer.base_sequence =
+            (i64::from(stamp.base_sequence) + i64::from(records_count)) as i32 & i32::MAX;
+        (stamp.producer_id >= 0).then_some(stamp)
+    }
+
+    pub fn is_in_flight(&self) -> bool {
+        self.in_flight > 0
+    }
+
+    /// Marks the next batch as in flight and returns it. Call [`Partition::is_ready`] first.
+    pub fn send(&mut self) -> &[u8] {
+        if self.queue.len() == self.in_flight {
+            self.close();
+        }
+        self.in_flight += 1;
+        self.sent()
+    }
+
+    /// The batch that was sent last.
+    pub fn sent(&self) -> &[u8] {
+        &self.queue[self.in_flight - 1].bytes
+    }
+
+    pub fn sent_mut(&mut self) -> &mut Sealed {
+        &mut self.queue[self.in_flight - 1].bytes
+    }
+
+    /// Whether the batch that was sent last may be flushed lazily.
+    pub fn is_sent_lazy(&self) -> bool {
+        self.queue[self.in_flight - 1].tickets.iter().all(|ticket| *ticket == Ticket::Lazy)
+    }
+
+    /// Notes that all accepted records are durable.
+    pub fn flushed(&mut self) {
+        self.end = self.accepted_end;
+    }
+
+    /// Handles the response for the oldest batch in flight.
+    pub fn answered(
+        &mut self,
+        error: ErrorCode,
+        base_offset: i64,
+        now: Instant,
+        done: &mut Vec<(Ticket, Outcome)>,
+    ) -> Answered {
+        let mut answered = Answered::default();
+        if self.in_flight == 0 {
+            return answered;
+        }
+        self.in_flight -= 1;
+        if error == ErrorCode::NONE || error == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
+            // No batch should succeed after a failed one. If one does, it is the first after the
+            // failed ones.
+            let at = self.failed();
+            let batch = self.queue.remove(at).expect("a batch in flight is in the queue");
+            if base_offset >= 0 {
+                self.accepted_end = base_offset + batch.tickets.len() as i64;
+            }
+            answered.durable = Some((batch.since, batch.tickets.len()));
+            done.extend(batch.tickets.into_iter().map(|ticket| (ticket, Outcome::Durable)));
+            (self.pause, self.timestamps_tried) = (PAUSE, 0);
+            self.known = true;
+        } else {
+            let first = Trouble { error, failed: 0, until: None };
+            answered.storage_full =
+                self.trouble.is_none() && error == ErrorCode::KAFKA_STORAGE_ERROR;
+            self.trouble.get_or_insert(first).failed += 1;
+        }
+        if self.in_flight == 0 && self.trouble.is_some() {
+            self.settle(now, &mut answered);
+        }
+        self.count_sealed();
+        answered
+    }
+
+    /// Handles a closed connection, on which the batches in flight will get no response.
+    pub fn disconnected(&mut self, now: Instant) {
+        self.in_flight = 0;
+        if !self.queue.is_empty() {
+            let (error, until) = (ErrorCode::NETWORK_EXCEPTION, Some(now + self.pause));
+            self.trouble = Some(Trouble { error, failed: 0, until });
+        }
+    }
+
+    /// Handles the error of the oldest batch, once no batch is in flight.
+    fn settle(&mut self, now: Instant, answered: &mut Answered) {
+        let Some(trouble) = &self.trouble else { return };
+        let error = trouble.error;
+        match Remedy::of(error) {
+            Remedy::Retry => {}
+            Remedy::Seek => answered.seek = true,
+            Remedy::Reopen => answered.reopen = true,
+            Remedy::Renew => self.renew(),
+            Remedy::Untime if self.timestamps_tried < TIMESTAMPS_TRIED_MAX => {
+                self.timestamps_tried += 1;
+            }
+            Remedy::Untime => {
+                self.queue[0].bytes = untimed(&self.queue[0].bytes);
+                self.renew();
+            }
+            Remedy::Shrink => self.shrink(answered),
+            Remedy::Refuse => answered.refused = true,
+        }
+        let pause = if answered.seek { self.pause.min(SEEK_PAUSE_MAX) } else { self.pause };
+        let waits = answered.reopen || answered.refused || answered.larger.is_some();
+        let until = (!waits).then_some(now + pause);
+        self.trouble = Some(Trouble { error, failed: 0, until });
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    }
+
+    /// Handles an oldest batch that exceeds the topic's size limit.
+    fn shrink(&mut self, answered: &mut Answered) {
+        let batch = &mut self.queue[0];
+        let bytes = batch.bytes.len();
+        if batch.tickets.len() > 1 {
+            self.split();
+        } else if matches!(batch.tickets[0], Ticket::Session { .. } | Ticket::Source { .. }) {
+            answered.refused = true;
+            return;
+        } else if self.asked_bytes < bytes {
+            self.asked_bytes = bytes;
+            answered.larger = Some(bytes);
+            return;
+        } else {
+            match without_value(&batch.bytes) {
+                Some((less, left_out)) => {
+                    batch.bytes = less;
+                    answered.left_out = Some(left_out);
+                }
+                None => answered.refused = true,
+            }
+        }
+        self.renew();
+    }
+
+    /// Drops the oldest batch and reports the error to the senders of its records, which resend
+    /// them.
+    pub fn refuse(&mut self, error: ErrorCode, now: Instant, done: &mut Vec<(Ticket, Outcome)>) {
+        let Some(batch) = self.queue.pop_front() else { return };
+        log::warn!("mqtt: {} records refused: {error}", batch.tickets.len());
+        done.extend(batch.tickets.into_iter().map(|ticket| (ticket, Outcome::Refused(error))));
+        self.renew();
+        self.count_sealed();
+        match self.queue.is_empty() {
+            true => self.trouble = None,
+            false => self.hurry(now),
+        }
+    }
+
+    /// Removes and returns all queued batches. Returns none while any is in flight, since it may
+    /// still be appended.
+    pub fn take_waiting(&mut self) -> Vec<(Sealed, Vec<Ticket>)> {
+        if self.in_flight > 0 {
+            return Vec::new();
+        }
+        if !self.open.is_empty() {
+            self.close();
+        }
+        self.trouble = None;
+        self.sealed_bytes = 0;
+        let queue = std::mem::take(&mut self.queue);
+        let waiting = queue.into_iter().map(|batch| (batch.bytes, batch.tickets)).collect();
+        self.renew();
+        waiting
+    }
+
+    /// Whether batches are waiting for the topic to be reopened.
+    pub fn waits_for_topic(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|trouble| trouble.until.is_none()) && self.in_flight == 0
+    }
+
+    fn split(&mut self) {
+        let mut batch = self.queue.pop_front().expect("the failed batch is in the queue");
+        let half = batch.tickets.len() / 2;
+        let tail = batch.tickets.split_off(half);
+        let (first, second) =
+            (rebuilt(&batch.bytes, |at| at < half), rebuilt(&batch.bytes, |at| at >= half));
+        let since = batch.since;
+        self.queue.push_front(Batch { bytes: second, tickets: tail, since });
+        self.queue.push_front(Batch { bytes: first, ..batch });
+    }
+
+    /// Restamps all queued batches with a new epoch, starting at sequence 0 (KIP-360). Each
+    /// partition has its own epoch, since the node compares epochs per partition. Once all 32,767
+    /// epochs are used up, batches are sent without a producer id.
+    fn renew(&mut self) {
+        match self.producer.producer_epoch.checked_add(1) {
+            Some(epoch) => self.producer.producer_epoch = epoch,
+            None => self.producer.producer_id = -1,
+        }
+        self.producer.base_sequence = 0;
+        self.known = false;
+        for at in 0..self.queue.len() {
+            let stamp = self.next_stamp(self.queue[at].tickets.len() as i32);
+            self.queue[at].bytes = restamped(&self.queue[at].bytes, stamp);
+        }
+    }
+
+    /// Resumes after the topic was reopened. `end` is given if the topic was recreated and so has
+    /// no producer state. Otherwise it still has its records, including any whose response was
+    /// lost.
+    pub fn reopened(&mut self, end: Option<i64>, now: Instant) {
+        if let Some(end) = end {
+            (self.end, self.accepted_end) = (end, end);
+        }
+        if self.in_flight == 0 {
+            if end.is_some() {
+                self.renew();
+            }
+            self.hurry(now);
+        }
+    }
+
+    /// Ends the backoff immediately.
+    pub fn hurry(&mut self, now: Instant) {
+        if let Some(trouble) = &mut self.trouble {
+            trouble.until = Some(now);
+            self.pause = PAUSE;
+        }
+    }
+
+    fn failed(&self) -> usize {
+        self.trouble.as_ref().map_or(0, |trouble| trouble.failed)
+    }
+
+    /// Takes over the queued batches of a partition that no longer exists.
+    pub fn adopt(&mut self, other: &mut Partition) {
+        for partition in [&mut *self, &mut *other] {
+            if !partition.open.is_empty() {
+                partition.close();
+            }
+        }
+        for mut batch in std::mem::take(&mut other.queue) {
+            let stamp = self.next_stamp(batch.tickets.len() as i32);
+            batch.bytes = restamped(&batch.bytes, stamp);
+            self.queue.push_back(batch);
+        }
+        (other.trouble, other.in_flight) = (None, 0);
+        self.count_sealed();
+        other.count_sealed();
+    }
+
+    /// Returns the time at which the backoff ends.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.trouble.as_ref().and_then(|trouble| trouble.until)
+    }
+
+    /// Ends the backoff if it has expired. Returns whether it did.
+    pub fn resume(&mut self, now: Instant) -> bool {
+        let over = self.deadline().is_some_and(|until| until <= now);
+        if over {
+            self.trouble = None;
+        }
+        over
+    }
+}

@@ -1,0 +1,61 @@
+//! Rewrites batches before they are sent again.
+
+use super::LEFT_OUT;
+use super::sealed::Sealed;
+use weir_client::headers::{ORIGINAL, TOPIC, is_metadata};
+use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, ProducerStamp};
+
+/// Copies a batch with another producer stamp.
+pub(super) fn restamped(bytes: &[u8], stamp: Option<ProducerStamp>) -> Sealed {
+    let header = Header::parse(bytes).expect("a batch that was built here has a header");
+    batch::seal(header, Codec::None, &bytes[HEADER_BYTES..], stamp).into()
+}
+
+/// Copies a batch without its records' timestamps, so that the leader accepts it regardless of its
+/// clock.
+pub(super) fn untimed(bytes: &[u8]) -> Sealed {
+    const NO_TIMESTAMP: i64 = -1;
+    let header = Header::parse(bytes).expect("a batch that was built here has a header");
+    let mut builder = Builder::with_capacity(bytes.len());
+    for record in batch::records(&bytes[HEADER_BYTES..], header.records_count) {
+        let record = record.expect("a batch that was built here has its records");
+        builder.push_with(NO_TIMESTAMP, record.key, record.value, record.headers, &[]);
+    }
+    builder.build(None).into()
+}
+
+/// Copies a batch of one record without the value and the user properties. Also returns the
+/// record's MQTT topic and the size of the value. Returns `None` if the value was already dropped.
+pub(super) fn without_value(bytes: &[u8]) -> Option<(Sealed, (String, usize))> {
+    let header = Header::parse(bytes).expect("a batch that was built here has a header");
+    let mut records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
+    let record = records.next()?.expect("a batch that was built here has its records");
+    let own = |(name, _): &(&str, Option<&[u8]>)| is_metadata(name) && *name != ORIGINAL;
+    let mut headers: Vec<_> = record.headers.iter().filter(own).collect();
+    if headers.iter().any(|(name, _)| *name == LEFT_OUT) {
+        return None;
+    }
+    let topic = headers.iter().find(|(name, _)| *name == TOPIC).and_then(|(_, topic)| *topic);
+    let topic = String::from_utf8_lossy(topic.unwrap_or_default()).into_owned();
+    let left_out = record.value.unwrap_or_default().len();
+    let said = left_out.to_string();
+    headers.push((LEFT_OUT, Some(said.as_bytes())));
+    let mut builder = Builder::new();
+    builder.push(header.base_timestamp, record.key, Some(&[]), &headers);
+    Some((builder.build(None).into(), (topic, left_out)))
+}
+
+/// Copies a batch with only the records for whose index `keep` returns true.
+pub(super) fn rebuilt(bytes: &[u8], keep: impl Fn(usize) -> bool) -> Sealed {
+    let header = Header::parse(bytes).expect("a batch that was built here has a header");
+    let mut builder = Builder::with_capacity(bytes.len());
+    let records = batch::records(&bytes[HEADER_BYTES..], header.records_count);
+    for (at, record) in records.enumerate() {
+        let record = record.expect("a batch that was built here has its records");
+        if keep(at) {
+            let timestamp = header.base_timestamp + record.timestamp_delta;
+            builder.push_with(timestamp, record.key, record.value, record.headers, &[]);
+        }
+    }
+    builder.build(None).into()
+}

@@ -1,0 +1,201 @@
+//! Creates missing topics, and finds the leaders and end offsets of their partitions.
+
+use super::{Found, FoundPartition, Kind, TopicNumber, Wanted};
+use std::time::Duration;
+use weir_client::{Broker, Client, Error, LATEST, NewTopic, Partition};
+use weir_net::runtime;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::limits::MESSAGE_BYTES_MAX;
+use weir_protocol::types::NodeId;
+use weir_protocol::wire::configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use weir_protocol::wire::topics::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+
+const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Time for which retriable errors are retried when opening a topic. It allows for a controller
+/// election.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Kafka's `ConfigResource.Type.TOPIC`.
+const RESOURCE_TOPIC: i8 = 2;
+
+const RETENTION_MS: &str = "retention.ms";
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+
+/// Creates a topic if it is missing, and returns its metadata. Fails if the cluster rejects the
+/// topic or is unavailable for ten seconds.
+pub(crate) async fn open(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
+    let (start, mut pause) = (runtime::now(), PAUSE);
+    loop {
+        match open_once(client, wanted).await {
+            Err(error) if error.is_retriable() && runtime::elapsed(start) < PATIENCE => {
+                log::debug!("mqtt: {error}; retrying");
+            }
+            result => return result,
+        }
+        runtime::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Like [`open`], but retries forever. For topics that the broker cannot run without.
+pub(crate) async fn open_by_all_means(client: &Client, wanted: &Wanted) -> Found {
+    loop {
+        match open(client, wanted).await {
+            Ok(found) => return found,
+            Err(error) => log::warn!("mqtt: topic {}: {error}; retrying", wanted.name),
+        }
+        runtime::sleep(PAUSE_MAX).await;
+    }
+}
+
+async fn open_once(client: &Client, wanted: &Wanted) -> Result<Found, Error> {
+    let topic = match client.topic(&wanted.name).await {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            create(client, wanted).await?;
+            client.topic(&wanted.name).await?
+        }
+        topic => topic?,
+    };
+    if let Some(bytes) = wanted.batch_bytes {
+        match take_batches_of(client, &wanted.name, bytes).await {
+            Err(error) if error.is_retriable() => return Err(error),
+            Err(error) => log::warn!("mqtt: {error}"),
+            Ok(()) => {}
+        }
+    }
+    if let Kind::Expiring { retention_ms } = wanted.kind
+        && client.topic_config(&wanted.name, RETENTION_MS).await? != Some(retention_ms.to_string())
+    {
+        client.set_config(&wanted.name, RETENTION_MS, retention_ms.to_string()).await?;
+    }
+    let policy = client.topic_config(&wanted.name, "cleanup.policy").await?;
+    let mut batch_bytes_max = None;
+    if wanted.needs_size_limit {
+        let chosen = chosen_batch_bytes_max(client, &wanted.name).await?;
+        batch_bytes_max = Some(chosen.unwrap_or(MESSAGE_BYTES_MAX as usize));
+    }
+    // A partition without a leader gets end offset 0. The offset marks where the search for QoS 2
+    // publishes starts after a crash.
+    let led = topic.partitions.iter().filter(|partition| partition.leader >= 0);
+    let ends: Vec<_> = led.map(|p| (wanted.name.clone(), p.index, LATEST)).collect();
+    let ends = client.list_offsets(&ends).await?;
+    let end = |index: i32| {
+        let found = ends.iter().find(|end| end.partition == index);
+        found.map_or(0, |end| end.offset.max(0))
+    };
+    let found = |p: &Partition| FoundPartition { end: end(p.index), leader: NodeId(p.leader) };
+    Ok(Found {
+        id: topic.id,
+        partitions: topic.partitions.iter().map(found).collect(),
+        compacted: policy.is_some_and(|policy| policy.contains("compact")),
+        batch_bytes_max,
+    })
+}
+
+/// A topic's `max.message.bytes`, unless it has the default.
+async fn chosen_batch_bytes_max(client: &Client, name: &str) -> Result<Option<usize>, Error> {
+    /// Kafka's `ConfigSource.DEFAULT_CONFIG`.
+    const SOURCE_DEFAULT: i8 = 5;
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: RESOURCE_TOPIC,
+            resource_name: name.into(),
+            configuration_keys: Some(vec![MAX_MESSAGE_BYTES.into()]),
+        }],
+        ..Default::default()
+    };
+    let response = client.request(Broker::Any, &request).await?;
+    let mut configs = response.results.iter().flat_map(|result| &result.configs);
+    let chosen = configs.find(|config| config.config_source != SOURCE_DEFAULT);
+    Ok(chosen.map(|config| {
+        let bytes = config.value.as_deref().and_then(|value| value.parse().ok());
+        bytes.unwrap_or(usize::MAX).min(MESSAGE_BYTES_MAX as usize)
+    }))
+}
+
+/// Raises a topic's limit to fit a batch of this size, unless its `max.message.bytes` was set
+/// explicitly.
+async fn take_batches_of(client: &Client, name: &str, bytes: usize) -> Result<(), Error> {
+    let chosen = chosen_batch_bytes_max(client, name).await?;
+    if chosen.is_some() || bytes > MESSAGE_BYTES_MAX as usize {
+        return Ok(());
+    }
+    client.set_config(name, MAX_MESSAGE_BYTES, MESSAGE_BYTES_MAX.to_string()).await?;
+    log::info!(
+        "mqtt: to fit a message of {bytes} bytes, {MAX_MESSAGE_BYTES} of topic {name} was raised \
+         to {MESSAGE_BYTES_MAX}"
+    );
+    Ok(())
+}
+
+/// Looks up the partition leaders of topics. A topic's list is empty if the lookup failed.
+pub(crate) async fn leaders(
+    client: &Client,
+    sought: Vec<(TopicNumber, String)>,
+) -> Vec<(TopicNumber, Vec<(i32, NodeId)>)> {
+    let names: Vec<&str> = sought.iter().map(|(_, name)| name.as_str()).collect();
+    let topics = match client.cluster(Some(&names)).await {
+        Ok(cluster) => cluster.topics,
+        Err(error) => {
+            log::debug!("mqtt: {error}");
+            Vec::new()
+        }
+    };
+    let leaders = |name: &str| {
+        let topic = topics.iter().find(|topic| topic.name == name);
+        let partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
+        partitions.map(|p| (p.index, NodeId(p.leader))).collect()
+    };
+    sought.iter().map(|(topic, name)| (*topic, leaders(name))).collect()
+}
+
+/// The configs of [`Kind::Expiring`]. All are explicit, so that no default of the cluster applies.
+fn expiring(retention_ms: i64) -> [(&'static str, String); 3] {
+    let (policy, bytes) = (("cleanup.policy", "delete".into()), ("retention.bytes", "-1".into()));
+    [policy, bytes, (RETENTION_MS, retention_ms.to_string())]
+}
+
+async fn create(client: &Client, wanted: &Wanted) -> Result<(), Error> {
+    // Adding "delete" to "compact", with unlimited retention, allows deleting records by offset.
+    let compacted =
+        [("cleanup.policy", "compact,delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")];
+    let configs: Vec<(&str, String)> = match wanted.kind {
+        Kind::Plain => Vec::new(),
+        Kind::Compacted => compacted.map(|(name, value)| (name, value.into())).into(),
+        Kind::Expiring { retention_ms } => expiring(retention_ms).into(),
+    };
+    let topic = NewTopic {
+        name: wanted.name.clone(),
+        partitions: wanted.partitions as i32,
+        replication_factor: -1,
+        configs: configs.into_iter().map(|(name, value)| (name.into(), value)).collect(),
+    };
+    match client.create_topic(&topic).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+        created => {
+            created?;
+            log::info!("mqtt: created topic {} ({} partitions)", wanted.name, wanted.partitions);
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the records of a topic's only partition below an offset.
+pub(crate) async fn delete_below(client: &Client, name: &str, offset: i64) -> Result<(), Error> {
+    let request = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic {
+            name: name.into(),
+            partitions: vec![DeleteRecordsPartition { partition_index: 0, offset }],
+        }],
+        timeout_ms: 30_000,
+    };
+    let response = client.request(Broker::Leader(name, 0), &request).await?;
+    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+    results.try_for_each(|result| {
+        Error::check(result.error_code, || format!("deleting records of {name} below {offset}"))
+    })
+}

@@ -1,0 +1,480 @@
+//! The MQTT broker for 3.1.1 and 5.0: accepts clients, stores their publishes in the log, and
+//! delivers messages to subscribers.
+//!
+//! ```text
+//! packet      encoding and validation of packets
+//! websocket   MQTT over WebSocket: handshake and frames
+//! rules       settings, and the rules that map between MQTT and Kafka topics
+//! topics      applies the rules to messages; the gateway's internal topics
+//! encoding    payloads that rules encode with a schema
+//! connection  the state of each connection, its login and its permissions
+//! session     persistent state: sessions, wills and sources
+//! delivery    subscriptions, retained messages and delivery to subscribers
+//! notices     coordination of the delivery log between gateways
+//! hub         the handlers for each packet and event, without I/O
+//! net         sockets, and the tasks that perform the hub's Kafka requests
+//! wiring      how the configuration connects sources, rules and topics
+//! status      counters for other threads
+//! devices     inspection and management of clients, for other threads
+//! history     the recent events of each client
+//! clock       the time, as passed to the hub
+//! guard       safeguards that the simulation disables to test its checkers
+//! ```
+
+mod clock;
+mod connection;
+mod delivery;
+pub mod devices;
+mod encoding;
+mod guard;
+mod history;
+mod hub;
+mod ingest;
+mod net;
+mod notices;
+mod packet;
+mod rare;
+mod rules;
+mod session;
+mod slab;
+mod status;
+mod topics;
+mod websocket;
+mod wiring;
+
+pub use hub::sys::is_read_only;
+pub use net::devices::Devices;
+pub use packet::sparkplug::birth_of;
+pub use rules::{KafkaTopics, settings};
+pub use status::{Behind, ClientStatus, Histogram, Missed, SourceStatus, Status, SubjectStatus};
+pub use websocket::{Guard, Visitor};
+pub use wiring::Wiring;
+
+use crate::ingest::{Ingest, QUEUED_BYTES_MAX};
+use async_channel::{Receiver, Sender};
+use encoding::Encoder;
+use futures_lite::future;
+use hub::{Hub, Parts};
+use net::clients::Look;
+use net::context::Context;
+use net::reactor::{Reactor, Transport};
+use net::{Net, source};
+use rules::Rules;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use session::sources::Source;
+use smol::LocalExecutor;
+use status::Counters;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use std::{fmt, io};
+use weir_client::LocalNode;
+use weir_client::{Bootstrap, Client, ErrorKind, Settings as ClientSettings};
+use weir_client::{DownlinkGate, DownlinksStarting};
+use weir_net::auth::Authority;
+use weir_net::runtime;
+use weir_net::tls::Acceptor;
+use weir_protocol::client_ids::MQTT_CLIENT_ID;
+use weir_schema::Registry;
+
+/// Time that a shutdown waits for accepted messages to become durable and for clients to be
+/// notified.
+const STOP_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Time that a status query waits for the MQTT thread.
+const LOOK_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Length of the kernel's accept queue. When it is full, a device resends its SYN a second later.
+/// Linux caps it at `net.core.somaxconn`.
+const BACKLOG: i32 = 16_384;
+
+/// The running MQTT broker: one thread that owns every MQTT connection, session and source.
+#[derive(Debug)]
+pub struct Mqtt {
+    counters: Arc<Counters>,
+    bound: Vec<Bound>,
+    serve: Sender<()>,
+    looks: Sender<Look>,
+    stop: Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+/// A bound socket, which does not listen until [`Mqtt::serve`].
+#[derive(Debug)]
+struct Bound {
+    transport: Transport,
+    address: SocketAddr,
+    socket: TcpListener,
+}
+
+/// An error message for the operator, explaining why the MQTT broker did not start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartError(pub String);
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The initial state of the MQTT thread.
+struct Setup {
+    settings: settings::Mqtt,
+    rules: Rules,
+    registry: Option<Registry>,
+    sources: Vec<Source>,
+    listeners: Vec<(Transport, TcpListener)>,
+    guard: Guard,
+    local: Arc<dyn LocalNode>,
+    authority: Arc<Authority>,
+    acceptor: Option<Arc<Acceptor>>,
+    counters: Arc<Counters>,
+    serving: Receiver<()>,
+    looked: Receiver<Look>,
+    stopped: Receiver<()>,
+    reactor: Reactor,
+}
+
+impl Mqtt {
+    /// Binds the listeners, validates rules and sources, and starts the thread. Clients cannot
+    /// connect before [`Mqtt::serve`], so a device that knows several gateways picks one that is
+    /// ready.\n`guard` checks WebSocket upgrade requests, `authority` has the users and their
+    /// permissions, and `acceptor` serves the TLS listeners. Rules with a subject need the
+    /// `registry`.
+    pub fn start(
+        settings: &settings::Mqtt,
+        guard: Guard,
+        local: Arc<dyn LocalNode>,
+        authority: Arc<Authority>,
+        acceptor: Option<Arc<Acceptor>>,
+        registry: Option<Registry>,
+        downlinks: &DownlinkGate,
+    ) -> Result<Mqtt, StartError> {
+        settings.check().map_err(StartError)?;
+        let rules = Rules::new(settings).map_err(StartError)?;
+        let counters = Arc::new(Counters::default());
+        let registry = track_subjects(settings, registry, &counters)?;
+        authority.set_mapping(settings.mapping());
+        let sources: Vec<Source> = settings
+            .source
+            .iter()
+            .map(Source::new)
+            .collect::<Result<_, _>>()
+            .map_err(StartError)?;
+        let bound = bind_all(settings, acceptor.is_some())?;
+        counters.queued_bytes_max.store(QUEUED_BYTES_MAX as u64, Relaxed);
+        if let Ok(mut status) = counters.sources.lock() {
+            *status = sources.iter().map(Source::status).collect();
+        }
+        let listeners = bound.iter().map(|one| Ok((one.transport, one.socket.try_clone()?)));
+        let listeners = listeners.collect::<io::Result<_>>();
+        let (serve, serving) = async_channel::bounded(1);
+        let (stop, stopped) = async_channel::bounded(1);
+        let (looks, looked) = async_channel::bounded(16);
+        let setup = Setup {
+            settings: settings.clone(),
+            rules,
+            registry,
+            sources,
+            listeners: listeners
+                .map_err(|error| StartError(format!("cannot listen for MQTT: {error}")))?,
+            guard,
+            local,
+            authority,
+            acceptor,
+            counters: counters.clone(),
+            serving,
+            looked,
+            stopped,
+            reactor: Reactor::new()
+                .map_err(|error| StartError(format!("cannot wait for MQTT sockets: {error}")))?,
+        };
+        let starting = (!settings.downlink.is_empty()).then(|| downlinks.close());
+        let thread = std::thread::Builder::new()
+            .name("weir-mqtt".into())
+            .stack_size(weir_schema::STACK_BYTES)
+            .spawn(move || run(setup, starting))
+            .map_err(|error| StartError(format!("cannot start a thread for MQTT: {error}")))?;
+        Ok(Mqtt { counters, bound, serve, looks, stop, thread })
+    }
+
+    /// Starts listening. Call it once the local node is ready.
+    pub fn serve(&self) -> Result<(), StartError> {
+        for Bound { address, socket, .. } in &self.bound {
+            rustix::net::listen(socket, BACKLOG)
+                .map_err(|error| StartError(format!("cannot listen on {address}: {error}")))?;
+        }
+        self.serve.close();
+        Ok(())
+    }
+
+    /// Returns the address of the TCP listener, if there is one.
+    pub fn listens(&self) -> Option<SocketAddr> {
+        self.address(Transport::Tcp)
+    }
+
+    /// Returns the address of the WebSocket listener, if there is one.
+    pub fn websocket_listens(&self) -> Option<SocketAddr> {
+        self.address(Transport::WebSocket)
+    }
+
+    /// Returns the address of the TLS listener, if there is one.
+    pub fn tls_listens(&self) -> Option<SocketAddr> {
+        self.address(Transport::Tls)
+    }
+
+    /// Returns the address of the listener for WebSocket over TLS, if there is one.
+    pub fn websocket_tls_listens(&self) -> Option<SocketAddr> {
+        self.address(Transport::WebSocketTls)
+    }
+
+    fn address(&self, transport: Transport) -> Option<SocketAddr> {
+        self.bound.iter().find(|one| one.transport == transport).map(|one| one.address)
+    }
+
+    pub fn status(&self) -> Status {
+        self.counters.status()
+    }
+
+    /// Refreshes the statistics that are computed only on demand, for the next [`Mqtt::status`].
+    pub fn look(&self) -> impl Future<Output = ()> + use<> {
+        let answer = self.ask(Look::Status);
+        async {
+            answer.await;
+        }
+    }
+
+    /// Lists up to 2,000 connected clients, sorted by identifier.
+    pub fn clients(&self) -> impl Future<Output = Vec<ClientStatus>> + use<> {
+        let answer = self.ask(Look::Clients);
+        async { answer.await.unwrap_or_default() }
+    }
+
+    /// The clients and retained messages, as a user may see and change them.
+    pub fn devices(&self, user: weir_net::auth::User) -> Devices {
+        Devices::new(self.looks.clone(), user)
+    }
+
+    fn ask<T>(&self, question: fn(Sender<T>) -> Look) -> impl Future<Output = Option<T>> + use<T> {
+        let looks = self.looks.clone();
+        async move {
+            let (sender, answer) = async_channel::bounded(1);
+            looks.try_send(question(sender)).ok()?;
+            let answer = async { answer.recv().await.ok() };
+            let patience = async {
+                runtime::sleep(LOOK_PATIENCE).await;
+                None
+            };
+            future::or(answer, patience).await
+        }
+    }
+
+    /// Closes all connections once accepted messages are durable and acknowledged, waiting at most
+    /// a second. Blocks until then. Stop the node afterwards.
+    pub fn stop(self) {
+        self.stop.close();
+        if self.thread.join().is_err() {
+            log::error!("mqtt: the thread panicked");
+        }
+    }
+}
+
+/// Makes the registry load the rules' subjects. Returns it if any rule has one.
+fn track_subjects(
+    settings: &settings::Mqtt,
+    registry: Option<Registry>,
+    counters: &Counters,
+) -> Result<Option<Registry>, StartError> {
+    let subjects: Vec<&str> = settings.rule.iter().filter_map(|it| it.subject.as_deref()).collect();
+    if subjects.is_empty() {
+        return Ok(None);
+    }
+    let why = "mqtt.rule.subject needs the schema registry, which starts only with the gateway";
+    let registry = registry.ok_or_else(|| StartError(why.into()))?;
+    for subject in subjects {
+        registry.latest(subject);
+        counters.subject(subject, |_| {});
+    }
+    Ok(Some(registry))
+}
+
+/// Tells the hub whenever the latest version of a subject changes.
+async fn watch_schemas(context: Rc<Context>, registry: Registry) {
+    loop {
+        let seen = registry.changes();
+        context.hub().schemas_changed();
+        registry.changed(seen).await;
+    }
+}
+
+/// Binds the configured addresses without listening on them.
+fn bind_all(settings: &settings::Mqtt, has_tls: bool) -> Result<Vec<Bound>, StartError> {
+    let all = [
+        (Transport::Tcp, &settings.listen, "mqtt.listen"),
+        (Transport::WebSocket, &settings.websocket, "mqtt.websocket"),
+        (Transport::Tls, &settings.listen_tls, "mqtt.listen_tls"),
+        (Transport::WebSocketTls, &settings.websocket_tls, "mqtt.websocket_tls"),
+    ];
+    let wanted = all.into_iter().filter(|(_, listen, _)| !listen.is_empty());
+    let bind = |(transport, listen, key): (Transport, &String, &str)| {
+        if transport.is_encrypted() && !has_tls {
+            return Err(StartError(format!("{key}: no TLS certificate is configured")));
+        }
+        bind(transport, listen, key)
+    };
+    wanted.map(bind).collect()
+}
+
+fn bind(transport: Transport, listen: &str, key: &str) -> Result<Bound, StartError> {
+    let cannot = |error: io::Error| {
+        let hint = match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                "another program is using this port, perhaps Mosquitto: stop it (sudo systemctl \
+                 stop mosquitto), or choose another port"
+            }
+            io::ErrorKind::PermissionDenied => "choose a port of 1024 or higher",
+            _ => "choose another address",
+        };
+        let what = format!("cannot listen for MQTT on {listen}: {error}: {hint}");
+        StartError(format!("{what} with --set {key}=HOST:PORT"))
+    };
+    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    for address in listen.to_socket_addrs().map_err(cannot)? {
+        match bind_to(address) {
+            Ok(socket) => {
+                let address = socket.local_addr().map_err(cannot)?;
+                return Ok(Bound { transport, address, socket });
+            }
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(cannot(failure))
+}
+
+fn bind_to(address: SocketAddr) -> rustix::io::Result<TcpListener> {
+    let family = match address {
+        SocketAddr::V4(_) => AddressFamily::INET,
+        SocketAddr::V6(_) => AddressFamily::INET6,
+    };
+    let flags = SocketFlags::CLOEXEC;
+    let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+    // As in the standard library, since connections of the previous run may still be in TIME_WAIT.
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket.into())
+}
+
+fn run(setup: Setup, downlinks: Option<DownlinksStarting>) {
+    let stopped = setup.stopped.clone();
+    let stop = async {
+        let _ = stopped.recv().await;
+        None
+    };
+    let executor = Rc::new(LocalExecutor::new());
+    let begun =
+        setup.reactor.block_on(future::or(begin(&setup, Rc::downgrade(&executor)), stop), |_| {});
+    let Some((context, upgraded)) = begun else { return };
+    let Setup { sources, listeners, guard, local, reactor, serving, looked, acceptor, .. } = setup;
+    let net = Net::new(context.clone(), reactor, acceptor, guard);
+    net.start(local, looked);
+    if let Some(downlinks) = downlinks {
+        let own = context.clone();
+        context.spawn(async move {
+            // After a crash before this point, the downlinks would count as new again.
+            own.until(|hub| hub.are_notices_stored()).await;
+            drop(downlinks);
+        });
+    }
+    let (starting, started) = async_channel::bounded(1);
+    let sources: Vec<_> = (0..sources.len())
+        .map(|number| executor.spawn(source::run(net.clone(), number, upgraded, starting.clone())))
+        .collect();
+    drop(starting);
+    let accept = |listener| {
+        let (started, accept) = (started.clone(), net.clone().accept(listener, serving.clone()));
+        executor.spawn(async move {
+            source::wait_for_sessions(started).await;
+            accept.await;
+        })
+    };
+    let accept: Vec<_> = listeners.into_iter().map(accept).collect();
+    net.block_on(executor.run(async {
+        let _ = stopped.recv().await;
+        drop(accept);
+        wind_down(&context).await;
+        drop(sources);
+    }));
+}
+
+/// Creates the hub and restores the state of the previous run. The flag is set if that run was a
+/// release that did not store its sources.
+async fn begin(
+    setup: &Setup,
+    executor: Weak<LocalExecutor<'static>>,
+) -> Option<(Rc<Context>, bool)> {
+    let mut settings = ClientSettings::new(Bootstrap::Local(setup.local.clone()), MQTT_CLIENT_ID);
+    // All users of this client retry after a failure.
+    settings.retry_for = Duration::from_secs(5);
+    settings.connect_timeout = Duration::from_secs(3);
+    let (node, is_site) = (setup.local.node(), !setup.local.is_standalone());
+    if is_site {
+        // A gateway that has lost power does not close its connections.
+        settings.request_timeout = Duration::from_secs(5);
+    }
+    let client = Client::new(settings);
+    let producer = loop {
+        match client.init_producer_id(None).await {
+            Ok(producer) => break producer,
+            // The node does not respond until it is ready, and logs why it is waiting.
+            Err(error) if matches!(error.kind, ErrorKind::Network | ErrorKind::TimedOut) => {
+                log::debug!("mqtt: {error}");
+            }
+            Err(error) => log::warn!("mqtt: {error}; retrying"),
+        }
+        runtime::sleep(Duration::from_millis(100)).await;
+    };
+    let epoch = if is_site { net::copier::LOGGING_EPOCH } else { producer.producer_epoch };
+    let parts = Parts {
+        rules: setup.rules.clone(),
+        encoder: Encoder::new(setup.registry.clone()),
+        counters: setup.counters.clone(),
+        authority: setup.authority.clone(),
+        ingest: Ingest::new(node, producer.producer_id, epoch),
+        is_site,
+    };
+    let mut hub = Hub::new(&setup.settings, parts, net::clock());
+    hub.set_sources(&setup.sources);
+    let upgraded = client.topic(&session::topic(node)).await.is_ok()
+        && client.topic(session::sources::TOPIC).await.is_err();
+    let context = Context::new(hub, client, executor);
+    net::start::start(&context).await;
+    if let Some(registry) = setup.registry.clone() {
+        context.spawn(watch_schemas(context.clone(), registry));
+    }
+    Some((context, upgraded))
+}
+
+/// Stops reading, stores the accepted messages, disconnects the clients and publishes their wills.
+/// Wills for which there is no time are published after the next start.
+async fn wind_down(context: &Context) {
+    let finish = async {
+        context.hub().connections().stop_reading();
+        context.until(|hub| hub.is_idle()).await;
+        context.hub().shut_down(runtime::now());
+        future::yield_now().await;
+        context.until(|hub| hub.is_idle()).await;
+        context
+            .until(|hub| hub.connections().len() == 0 && hub.delivery().groups().is_empty())
+            .await;
+    };
+    let patience = async {
+        runtime::sleep(STOP_PATIENCE).await;
+    };
+    future::or(finish, patience).await;
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,56 @@
+//! Accepts MQTT connections.
+
+use super::Net;
+use super::reactor::Transport;
+use async_channel::Receiver;
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::rc::Rc;
+use weir_net::listen::Listener;
+use weir_net::runtime;
+
+impl Net {
+    /// Accepts connections forever, once the gateway is ready.
+    pub async fn accept(
+        self: Rc<Net>,
+        (transport, socket): (Transport, TcpListener),
+        serving: Receiver<()>,
+    ) {
+        let _ = serving.recv().await;
+        let begin = || self.reactor.add_listener(&socket, transport);
+        if let Err(error) = socket.set_nonblocking(true).and_then(|()| begin()) {
+            return log::error!("mqtt: cannot listen: {error}");
+        }
+        let acceptor = self.acceptor.clone().filter(|_| transport.is_encrypted());
+        let listener = Listener::new("mqtt", acceptor);
+        let readable = async || self.accept[transport as usize].wait().await;
+        loop {
+            let accepted = listener.accept(&socket, readable).await;
+            if let Err(error) = self.accepted(&listener, accepted, transport) {
+                log::debug!("mqtt: a connection closed while it was being accepted: {error}");
+            }
+        }
+    }
+
+    fn accepted(
+        &self,
+        listener: &Listener,
+        (socket, from): (TcpStream, SocketAddr),
+        transport: Transport,
+    ) -> io::Result<()> {
+        let mut hub = self.hub.borrow_mut();
+        let authority = hub.authority();
+        let admitted = listener.admit((&socket, from), hub.wants_logins(), authority);
+        let Some(admitted) = admitted else { return Ok(()) };
+        let Some(key) = hub.accepted(runtime::now()) else {
+            listener.refuse(from, "the number of connections is far above mqtt.connections_max");
+            return Ok(());
+        };
+        hub.arrived(key, from.ip(), admitted);
+        if let Some(connection) = hub.connections().get_mut(key) {
+            connection.asks = transport.is_websocket();
+        }
+        drop(hub);
+        self.register(key, socket)
+    }
+}

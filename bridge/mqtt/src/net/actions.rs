@@ -1,0 +1,166 @@
+//! Performs the hub's [`Action`]s, and gives it their results.
+
+use super::context::{Context, all_topics, fetch_one, offset_at};
+use super::{clock, shared, takeover};
+use crate::delivery::entry::Source;
+use crate::delivery::{LOG, RETAINED, Read, ReplayPlan, replay};
+use crate::hub::{Action, ReadResult};
+use crate::ingest::{Wanted, topics};
+use crate::session;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+use weir_client::{Client, Error, FetchFrom, LATEST};
+use weir_net::runtime;
+use weir_protocol::error::ErrorCode;
+
+/// Delay before a request that had no result is repeated.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Time that a replay waits for partitions without a leader. Newer messages wait with it.
+const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
+
+pub(crate) async fn perform(context: Rc<Context>, action: Action) {
+    let client = context.client();
+    match action {
+        Action::Open(wanted) => open(&context, &wanted).await,
+        Action::Seek(sought) => {
+            for (topic, leaders) in topics::leaders(client, sought).await {
+                context.hub().leaders_found(topic, &leaders, runtime::now());
+            }
+        }
+        Action::CheckPassword(ask) => {
+            let authority = context.peek().authority().clone();
+            let is_right = authority.check(&ask.user, &ask.password.0).await;
+            context.hub().checked(&ask, is_right, runtime::now());
+        }
+        Action::Read(read) => {
+            let result = logged(fetch(client, &read).await);
+            if !result.is_some_and(|result| context.hub().read_result(&read, &result, clock())) {
+                runtime::sleep(PAUSE).await;
+            }
+            context.hub().read_done(&read);
+        }
+        Action::PlanReplay(subscriber, plan) => {
+            let ranges = plan_replay(&context, &plan).await;
+            context.hub().replay_planned((subscriber, &plan), ranges, clock());
+        }
+        Action::AskEnds => {
+            let ends =
+                futures_lite::future::try_zip(client.log_end(LOG, 0), client.log_end(RETAINED, 0));
+            let ends = logged(ends.await);
+            if ends.is_none() {
+                runtime::sleep(PAUSE).await;
+            }
+            context.hub().ends_found(ends, runtime::now());
+        }
+        Action::AskLogStart => {
+            if let Some(start) = logged(client.log_start(LOG, 0).await) {
+                context.hub().log_starts_at(start, clock());
+            }
+        }
+        Action::TrimLog => {
+            logged(trim_log(&context).await);
+            context.hub().trim_done();
+        }
+        Action::StorePositions => context.want_positions(),
+        Action::TrimSessions(below) => {
+            let topic = session::topic(context.peek().ingest().node());
+            logged(topics::delete_below(client, &topic, below).await);
+        }
+        Action::JoinGroup(name) => shared::serve(&context, &name).await,
+        Action::CheckSessions => takeover::check(&context).await,
+        Action::MoveSession(id, to_read) => takeover::read(&context, &id, *to_read).await,
+    }
+}
+
+/// Logs and discards an error. The hub repeats the request if it still needs the result.
+fn logged<T>(result: Result<T, Error>) -> Option<T> {
+    result.inspect_err(|error| log::debug!("mqtt: {error}")).ok()
+}
+
+async fn open(context: &Context, wanted: &Wanted) {
+    loop {
+        let result = topics::open(context.client(), wanted).await;
+        if context.hub().opened(wanted, result, runtime::now()) {
+            return;
+        }
+        runtime::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn fetch(client: &Client, read: &Read) -> Result<ReadResult, Error> {
+    let ((topic, partition), offset) = (read.from.source.name(), read.from.offset);
+    let is_log = read.from.source == Source::Log;
+    let from = FetchFrom { topic: topic.into(), partition, offset };
+    let fetched = match fetch_one(client, from, Duration::ZERO, read.bytes_max).await {
+        Err(error) if !is_log && error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            // A leader that is not ready yet also returns this error.
+            let cluster = client.cluster(Some(&[topic])).await?;
+            let exists = cluster.topics.iter().any(|it| it.partitions.len() > partition as usize);
+            return if exists { Err(error) } else { Ok(ReadResult::GoneUntil(i64::MAX)) };
+        }
+        fetched => fetched?,
+    };
+    if fetched.records.is_empty() {
+        let start = client.log_start(topic, partition).await?;
+        if offset < start {
+            return Ok(ReadResult::GoneUntil(start));
+        }
+        if !is_log && offset >= client.log_end(topic, partition).await? {
+            return Ok(ReadResult::GoneUntil(i64::MAX));
+        }
+    }
+    Ok(ReadResult::Fetched(fetched))
+}
+
+/// Returns the offset range since a replay's start time in each partition that may hold its
+/// messages.
+async fn plan_replay(context: &Context, plan: &ReplayPlan) -> Vec<(Source, Range<i64>)> {
+    let (client, patience) = (context.client(), runtime::now() + REPLAY_PATIENCE);
+    let mut ranges = Vec::new();
+    let filter = replay::filter(&plan.path);
+    let mut topics = all_topics(client).await;
+    topics.retain(|topic| context.peek().may_hold(&topic.name, filter));
+    for topic in &topics {
+        for partition in topic.partitions.iter().map(|it| (topic.name.as_str(), it.index)) {
+            let find = async || {
+                let start = offset_at(client, partition, plan.since_ms.max(0)).await?;
+                Ok::<_, Error>(start..offset_at(client, partition, LATEST).await?)
+            };
+            let mut found = find().await;
+            while found.as_ref().is_err_and(Error::is_retriable) && runtime::now() < patience {
+                runtime::sleep(PAUSE).await;
+                found = find().await;
+            }
+            match found {
+                Ok(range) if range.start < 0 || range.is_empty() => {}
+                Ok(range) => ranges.push((Source::named(partition.0, partition.1), range)),
+                Err(error) => log::warn!("mqtt: {} is incomplete: {error}", plan.path),
+            }
+        }
+    }
+    ranges
+}
+
+async fn trim_log(context: &Context) -> Result<(), Error> {
+    let client = context.client();
+    let (mut below, groups) = {
+        let mut hub = context.peek();
+        (hub.notices().keep_from(), hub.notices().groups().clone())
+    };
+    for name in groups {
+        let committed = client.committed(&name, None, false).await?;
+        match committed.iter().find(|committed| committed.topic == LOG) {
+            Some(committed) => below = below.min(committed.offset),
+            // The group was deleted, or its offset has expired.
+            None => context.hub().notices().write_group(&name, false),
+        }
+    }
+    if below <= client.log_start(LOG, 0).await? {
+        return Ok(());
+    }
+    context.hub().notices().set_trimmed_to(below);
+    context.until(|hub| hub.notices().trimmed_to() >= below).await;
+    topics::delete_below(client, LOG, below).await
+}

@@ -1,0 +1,165 @@
+//! The state that the hub's tasks share: the hub, a Kafka client and the executor.
+
+use super::signal::Signal;
+use crate::hub::Hub;
+use smol::LocalExecutor;
+use std::cell::{RefCell, RefMut};
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
+use weir_client::{
+    Client, Error, ErrorKind, FetchFrom, FetchLimits, Fetched, LATEST, Settings, Topic,
+};
+use weir_net::runtime;
+use weir_protocol::error::ErrorCode;
+
+/// Initial and maximum interval at which [`Context::until`] checks its condition.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+const CHECK_EVERY_MAX: Duration = Duration::from_millis(100);
+
+/// Delay before a failed request is retried.
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Context {
+    hub: Rc<RefCell<Hub>>,
+    client: Client,
+    /// Its tasks hold this context, so they end when the executor is dropped.
+    executor: Weak<LocalExecutor<'static>>,
+    changed: Signal,
+    positions_wanted: Signal,
+}
+
+impl Context {
+    pub fn new(hub: Hub, client: Client, executor: Weak<LocalExecutor<'static>>) -> Rc<Context> {
+        let hub = Rc::new(RefCell::new(hub));
+        let (changed, positions_wanted) = Default::default();
+        Rc::new(Context { hub, client, executor, changed, positions_wanted })
+    }
+
+    /// Borrows the hub to change it. It is flushed as soon as the calling task yields.
+    pub fn hub(&self) -> RefMut<'_, Hub> {
+        self.changed.notify();
+        self.hub.borrow_mut()
+    }
+
+    /// Borrows the hub without scheduling a flush.
+    pub fn peek(&self) -> RefMut<'_, Hub> {
+        self.hub.borrow_mut()
+    }
+
+    /// Returns the hub for the owner of the sockets, which flushes it.
+    pub fn shared_hub(&self) -> Rc<RefCell<Hub>> {
+        self.hub.clone()
+    }
+
+    /// Returns when a task has changed the hub.
+    pub async fn changed(&self) {
+        self.changed.wait().await;
+    }
+
+    /// Asks the feeds to store their positions now.
+    pub fn want_positions(&self) {
+        self.positions_wanted.notify();
+    }
+
+    /// Returns when [`Context::want_positions`] has been called.
+    pub async fn positions_wanted(&self) {
+        self.positions_wanted.wait().await;
+    }
+
+    /// Returns the shared client, for requests that do not block at the broker.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Creates a client with its own connections, for requests that block at the broker.
+    pub fn new_client(&self) -> Client {
+        Client::new(self.client.settings().clone())
+    }
+
+    /// Like [`Context::new_client`], for requests that no device waits for and that need not cause
+    /// an immediate flush.
+    pub fn new_background_client(&self) -> Client {
+        let client_id = "weir-mqtt-index".into();
+        Client::new(Settings { client_id, ..self.client.settings().clone() })
+    }
+
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if let Some(executor) = self.executor.upgrade() {
+            executor.spawn(task).detach();
+        }
+    }
+
+    pub async fn until(&self, condition: impl Fn(&mut Hub) -> bool) {
+        let mut pause = CHECK_EVERY;
+        while !condition(&mut self.peek()) {
+            runtime::sleep(pause).await;
+            pause = (pause + pause / 4).min(CHECK_EVERY_MAX);
+        }
+    }
+
+    /// Waits until all gateways log the filters that this one has announced, and it has read the
+    /// delivery log up to that point.
+    pub async fn sync(&self) {
+        let number = self.hub().request_sync();
+        self.until(|hub| hub.is_synced(number)).await;
+    }
+}
+
+/// Fetches from one partition. The only error code in a response is `OFFSET_OUT_OF_RANGE`.
+pub(super) async fn fetch_one(
+    client: &Client,
+    from: FetchFrom,
+    max_wait: Duration,
+    max_bytes: i32,
+) -> Result<Fetched, Error> {
+    let min_bytes = i32::from(!max_wait.is_zero());
+    let limits = FetchLimits { max_wait, min_bytes, max_bytes, partition_max_bytes: max_bytes };
+    let what = || format!("reading {}-{} at {}", from.topic, from.partition, from.offset);
+    let fetched = client.fetch(std::slice::from_ref(&from), limits).await?.pop();
+    let fetched = fetched.ok_or_else(|| Error::new(ErrorKind::Malformed, what()))?;
+    if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
+        Error::check(fetched.error_code, what)?;
+    }
+    Ok(fetched)
+}
+
+/// The first offset of a partition at or after a time, which may be `EARLIEST` or `LATEST`. It is
+/// negative if no record is that new.
+pub(super) async fn offset_at(
+    client: &Client,
+    (topic, partition): (&str, i32),
+    time: i64,
+) -> Result<i64, Error> {
+    let found = client.list_offsets(&[(topic.into(), partition, time)]).await?;
+    Ok(found.first().map_or(-1, |found| found.offset))
+}
+
+/// Lists the cluster's topics, retrying forever.
+pub(super) async fn all_topics(client: &Client) -> Vec<Topic> {
+    loop {
+        match client.cluster(None).await {
+            Ok(cluster) => return cluster.topics,
+            Err(error) => log::debug!("mqtt: {error}"),
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the end offset of a partition's committed records, if its leader responds in time.
+pub(super) async fn end_of(
+    context: &Context,
+    partition: (&str, i32),
+    patience: Instant,
+) -> Option<i64> {
+    loop {
+        let found: Result<i64, Error> = offset_at(context.client(), partition, LATEST).await;
+        match found {
+            Ok(end) => return Some(end.max(0)),
+            Err(error) if runtime::now() > patience || !error.is_retriable() => {
+                log::warn!("mqtt: {error}: subscribers may miss messages or receive them twice");
+                return None;
+            }
+            Err(_) => runtime::sleep(PAUSE).await,
+        }
+    }
+}

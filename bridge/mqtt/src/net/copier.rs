@@ -1,0 +1,240 @@
+//! Copies records of users' topics into the delivery log and the retained messages.
+//!
+//! A standalone gateway passes them to the hub like publishes. On a site, a gateway that was cut
+//! off does not know that another has taken over, and its writes may arrive late. So each copier is
+//! a producer with a higher epoch than its predecessor, which the leaders then fence.
+
+use super::clock;
+use super::context::Context;
+use crate::delivery::filters::is_match;
+use crate::delivery::groups::shared_filter;
+use crate::delivery::{Audience, Converter, LOG, Message, RETAINED, copied, each_record};
+use crate::encoding::Payload;
+use crate::hub::{Copies, Forward};
+use crate::ingest::{Wanted, topics};
+use crate::notices::Cursor;
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use weir_client::{Acks, Error, Fetched, TransactionalId};
+use weir_net::runtime;
+use weir_protocol::batch::{Builder, Header, ProducerStamp, Record};
+use weir_protocol::error::ErrorCode;
+
+/// A gateway of a site stores publishes with this producer epoch or a higher one. Gateways with an
+/// earlier release begin at 0, and write no entries for theirs.
+pub(crate) const LOGGING_EPOCH: i16 = 0x4000;
+
+/// Delay before retrying when the hub's queues are full.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Selects the records to copy, and their audience.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose<'a> {
+    /// Records that Kafka clients wrote to the topic of a downlink.
+    Downlink,
+    /// The publishes that gateways with an earlier release stored.
+    Import,
+    /// All records that match a shared subscription, for its members only.
+    Group(&'a str),
+}
+
+pub(super) struct Copier {
+    converter: Converter,
+    /// `None` on a standalone gateway.
+    producer: Option<Producer>,
+}
+
+struct Producer {
+    id: i64,
+    epoch: i16,
+    /// The next sequence numbers for the retained messages and the log.
+    sequences: [i32; 2],
+}
+
+impl Purpose<'_> {
+    fn takes(self, batch: &Header, record: &Record) -> bool {
+        match self {
+            Purpose::Downlink => !Converter::is_publish(batch, record),
+            Purpose::Import => {
+                batch.producer_epoch < LOGGING_EPOCH && Converter::is_publish(batch, record)
+            }
+            Purpose::Group(_) => true,
+        }
+    }
+}
+
+/// Makes a site with downlinks raise its feature level to the one with transactions. That is
+/// possible only while all gateways are online, and a downlink's topic may first appear while one
+/// is down.
+pub(super) async fn enable_fencing(context: &Context) {
+    let is_site = context.peek().notices().is_site();
+    if !is_site || context.peek().delivery().downlinks().is_empty() {
+        return;
+    }
+    if let Err(error) = context.client().transaction_coordinator("weir.mqtt").await {
+        log::debug!("mqtt: {error}");
+    }
+}
+
+impl Copier {
+    /// Creates a copier. On a site, this fences earlier copiers with the same `name`.
+    pub async fn start(context: &Context, name: Option<&str>) -> Result<Copier, Error> {
+        let converter = Converter::new(context.peek().delivery().downlinks().clone());
+        if !context.peek().notices().is_site() {
+            return Ok(Copier { converter, producer: None });
+        }
+        let client = context.client();
+        let timeout = Duration::from_secs(60);
+        let id = name.map(|name| TransactionalId { id: format!("weir.mqtt.{name}"), timeout });
+        let granted = match client.init_producer_id(id.as_ref()).await {
+            // A site whose oldest gateway does not support transactions cannot allocate epochs.
+            Err(error) if !error.is_retriable() || context.peek().notices().is_legacy_present() => {
+                client.init_producer_id(None).await?
+            }
+            granted => granted?,
+        };
+        let (id, epoch) = (granted.producer_id, granted.producer_epoch);
+        let mut producer = Producer { id, epoch, sequences: [0; 2] };
+        if epoch > 0 {
+            let mut fence = Builder::default();
+            fence.push(clock().wall_ms, Some(b""), Some(b""), &[]);
+            producer.append(context, LOG, fence).await?;
+        }
+        Ok(Copier { converter, producer: Some(producer) })
+    }
+
+    /// Copies the records of a response from the cursor up to `end`, and moves the cursor.
+    pub async fn copy(
+        &mut self,
+        context: &Context,
+        purpose: Purpose<'_>,
+        fetched: &Fetched,
+        (cursor, end): (&mut Cursor, i64),
+    ) -> Result<(), Error> {
+        loop {
+            let mut copies = Copies::default();
+            let (next, is_full) =
+                self.convert(context, purpose, fetched, (*cursor, end), &mut copies);
+            match &mut self.producer {
+                Some(producer) => {
+                    producer.append(context, RETAINED, copies.retained).await?;
+                    producer.append(context, RETAINED, copies.retained_certificates).await?;
+                    producer.append(context, LOG, copies.logged_certificates).await?;
+                    producer.append(context, LOG, copies.log).await?;
+                }
+                None if is_full => runtime::sleep(PAUSE).await,
+                None => {}
+            }
+            cursor.next = next;
+            if !is_full {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the next offset, and whether it stopped there because the queues are full.
+    fn convert(
+        &mut self,
+        context: &Context,
+        purpose: Purpose,
+        fetched: &Fetched,
+        (cursor, end): (Cursor, i64),
+        copies: &mut Copies,
+    ) -> (i64, bool) {
+        let (mut hub, clock, mut is_full) = (context.hub(), clock(), false);
+        let topic = fetched.topic.as_str();
+        let next = each_record(fetched, cursor.next, |batch, record, offset| {
+            if offset >= end {
+                return ControlFlow::Break(());
+            }
+            if !purpose.takes(batch, record) {
+                return ControlFlow::Continue(());
+            }
+            let payload = Payload::of(record.value, record.headers.iter()).bytes(record.value);
+            if !hub.has_room_to_forward(copies, payload.map_or(0, <[u8]>::len)) {
+                is_full = true;
+                return ControlFlow::Break(());
+            }
+            let from = copied((topic, fetched.partition), offset);
+            match (self.converter.message(topic, batch, record), purpose) {
+                (Ok(Some(message)), Purpose::Group(name)) => {
+                    if shared_filter(name).is_some_and(|filter| is_match(filter, message.topic)) {
+                        let message = Message { audience: Audience::Group(name), ..message };
+                        let forward =
+                            Forward { message, retained_from: None, logged_from: Some("") };
+                        hub.forward(forward, copies, clock);
+                    }
+                }
+                (Ok(Some(message)), _) => {
+                    let is_retained = purpose == Purpose::Downlink && message.retain;
+                    let retained_from = is_retained.then_some(from.as_str());
+                    let from = purpose.mark(&from);
+                    let logged_from = (offset >= cursor.live_from).then_some(from.as_str());
+                    hub.forward(Forward { message, retained_from, logged_from }, copies, clock);
+                }
+                (Err(_), Purpose::Downlink) => {
+                    hub.counters().nameless.fetch_add(1, Relaxed);
+                    weir_protocol::limit_reached!(
+                        "mqtt: the record at offset {offset} of {topic}-{} is not sent to \
+                         subscribers: mqtt.downlink cannot build a valid MQTT topic from its key \
+                         and headers",
+                        fetched.partition
+                    );
+                }
+                (Ok(None) | Err(_), _) => {}
+            }
+            ControlFlow::Continue(())
+        });
+        (next, is_full)
+    }
+}
+
+impl Purpose<'_> {
+    /// Marks the origin in an entry's header, since one topic can have two feeds.
+    pub fn mark(self, origin: &str) -> String {
+        if self == Purpose::Import { format!("import/{origin}") } else { origin.into() }
+    }
+}
+
+impl Producer {
+    /// Returns when the records are durable.
+    async fn append(
+        &mut self,
+        context: &Context,
+        topic: &str,
+        records: Builder,
+    ) -> Result<(), Error> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let (next, count) =
+            (&mut self.sequences[usize::from(topic == LOG)], records.records_count());
+        let stamp = ProducerStamp {
+            producer_id: self.id,
+            producer_epoch: self.epoch,
+            base_sequence: *next,
+            transactional: false,
+        };
+        let (client, batch) = (context.client(), Bytes::from(records.build(Some(stamp))));
+        let is_too_large = |error: &Error| error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE);
+        let mut result = client.produce(topic, 0, batch.clone(), Acks::All).await;
+        if result.as_ref().is_err_and(is_too_large) {
+            let internal = context.peek().internal_topics();
+            for wanted in internal.into_iter().filter(|wanted| wanted.name == topic) {
+                topics::open(client, &Wanted { batch_bytes: Some(batch.len()), ..wanted }).await?;
+            }
+            result = client.produce(topic, 0, batch.clone(), Acks::All).await;
+        }
+        match result {
+            Ok(_) => *next = (i64::from(*next) + i64::from(count)) as i32 & i32::MAX,
+            Err(error) if is_too_large(&error) => {
+                context.peek().counters().left_out.fetch_add(1, Relaxed);
+                log::warn!("mqtt: a record of {} bytes is too large for {topic}", batch.len());
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

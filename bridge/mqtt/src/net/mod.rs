@@ -1,0 +1,240 @@
+//! Sockets and channels around the [`Hub`]: one thread, one executor.
+//!
+//! All sockets are read into one buffer, and only incomplete packets are kept. Acknowledgements
+//! accumulate while a response from the node is processed, and are then sent with one write per
+//! connection.
+//!
+//! ```text
+//! accept     new connections, TLS             serve       reads and writes all connections
+//! reactor    socket readiness                 websocket   MQTT over WebSocket
+//! produce    records to partition leaders     source      connections to other brokers
+//! ```
+//!
+//! The other modules need no sockets, only a [`Context`]:
+//!
+//! ```text
+//! start      from the log to a running hub    restore     sessions of an earlier run
+//! actions    the hub's I/O requests           tails       partitions that it follows
+//! shared     shared subscriptions             membership  how gateways divide their messages
+//! feeds      downlinks; copier: their copies  unfinished  unacknowledged downlink commands
+//! takeover   sessions of other gateways       clients     the status, for other threads
+//! manage     an operator's requests
+//! ```
+
+mod accept;
+pub(super) mod actions;
+pub(super) mod clients;
+pub(super) mod context;
+pub(super) mod copier;
+pub(super) mod devices;
+mod feeds;
+#[cfg(test)]
+mod inspect;
+pub(super) mod manage;
+mod membership;
+mod produce;
+pub(super) mod reactor;
+mod restore;
+mod serve;
+mod shared;
+mod signal;
+pub(super) mod source;
+pub(super) mod start;
+mod tails;
+mod takeover;
+mod unfinished;
+mod websocket;
+
+use self::clients::Look;
+use self::context::Context;
+use self::reactor::{Reactor, Ready, TRANSPORTS};
+use self::signal::Signal;
+use super::clock::Clock;
+use super::hub::Hub;
+use super::websocket::Guard;
+use crate::ingest::LOCAL;
+use crate::slab::Key;
+use async_channel::Receiver;
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use weir_client::LocalNode;
+use weir_net::runtime;
+use weir_net::tls::Acceptor;
+
+/// Minimum time between two ticks.
+const TICK_GAP: Duration = Duration::from_millis(100);
+
+/// Interval at which permissions are checked for changes, so that a revocation takes effect within
+/// a second.
+const RIGHTS_EVERY: Duration = Duration::from_millis(500);
+
+/// Maximum size of one read from a socket.
+const READ_BYTES: usize = 64 << 10;
+
+pub(crate) struct Net {
+    hub: Rc<RefCell<Hub>>,
+    context: Rc<Context>,
+    reactor: Reactor,
+    acceptor: Option<Arc<Acceptor>>,
+    read_buffer: RefCell<Vec<u8>>,
+    /// Validates WebSocket upgrade requests.
+    guard: Guard,
+    /// One signal per broker of the ingest, set when there may be a request to send.
+    brokers: RefCell<Vec<Rc<Signal>>>,
+    /// One signal per transport, set when there may be a connection to accept.
+    accept: [Signal; TRANSPORTS],
+    /// A tick is due earlier than `tick_at`.
+    tick: Signal,
+    tick_at: Cell<Option<Instant>>,
+}
+
+impl Net {
+    pub fn new(
+        context: Rc<Context>,
+        reactor: Reactor,
+        acceptor: Option<Arc<Acceptor>>,
+        guard: Guard,
+    ) -> Rc<Net> {
+        Rc::new(Net {
+            hub: context.shared_hub(),
+            context,
+            reactor,
+            acceptor,
+            read_buffer: RefCell::new(vec![0; READ_BYTES]),
+            guard,
+            brokers: RefCell::default(),
+            accept: Default::default(),
+            tick: Signal::default(),
+            tick_at: Cell::new(None),
+        })
+    }
+
+    /// Starts the tasks that serve the connections and produce their records.
+    pub fn start(self: &Rc<Net>, local: Arc<dyn LocalNode>, looked: Receiver<Look>) {
+        self.connect_brokers();
+        self.context.spawn(self.clone().follow_changes());
+        self.context.spawn(self.clone().local_broker(LOCAL, local));
+        self.context.spawn(self.clone().serve());
+        self.context.spawn(self.clone().look_after());
+        self.context.spawn(self.clone().watch_rights());
+        self.context.spawn(clients::answer(self.context.clone(), looked));
+    }
+
+    /// Runs the thread until `task` is done.
+    pub fn block_on(&self, task: impl Future<Output = ()>) {
+        self.reactor.block_on(task, |ready| self.ready(ready));
+    }
+
+    /// Flushes the hub whenever another task has changed it.
+    pub async fn follow_changes(self: Rc<Net>) {
+        loop {
+            self.connect_brokers();
+            self.settle();
+            self.context.changed().await;
+        }
+    }
+
+    /// Lets the hub finish its pending work, writes its output, and spawns its actions.
+    fn settle(&self) {
+        let (mut hub, clock) = (self.hub.borrow_mut(), clock());
+        let mut has_written = true;
+        // Writing the output frees buffer space, so the hub may be able to deliver more.
+        while std::mem::take(&mut has_written) {
+            hub.settle(clock);
+            while let Some(key) = hub.connections().next_dirty() {
+                hub.write(key, clock.now);
+                has_written = true;
+            }
+        }
+        while let Some(action) = hub.poll_action() {
+            self.context.spawn(actions::perform(self.context.clone(), action));
+        }
+        if let Some(when) = hub.take_deadline() {
+            self.look_before(when);
+        }
+        // The local queue always has a task, so that task writes the session records and ends the
+        // backoffs of all partitions.
+        let has_chores = hub.has_unwritten() || hub.ingest().deadline().is_some();
+        for (number, broker) in self.brokers.borrow().iter().enumerate() {
+            if has_chores && number == LOCAL || self.sends_now(hub.ingest(), number) {
+                broker.notify();
+            }
+        }
+        let pause = if has_chores { Duration::ZERO } else { hub.read_pause(clock.now) };
+        self.reactor.pause_when_idle(pause);
+    }
+
+    /// Handles a socket that became ready, or the end of a request's wait for more records.
+    fn ready(&self, ready: Ready) {
+        match ready {
+            Ready::Time => self.brokers.borrow().iter().for_each(|broker| broker.notify()),
+            Ready::Listener(transport) => self.accept[transport as usize].notify(),
+            Ready::Connection { key, readable, writable, hung_up } => {
+                let mut hub = self.hub.borrow_mut();
+                if let Some(connection) = hub.connections().get_mut(key) {
+                    connection.readable |= readable;
+                    connection.writable |= writable;
+                    connection.hung_up |= hung_up;
+                    hub.connections().wake(key);
+                }
+            }
+        }
+    }
+
+    /// Attaches a socket to a connection and registers it with the reactor.
+    pub fn register(&self, key: Key, socket: TcpStream) -> io::Result<()> {
+        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
+        if let Err(error) = self.reactor.add_connection(&socket, key) {
+            hub.closed(key, now);
+            return Err(error);
+        }
+        if let Some(connection) = hub.connections().get_mut(key) {
+            connection.socket = Some(socket);
+        }
+        drop(hub);
+        self.look_before(now + Duration::from_secs(10));
+        Ok(())
+    }
+
+    /// Schedules a tick no later than `when`.
+    fn look_before(&self, when: Instant) {
+        if self.tick_at.get().is_none_or(|at| at > when) {
+            self.tick_at.set(Some(when));
+            self.tick.notify();
+        }
+    }
+
+    /// Ticks whenever something may be due. A tick visits all connections and sessions, so the
+    /// deadlines that it finds share one tick a second.
+    pub async fn look_after(self: Rc<Net>) {
+        loop {
+            let clock = clock();
+            let next = self.hub.borrow_mut().tick(clock);
+            self.tick_at.set(next.map(|next| next.max(clock.now + Duration::from_secs(1))));
+            self.settle();
+            let due = || self.tick_at.get().map(|at| at.max(clock.now + TICK_GAP));
+            while due().is_none_or(|at| at > runtime::now()) {
+                self.tick.wait_until(due()).await;
+            }
+        }
+    }
+
+    pub async fn watch_rights(self: Rc<Net>) {
+        loop {
+            runtime::sleep(RIGHTS_EVERY).await;
+            let has_changed = self.hub.borrow_mut().look_at_rights(runtime::now());
+            if has_changed {
+                self.settle();
+            }
+        }
+    }
+}
+
+/// Reads the monotonic clock and the wall clock.
+pub(super) fn clock() -> Clock {
+    Clock { now: runtime::now(), wall_ms: runtime::wall_ms() }
+}

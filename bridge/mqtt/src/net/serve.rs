@@ -1,0 +1,312 @@
+//! Reads from and writes to the sockets of MQTT connections.
+//!
+//! One task serves all connections in turn, so an idle connection needs neither a task nor a
+//! buffer.
+
+use super::{Net, READ_BYTES, clock};
+use crate::connection::login::Login;
+use crate::connection::{Blocked, Connection, Server, silence_ends};
+use crate::slab::Key;
+use futures_lite::future;
+use rustix::buffer::spare_capacity;
+use std::io::{self, ErrorKind, Read};
+use std::net::Shutdown;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use weir_net::runtime;
+use weir_net::tls;
+use weir_protocol::auth::Principal;
+
+/// Number of connections served before their output is written and other tasks get to run.
+const TURNS: usize = 16;
+
+/// A round also ends when it has made this much output for subscribers. Once their buffers are
+/// full, further messages would take the slower way through their queues.
+const ROUND_OUTPUT_BYTES: usize = 32 << 10;
+
+/// Time that clients get to close their sockets at shutdown. Their kernels have received the last
+/// packets by then, or will later.
+const STOPPING_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The next step in serving a connection.
+enum Event {
+    Readable,
+    /// Readable, and the WebSocket upgrade request comes first.
+    Request,
+    Writable,
+    Unblocked,
+    Over,
+}
+
+impl Connection {
+    /// Whether any output has not been written to the socket yet.
+    fn has_output(&self) -> bool {
+        !self.out.is_empty() || self.tls.wants_write()
+    }
+
+    fn event(&self) -> Option<Event> {
+        let has_output = self.has_output();
+        if self.has_ended() && !has_output && !matches!(self.blocked, Some(Blocked::Closing(_))) {
+            return Some(Event::Over);
+        }
+        if self.stalled && self.blocked.is_none() {
+            return Some(Event::Unblocked);
+        }
+        if has_output && self.writable {
+            return Some(Event::Writable);
+        }
+        let reads = self.readable && self.blocked.is_none() && !self.has_ended();
+        reads.then_some(if self.asks { Event::Request } else { Event::Readable })
+    }
+
+    /// Reads the available bytes.
+    fn read_socket(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match &self.socket {
+            Some(socket) => self.tls.read(socket, bytes),
+            None => Ok(0),
+        }
+    }
+
+    /// Reads the rest of a large packet straight into its buffer, which needs no zeroing and fewer
+    /// system calls. Returns `None` if no memory is reserved for one, or if its bytes must be
+    /// decoded.
+    fn read_reserved(&self, kept: &mut Vec<u8>) -> Option<(usize, io::Result<usize>)> {
+        let socket =
+            self.socket.as_ref().filter(|_| !self.tls.is_encrypted() && self.frames.is_none())?;
+        let reserved = self.extras.partial_bytes;
+        if kept.len() >= reserved || kept.capacity() > reserved {
+            return None;
+        }
+        kept.reserve_exact(reserved - kept.len());
+        let space = kept.capacity() - kept.len();
+        Some((space, rustix::io::read(socket, spare_capacity(kept)).map_err(Into::into)))
+    }
+
+    /// Shuts down the sending side. Returns whether the client may still receive that.
+    fn says_goodbye(&mut self) -> bool {
+        if let Some(frames) = &self.frames {
+            // The output is already written, so the socket has space for four bytes.
+            self.out = frames.close().to_vec();
+            let _ = self.write_socket();
+            self.out.clear();
+        }
+        let Some(socket) = &self.socket else { return false };
+        self.tls.close(socket);
+        socket.shutdown(Shutdown::Write).is_ok()
+    }
+}
+
+impl Net {
+    /// Serves connections forever.
+    pub async fn serve(self: Rc<Net>) {
+        loop {
+            future::poll_fn(|cx| self.hub.borrow_mut().connections().poll_ready(cx)).await;
+            let output_bytes = || self.hub.borrow_mut().delivery().output_bytes();
+            // Large payloads go straight to their sockets, so they may not show up as output.
+            let payload_bytes = || self.hub.borrow_mut().delivery().counts().delivered_bytes;
+            let payload_bytes_max = payload_bytes() + ROUND_OUTPUT_BYTES as u64;
+            let (mut turns, output_bytes_max) = (0, output_bytes() + ROUND_OUTPUT_BYTES);
+            while turns < TURNS
+                && let Some(key) = { self.hub.borrow_mut().connections().next_ready() }
+            {
+                self.attend(key);
+                let continues =
+                    output_bytes() < output_bytes_max && payload_bytes() < payload_bytes_max;
+                turns = if continues { turns + 1 } else { TURNS };
+            }
+            self.settle();
+            if turns == TURNS {
+                future::yield_now().await;
+            }
+        }
+    }
+
+    /// Handles one event of a connection.
+    fn attend(self: &Rc<Net>, key: Key) {
+        let event = self.hub.borrow_mut().connections().get(key).and_then(Connection::event);
+        let is_write = matches!(event, Some(Event::Writable));
+        let lives = match event {
+            None => return,
+            Some(Event::Over) => false,
+            Some(Event::Writable) => {
+                self.hub.borrow_mut().write(key, runtime::now());
+                true
+            }
+            Some(Event::Unblocked) => self.with_kept(key, |net, kept| {
+                let used = net.hub.borrow_mut().bytes(key, kept, clock());
+                kept.drain(..used);
+                true
+            }),
+            Some(Event::Request) => self.with_kept(key, |net, kept| net.read_request(key, kept)),
+            Some(Event::Readable) => self.with_kept(key, |net, kept| net.read(key, kept)),
+        };
+        if !lives {
+            return self.leave(key);
+        }
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return };
+        // A write can unblock a connection, which then still has packets to process.
+        connection.stalled = connection.blocked.is_some() || is_write && connection.stalled;
+        let silence = silence_ends(connection);
+        if connection.event().is_some() {
+            hub.connections().wake(key);
+        }
+        drop(hub);
+        if let Some(end) = silence {
+            self.look_before(end);
+        }
+    }
+
+    /// Passes a connection's buffered input to `act`, and stores what remains of it.
+    fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return false };
+        let mut kept = connection.take_kept();
+        drop(hub);
+        let lives = act(self, &mut kept);
+        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
+            connection.keep(kept);
+        }
+        lives
+    }
+
+    /// Appends the available bytes to the buffered input, and passes it to the hub. Returns whether
+    /// the connection is still open.
+    fn read(&self, key: Key, kept: &mut Vec<u8>) -> bool {
+        if self.websocket_is_over(key) {
+            return true;
+        }
+        let mut buffer = self.read_buffer.borrow_mut();
+        // A large packet accumulates in its own buffer.
+        let large = kept.len() > buffer.len() / 2;
+        let len = kept.len();
+        let bytes_max = self.hub.borrow().read_bytes_max(key, len);
+        let (space, result) = if large {
+            self.read_large(key, kept, bytes_max)
+        } else {
+            let space = bytes_max.min(buffer.len() - len);
+            buffer[..len].copy_from_slice(kept);
+            (space, self.read_socket(key, &mut buffer[len..len + space]))
+        };
+        let read = match result {
+            Ok(0) => return false,
+            Ok(read) => read,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
+                0
+            }
+            Err(_) => return false,
+        };
+        self.hub.borrow_mut().count_received(read);
+        let mut end = len + read;
+        if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
+            // A short read means that the socket is drained, except for a pending end of stream.
+            connection.readable = read == space || (connection.hung_up && read > 0);
+            if let Some(frames) = &mut connection.frames {
+                let bytes = if large { &mut kept[len..end] } else { &mut buffer[len..end] };
+                end = len + frames.receive(bytes, &mut connection.out);
+                connection.readable |= frames.closed().is_some();
+            }
+        }
+        if read > 0 && end == len {
+            // Only a packet resets the keep-alive timer (MQTT-3.1.2-24).
+            kept.truncate(len);
+            return true;
+        }
+        if large {
+            kept.truncate(end);
+            let used = self.hub.borrow_mut().bytes(key, kept, clock());
+            kept.drain(..used);
+        } else {
+            let bytes = &buffer[..end];
+            let used = self.hub.borrow_mut().bytes(key, bytes, clock());
+            kept.clear();
+            kept.extend_from_slice(&bytes[used..]);
+        }
+        true
+    }
+
+    /// Appends to `kept`, which may then end in unused bytes. Also returns the number of bytes
+    /// requested.
+    fn read_large(
+        &self,
+        key: Key,
+        kept: &mut Vec<u8>,
+        bytes_max: usize,
+    ) -> (usize, io::Result<usize>) {
+        let direct =
+            self.hub.borrow_mut().connections().get(key).and_then(|it| it.read_reserved(kept));
+        direct.unwrap_or_else(|| {
+            let (len, space) = (kept.len(), bytes_max.min(READ_BYTES));
+            kept.resize(len + space, 0);
+            (space, self.read_socket(key, &mut kept[len..]))
+        })
+    }
+
+    /// Reads from a connection's socket, and logs in a client that has presented a certificate.
+    pub(super) fn read_socket(&self, key: Key, bytes: &mut [u8]) -> io::Result<usize> {
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return Ok(0) };
+        let result = connection.read_socket(bytes);
+        let peer = &mut connection.peer;
+        if peer.login == Login::Unknown
+            && !connection.tls.is_handshaking()
+            && let Principal::User(user) = connection.tls.principal()
+        {
+            peer.has_shown(user);
+        }
+        if let Err(error) = &result
+            && error.kind() == ErrorKind::InvalidData
+        {
+            log::info!("mqtt: {}: closed: {}", peer.host(), tls::explain(error));
+        }
+        result
+    }
+
+    /// Closes a connection. Closing with unread input would send a reset, which could overtake the
+    /// last output. So the input is read and discarded for up to a second first.
+    fn leave(self: &Rc<Net>, key: Key) {
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return };
+        if connection.has_ended() && connection.says_goodbye() {
+            connection.server = Server::Own;
+            drop(hub);
+            return self.context.spawn(self.clone().linger(key));
+        }
+        hub.closed(key, runtime::now());
+    }
+
+    async fn linger(self: Rc<Net>, key: Key) {
+        let stops = self.hub.borrow_mut().connections().is_stopping();
+        let patience = if stops { STOPPING_PATIENCE } else { Duration::from_secs(1) };
+        let patience = async {
+            runtime::sleep(patience).await;
+        };
+        future::or(future::poll_fn(|cx| self.poll_end(cx, key)), patience).await;
+        self.hub.borrow_mut().closed(key, runtime::now());
+        self.settle();
+    }
+
+    /// Waits until a client has hung up.
+    fn poll_end(&self, cx: &Context<'_>, key: Key) -> Poll<()> {
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return Poll::Ready(()) };
+        let mut discarded = [0; 1024];
+        for _ in 0..64 {
+            let Some(mut socket) = connection.socket.as_ref() else { break };
+            match socket.read(&mut discarded) {
+                Ok(0) => break,
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    connection.extras.lingering = Some(cx.waker().clone());
+                    return Poll::Pending;
+                }
+                Err(_) => break,
+            }
+        }
+        // A client that keeps sending this much is not reading anyway.
+        Poll::Ready(())
+    }
+}

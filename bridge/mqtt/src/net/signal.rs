@@ -1,0 +1,47 @@
+//! Wakes one task of the MQTT thread from another.
+
+use futures_lite::future;
+use std::cell::{Cell, RefCell};
+use std::task::{Poll, Waker};
+use std::time::Instant;
+use weir_net::runtime;
+
+/// Wakes the one task that waits for it.
+#[derive(Default)]
+pub(crate) struct Signal {
+    set: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
+}
+
+impl Signal {
+    pub fn notify(&self) {
+        if !self.set.replace(true)
+            && let Some(waker) = self.waker.borrow_mut().take()
+        {
+            waker.wake();
+        }
+    }
+
+    pub async fn wait(&self) {
+        future::poll_fn(|cx| {
+            if self.set.replace(false) {
+                return Poll::Ready(());
+            }
+            *self.waker.borrow_mut() = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    pub async fn wait_until(&self, deadline: Option<Instant>) {
+        match deadline {
+            None => self.wait().await,
+            Some(deadline) => {
+                let timer = async {
+                    runtime::sleep_until(deadline).await;
+                };
+                future::or(self.wait(), timer).await;
+            }
+        }
+    }
+}

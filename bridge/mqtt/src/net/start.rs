@@ -1,0 +1,123 @@
+//! Restores the hub's state from the last run, and starts the tasks that feed it.
+
+use super::context::{Context, all_topics, end_of};
+use super::copier::Purpose;
+use super::{feeds, restore, tails, takeover, unfinished};
+use crate::delivery::{Ends, LOG};
+use crate::hub::Tail;
+use crate::ingest::topics;
+use crate::notices::{Cursor, Position};
+use crate::rules::matches_pattern;
+use futures_lite::future;
+use std::rc::Rc;
+use std::time::Duration;
+use weir_client::{Topic, join_all};
+use weir_net::runtime;
+
+/// The group in which earlier releases stored their progress in retaining downlink records.
+const LEGACY_RETAINED_GROUP: &str = "weir.mqtt.retained";
+
+/// Maximum wait at startup for users' partitions whose gateways are offline.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) async fn start(context: &Rc<Context>) {
+    let (client, node) = (context.client(), context.peek().ingest().node());
+    let internal = context.peek().internal_topics();
+    let found = join_all(internal.iter().map(|wanted| topics::open_by_all_means(client, wanted)));
+    let ((), found) = future::zip(create_rule_topics(context), found).await;
+    for (wanted, found) in internal.iter().zip(found) {
+        context.hub().ingest().opened(wanted.topic, &found, runtime::now());
+    }
+    let mut restored = restore::restore(client, node).await;
+    tails::catch_up(context, Tail::Notices).await;
+    let log_end = loop {
+        match client.log_end(LOG, 0).await {
+            Ok(end) => break end,
+            Err(error) => log::warn!("mqtt: {error}; retrying"),
+        }
+        runtime::sleep(PAUSE).await;
+    };
+    let topics = all_topics(client).await;
+    context.hub().start(topics.iter().map(|topic| topic.name.as_str()), log_end);
+    takeover::learn_others(context, &topics).await;
+    let ends = place_feeds(context, &topics, log_end).await;
+    restore::upgrade(context, &mut restored, (ends, log_end)).await;
+    context.hub().restored(restored, runtime::now());
+    unfinished::learn(context, &topics).await;
+    spawn_tasks(context);
+}
+
+fn spawn_tasks(context: &Rc<Context>) {
+    context.spawn(tails::follow(context.clone(), Tail::Retained));
+    context.spawn(tails::follow(context.clone(), Tail::Notices));
+    if context.peek().notices().is_site() {
+        context.spawn(tails::follow(context.clone(), Tail::Log));
+        context.spawn(takeover::watch_site(context.clone()));
+    }
+    context.spawn(feeds::run(context.clone()));
+    context.spawn(unfinished::run(context.clone()));
+}
+
+/// Creates the rules' topics, so that consumers find them before the first reading. They are opened
+/// only with that reading, because until then an operator may create them with other partitions.
+async fn create_rule_topics(context: &Context) {
+    let (client, mut missing) = (context.client(), context.peek().rule_topics());
+    let topics = all_topics(client).await;
+    missing.retain(|wanted| topics.iter().all(|topic| topic.name != wanted.name));
+    for result in join_all(missing.iter().map(|wanted| topics::open(client, wanted))).await {
+        if let Err(error) = result {
+            log::warn!("mqtt: {error}; retrying when the first message arrives");
+        }
+    }
+}
+
+/// Starts new feeds at the end of their topics, so that no old command is sent, and announces this
+/// gateway. Returns those end offsets.
+async fn place_feeds(context: &Context, topics: &[Topic], log_end: i64) -> Ends {
+    let downlinks = context.peek().delivery().downlinks().clone();
+    let (imports, is_import_new) = {
+        let mut hub = context.peek();
+        let notices = hub.notices();
+        (notices.is_legacy_present() || notices.has_importer(), !notices.has_importer())
+    };
+    let (mut ends, patience) = (Ends::new(), runtime::now() + AWAY_MAX);
+    for topic in topics {
+        let name = topic.name.as_str();
+        let is_known = context.peek().notices().has_downlink(|it| matches_pattern(it, name));
+        let downlink = downlinks.of(name).filter(|_| !is_known);
+        let is_imported = imports && is_import_new && context.peek().has_rule_for(name);
+        if downlink.is_none() && !is_imported {
+            continue;
+        }
+        let mut partitions = Vec::new();
+        for partition in &topic.partitions {
+            let end = end_of(context, (name, partition.index), patience).await;
+            end.into_iter().for_each(|end| _ = ends.insert((name.into(), partition.index), end));
+            // A partition whose end is unknown continues from wherever that turns out to be.
+            let end = end.unwrap_or(i64::MAX);
+            partitions.push(Cursor { next: end, live_from: end });
+        }
+        let mut position = Position { topic_id: topic.id.0, log_offset: log_end, partitions };
+        if is_imported {
+            let key = feeds::key(Purpose::Import, name);
+            context.hub().notices().write_position(&key, Some(position.clone()));
+        }
+        let Some(downlink) = downlink else { continue };
+        if downlink.retain {
+            let retained = context.client().committed(LEGACY_RETAINED_GROUP, None, false).await;
+            let retained = retained.unwrap_or_default();
+            for (index, cursor) in (0..).zip(&mut position.partitions) {
+                let found = retained.iter().find(|it| it.topic == name && it.partition == index);
+                cursor.next = found.map_or(0, |found| found.offset.clamp(0, cursor.next));
+            }
+        }
+        context
+            .hub()
+            .notices()
+            .write_position(&feeds::key(Purpose::Downlink, name), Some(position));
+    }
+    context.hub().notices().start(downlinks.patterns(), imports, log_end);
+    ends
+}

@@ -1,0 +1,101 @@
+//! Reads the partitions whose ends the hub follows.
+
+use super::clock;
+use super::context::{Context, fetch_one};
+use crate::hub::Tail;
+use futures_lite::future;
+use std::rc::Rc;
+use std::time::Duration;
+use weir_client::{Broker, Client, Error, FetchFrom};
+use weir_net::runtime;
+
+/// Maximum wait of a fetch. On a site, each response renews the lease on the notices.
+const SITE_WAIT: Duration = Duration::from_secs(2);
+const STANDALONE_WAIT: Duration = Duration::from_secs(30);
+
+/// Interval at which the leader is looked up while a fetch is overdue.
+const OVERDUE_CHECK: Duration = Duration::from_millis(250);
+
+const FETCH_BYTES: i32 = 256 << 10;
+
+/// The pause after an error, which doubles up to the maximum.
+const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Follows a tail forever.
+pub(crate) async fn follow(context: Rc<Context>, tail: Tail) {
+    let (client, wait) = match context.peek().notices().is_site() {
+        true => (context.new_client(), SITE_WAIT),
+        false => (context.new_background_client(), STANDALONE_WAIT),
+    };
+    let mut pause = PAUSE;
+    loop {
+        let fetch = read(&context, &client, tail, wait);
+        match future::or(fetch, leader_replaced(&client, tail, wait)).await {
+            Ok(()) => pause = PAUSE,
+            Err(error) => {
+                log::debug!("mqtt: {error}");
+                runtime::sleep(pause).await;
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+        }
+    }
+}
+
+/// Reads a tail to the current end of its partition, retrying forever.
+pub(super) async fn catch_up(context: &Context, tail: Tail) {
+    while let Err(error) = read_to_end(context, tail).await {
+        log::warn!("mqtt: {error}; retrying");
+        runtime::sleep(PAUSE_MAX).await;
+    }
+}
+
+/// Reads a tail up to where its partition ends now. Its fetches do not wait for records, because
+/// they share their connection with other requests.
+pub(super) async fn read_to_end(context: &Context, tail: Tail) -> Result<(), Error> {
+    let (client, topic) = (context.client(), tail.topic());
+    let mut end = client.log_end(&topic, 0).await?;
+    let mut pause = Duration::from_millis(1);
+    while context.peek().tail_offset(tail) < end {
+        let before = context.peek().tail_offset(tail);
+        read(context, client, tail, Duration::ZERO).await?;
+        if context.peek().tail_offset(tail) == before {
+            // The last records are not replicated yet, and a new leader may not have them.
+            runtime::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE);
+            end = end.min(client.log_end(&topic, 0).await?);
+        }
+    }
+    Ok(())
+}
+
+/// Returns when a fetch is overdue and its partition has another leader. A gateway that has lost
+/// power does not close its connections.
+async fn leader_replaced(client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
+    let topic = tail.topic();
+    let asked = client.leader(&topic, 0).await?;
+    runtime::sleep(wait).await;
+    loop {
+        runtime::sleep(OVERDUE_CHECK).await;
+        client.forget(Broker::Leader(&topic, 0));
+        if client.leader(&topic, 0).await.is_ok_and(|leader| leader != asked) {
+            client.disconnect();
+            return Ok(());
+        }
+    }
+}
+
+async fn read(context: &Context, client: &Client, tail: Tail, wait: Duration) -> Result<(), Error> {
+    let (topic, asked) = (tail.topic(), runtime::now());
+    let offset = context.peek().tail_offset(tail);
+    let from = FetchFrom { topic: topic.clone(), partition: 0, offset };
+    let fetched = fetch_one(client, from, wait, FETCH_BYTES).await?;
+    if fetched.error_code.is_error() {
+        let offsets = client.log_start(&topic, 0).await?..client.log_end(&topic, 0).await?;
+        context.hub().tail_moved(tail, offsets, clock());
+        runtime::sleep(PAUSE).await;
+    } else {
+        context.hub().tail_read(tail, &fetched, asked, clock());
+    }
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! Reads the sessions of other gateways for [`crate::hub::takeover`], and learns which
+//! gateways are online.
+
+use super::context::{Context, fetch_one};
+use super::{clock, restore, tails};
+use crate::hub::Tail;
+use crate::hub::restore::Restored;
+use crate::ingest::{Kind, PartitionHandle, topics};
+use crate::session::{self, Entry, Seen, SessionRecord, ToRead};
+use futures_lite::future;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use weir_client::{Broker, Error, FetchFrom, OwnedRecord, Topic, join_all, read};
+use weir_net::runtime;
+use weir_protocol::types::NodeId;
+
+/// Interval at which the site's gateways are listed.
+const LIST_EVERY: Duration = Duration::from_secs(1);
+
+/// Timeout in seconds of each attempt of a check. Together they outlast a leader election.
+const ATTEMPTS: [u64; 7] = [1, 1, 1, 1, 2, 2, 3];
+
+/// Maximum wait for a partition without a leader, at startup or when a session moves.
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+async fn list_online(context: &Context) -> Result<BTreeSet<NodeId>, Error> {
+    let cluster = context.client().cluster(Some(&[])).await?;
+    Ok(cluster.brokers.keys().map(|node| NodeId(*node)).collect())
+}
+
+/// Opens the sessions of a gateway, unless they are open. Their topic is created if it is missing,
+/// so that none of its records is missed.
+async fn open(context: &Context, node: NodeId) -> Result<Option<PartitionHandle>, Error> {
+    let wanted = {
+        let mut hub = context.peek();
+        if node == hub.ingest().node() || hub.remote().nodes().any(|known| known == node) {
+            return Ok(None);
+        }
+        let topic = hub.ingest().topic(&session::topic(node), 1, Kind::Compacted);
+        hub.ingest().wanted(topic)
+    };
+    let found = topics::open(context.client(), &wanted).await?;
+    let mut hub = context.hub();
+    hub.ingest().opened(wanted.topic, &found, runtime::now());
+    Ok(Some(hub.ingest().place(wanted.topic, b"")))
+}
+
+/// Reads the sessions of the gateways that are online or once were.
+pub(super) async fn learn_others(context: &Context, topics: &[Topic]) {
+    let mut nodes = list_online(context).await.unwrap_or_default();
+    if !nodes.is_empty() {
+        context.hub().notices().set_present(&nodes, runtime::now());
+    }
+    for topic in topics {
+        let node = topic.name.strip_prefix(session::TOPIC_PREFIX).and_then(|it| it.parse().ok());
+        nodes.extend(node.map(NodeId));
+    }
+    let deadline = runtime::now() + LEADERLESS_MAX;
+    for node in nodes {
+        while let Err(error) = learn(context, node, deadline).await {
+            log::warn!("mqtt: reading the sessions of gateway {}: {error}", node.0);
+            if runtime::now() > deadline {
+                break;
+            }
+            runtime::sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn learn(context: &Context, node: NodeId, deadline: Instant) -> Result<(), Error> {
+    let Some(place) = open(context, node).await? else { return Ok(()) };
+    let each = |record: OwnedRecord| {
+        let seen = Seen::of(&record, node, runtime::now());
+        seen.into_iter().for_each(|seen| context.hub().remote().on_record(seen));
+    };
+    let next = match context.client().read_to_end(&session::topic(node), 0, None, each).await {
+        // The records come through the tail when the topic has a leader again.
+        Err(_) if runtime::now() > deadline => 0,
+        next => next?,
+    };
+    context.hub().remote().watch(node, place, next);
+    Ok(())
+}
+
+/// Follows the sessions of the gateways that have come online for the first time.
+async fn follow_new(context: &Rc<Context>, online: &BTreeSet<NodeId>) -> Result<(), Error> {
+    for node in online {
+        if let Some(place) = open(context, *node).await?
+            && context.hub().remote().watch(*node, place, 0)
+        {
+            context.spawn(tails::follow(context.clone(), Tail::Sessions(*node)));
+        }
+    }
+    Ok(())
+}
+
+/// Keeps the hub informed of which gateways are online, and follows their sessions.
+pub(super) async fn watch_site(context: Rc<Context>) {
+    for node in context.peek().remote().nodes() {
+        context.spawn(tails::follow(context.clone(), Tail::Sessions(node)));
+    }
+    let mut before = BTreeSet::new();
+    loop {
+        runtime::sleep(LIST_EVERY).await;
+        let Ok(online) = list_online(&context).await else { continue };
+        if online != before {
+            // A request to a silent gateway that used to lead would wait for its timeout.
+            context.client().forget(Broker::Any);
+        }
+        context.hub().gateways_are(&online, clock());
+        if let Err(error) = follow_new(&context, &online).await {
+            log::debug!("mqtt: {error}");
+        }
+        before = online;
+    }
+}
+
+/// Reads the other gateways' sessions to their ends, and tells the hub whether that worked.
+pub(super) async fn check(context: &Rc<Context>) {
+    for seconds in ATTEMPTS {
+        let limit = Duration::from_secs(seconds);
+        let deadline = runtime::now() + limit;
+        let attempt = async {
+            while let Err(error) = read_to_ends(context).await {
+                log::debug!("mqtt: {error}");
+                runtime::sleep(PAUSE).await;
+            }
+        };
+        future::or(attempt, runtime::sleep(limit)).await;
+        // If the attempt finished late, the process may have been frozen and its end offsets may be
+        // stale.
+        if runtime::now() < deadline {
+            return context.hub().sessions_checked(true, clock());
+        }
+        context.client().forget(Broker::Any);
+    }
+    weir_protocol::limit_reached!(
+        "mqtt: the sessions of other gateways cannot be read, so a client that moves here may \
+         lose its session. Check the site with `weir cluster status`"
+    );
+    context.hub().sessions_checked(false, clock());
+}
+
+async fn read_to_ends(context: &Rc<Context>) -> Result<(), Error> {
+    let online = list_online(context).await?;
+    context.peek().remote().note_online(&online);
+    follow_new(context, &online).await?;
+    let tails: Vec<Tail> = context.peek().remote().nodes().map(Tail::Sessions).collect();
+    let results = join_all(tails.into_iter().map(|tail| tails::read_to_end(context, tail))).await;
+    results.into_iter().collect()
+}
+
+/// Reads what a session needs to move here.
+pub(super) async fn read(context: &Context, client_id: &Rc<str>, to_read: ToRead) {
+    let ToRead { source, record, is_final } = to_read;
+    let record = match record {
+        Some(record) => Some(Some(record)),
+        None => value_at(context, &source).await.map(|value| SessionRecord::decode(&value)),
+    };
+    let has_failed = !matches!(record, Some(Some(_)));
+    match record {
+        Some(Some(record)) if is_final => load(context, (client_id, &source), record).await,
+        Some(Some(record)) => context.hub().write_claim(client_id, &record, clock()),
+        Some(None) => {
+            log::error!(
+                "mqtt: the session of \"{client_id}\" cannot be read, so the client gets a new one"
+            );
+            context.hub().remote().discard(client_id, &source);
+            context.hub().reconcile_sessions();
+        }
+        None => runtime::sleep(PAUSE).await,
+    }
+    context.hub().remote().read_done(client_id, has_failed);
+}
+
+/// Adds a session's pages and unreleased publishes to its record, and hands it to the hub.
+async fn load(context: &Context, (client_id, source): (&Rc<str>, &Entry), record: SessionRecord) {
+    let (client, topic) = (context.client(), session::topic(source.node));
+    let has_pages = record.has_pages();
+    let is_subscriber = record.subscriber.is_some() || record.legacy.is_some();
+    if let Some(legacy) = &record.legacy {
+        legacy.filters().for_each(|filter| context.hub().notices().cover(filter));
+    }
+    let mut restored = Restored::one(client_id, record);
+    if has_pages {
+        let mut each = |record| restored.page(&record, |id| id == &**client_id);
+        while let Err(error) = client.read_to_end(&topic, 0, None, &mut each).await {
+            log::warn!("mqtt: {error}; retrying");
+            runtime::sleep(PAUSE).await;
+        }
+    }
+    if is_subscriber {
+        // Its offsets may lie beyond what this gateway has read.
+        context.sync().await;
+    }
+    let log_end = context.peek().delivery().log_durable();
+    restore::upgrade(context, &mut restored, (Default::default(), log_end)).await;
+    let deadline = runtime::now() + LEADERLESS_MAX;
+    while let Err(error) = restore::find_publishes(client, &mut restored, deadline).await {
+        log::debug!("mqtt: {error}");
+        runtime::sleep(PAUSE).await;
+    }
+    if let Some((record, found)) = restored.into_one() {
+        context.hub().take_up((client_id, source), &record, &found, clock());
+    }
+}
+
+/// The value of a record, or `None` if it cannot be fetched or was replaced.
+async fn value_at(context: &Context, entry: &Entry) -> Option<Vec<u8>> {
+    let from = FetchFrom { topic: session::topic(entry.node), partition: 0, offset: entry.offset };
+    let fetched = fetch_one(context.client(), from, Duration::ZERO, 64 << 10).await.ok()?;
+    let mut found = None;
+    read::walk(&fetched, entry.offset, &mut |record| {
+        if record.offset == entry.offset {
+            found = record.value.map(|value| value.to_vec());
+        }
+    });
+    found
+}

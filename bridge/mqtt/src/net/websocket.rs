@@ -1,0 +1,51 @@
+//! Accepts WebSocket connections, which are then served like any other.
+
+use super::Net;
+use crate::packet::Refusal;
+use crate::slab::Key;
+use crate::websocket::{Frames, handshake};
+use std::io::ErrorKind;
+use std::sync::atomic::Ordering::Relaxed;
+use weir_net::runtime;
+
+impl Net {
+    /// Appends the available bytes to the upgrade request, and responds once it is complete.
+    /// Returns whether the connection is still open.
+    pub(super) fn read_request(&self, key: Key, request: &mut Vec<u8>) -> bool {
+        let mut chunk = [0; 1024];
+        let read = self.read_socket(key, &mut chunk);
+        let mut hub = self.hub.borrow_mut();
+        let Some(connection) = hub.connections().get_mut(key) else { return false };
+        match read {
+            Ok(0) => return false,
+            Ok(read) => request.extend_from_slice(&chunk[..read]),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => connection.readable = false,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(_) => return false,
+        }
+        let Some(answer) = handshake::answer(request, &self.guard) else { return true };
+        request.clear();
+        connection.asks = false;
+        connection.out.extend_from_slice(&answer.bytes);
+        if answer.lets_in {
+            connection.frames = Some(Box::new(Frames::after(&answer.bytes)));
+        } else {
+            hub.counters().refused.fetch_add(1, Relaxed);
+            hub.end(key, runtime::now());
+        }
+        true
+    }
+
+    /// Ends the connection if its WebSocket was closed or violated the protocol, and returns
+    /// whether it did. All earlier packets have been handled by then.
+    pub(super) fn websocket_is_over(&self, key: Key) -> bool {
+        let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
+        let frames = hub.connections().get(key).and_then(|connection| connection.frames.as_ref());
+        let Some(closed) = frames.and_then(|frames| frames.closed()) else { return false };
+        match closed.fault {
+            Some(fault) => hub.refuse(key, Refusal::protocol(fault), now),
+            None => hub.end(key, now),
+        }
+        true
+    }
+}

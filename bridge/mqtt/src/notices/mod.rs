@@ -1,0 +1,391 @@
+//! Notices that the gateways of a site exchange through a compacted topic: which messages the
+//! delivery log must store, how far it can be trimmed, and how far downlinks have been read.
+//!
+//! A gateway logs only publishes that match a filter in some gateway's notice. So a new filter must
+//! be known everywhere before its SUBACK is sent:
+//!
+//! 1. The subscriber's gateway announces the filter, and reads its announcement back.
+//! 2. Every other gateway reads it, and acknowledges it with a notice of its own.
+//! 3. The announcement is in effect once all have done so, or have let [`LEASE`] pass.
+//!
+//! In turn, a gateway logs *every* publish unless it has read this topic to its end within the last
+//! [`LEASE`] and has no acknowledgement pending. A gateway that was frozen or cut off therefore
+//! cannot skip a message for a subscription that it has not seen yet.
+
+mod coverage;
+mod records;
+
+pub(crate) use records::{Cursor, Position};
+
+use super::delivery::filters::FilterSet;
+use super::delivery::groups::shared_filter;
+use super::delivery::{Guard, each_record};
+use records::{GATEWAY, GROUP, Notice, decode, encode};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+use weir_client::Fetched;
+use weir_protocol::types::NodeId;
+
+pub(crate) const TOPIC: &str = "__mqtt_gateways";
+
+/// More than two of the fetches that wait for new records.
+const LEASE: Duration = Duration::from_secs(5);
+
+/// Time for which an offline gateway's notice stays in effect. Its sessions move to another within
+/// seconds, but if it is only cut off, its connected clients still expect their messages.
+const ABSENT_MAX: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug)]
+pub(crate) struct Notices {
+    node: NodeId,
+    is_site: bool,
+    /// This gateway's next notice, and whether it must be written.
+    own: Notice,
+    is_dirty: bool,
+    /// The serial of this run's first notice or of its last announcement, and the offset at which
+    /// an announcement was last read back.
+    announced: (u64, i64),
+    /// Filters that cover the subscriptions since the last call of [`Notices::shrink`].
+    recent: Vec<String>,
+    /// The notices that were read, this gateway's included.
+    gateways: BTreeMap<NodeId, Gateway>,
+    present: BTreeSet<NodeId>,
+    groups: BTreeSet<String>,
+    positions: BTreeMap<String, Position>,
+    /// The filters of all notices and groups.
+    interest: FilterSet,
+    /// Keys and values to write besides the notice.
+    unwritten: Vec<(String, Option<Vec<u8>>)>,
+    end: i64,
+    lease_until: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Gateway {
+    notice: Notice,
+    owes: Option<Owed>,
+    absent_since: Option<Instant>,
+}
+
+/// The announcements that a gateway has not acknowledged.
+#[derive(Clone, Copy, Debug)]
+struct Owed {
+    first: i64,
+    last: i64,
+    /// Time at which the first was read here, and so was durable.
+    since: Instant,
+}
+
+impl Notices {
+    pub fn new(node: NodeId, is_site: bool) -> Notices {
+        Notices {
+            node,
+            is_site,
+            own: Notice::default(),
+            is_dirty: false,
+            announced: (u64::MAX, -1),
+            recent: Vec::new(),
+            gateways: BTreeMap::new(),
+            present: BTreeSet::from([node]),
+            groups: BTreeSet::new(),
+            positions: BTreeMap::new(),
+            interest: FilterSet::default(),
+            unwritten: Vec::new(),
+            end: 0,
+            lease_until: None,
+        }
+    }
+
+    pub fn is_site(&self) -> bool {
+        self.is_site
+    }
+
+    /// The offset from which the topic is read next.
+    pub fn end(&self) -> i64 {
+        self.end
+    }
+
+    /// Continues at another offset, because the topic has lost records.
+    pub fn skip_to(&mut self, offset: i64) {
+        (self.end, self.lease_until) = (offset, None);
+        self.gateways.values_mut().for_each(|gateway| gateway.owes = None);
+        self.announce();
+    }
+
+    /// Applies the response to a fetch that was sent at `asked`. Returns whether groups changed.
+    pub fn read(&mut self, fetched: &Fetched, asked: Instant, now: Instant) -> bool {
+        let (before, mut groups_changed) = (self.end, false);
+        self.end = each_record(fetched, self.end, |batch, record, offset| {
+            let key = record.key.and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default();
+            if batch.is_external() {
+                return ControlFlow::Continue(());
+            }
+            if let Some(node) = key.strip_prefix(GATEWAY).and_then(|node| node.parse().ok()) {
+                self.read_notice(NodeId(node), record.value.and_then(decode), offset, now);
+            } else if let Some(name) = key.strip_prefix(GROUP) {
+                groups_changed |= match record.value {
+                    Some(_) => self.groups.insert(name.into()),
+                    None => self.groups.remove(name),
+                };
+            } else if let Some(position) = record.value.and_then(decode) {
+                self.positions.insert(key.into(), position);
+            } else {
+                self.positions.remove(key);
+            }
+            ControlFlow::Continue(())
+        });
+        if self.end >= fetched.high_watermark {
+            self.lease_until = Some(asked + LEASE);
+        }
+        if self.end > before {
+            self.collect_interest();
+        }
+        groups_changed
+    }
+
+    fn read_notice(&mut self, node: NodeId, notice: Option<Notice>, offset: i64, now: Instant) {
+        let Some(notice) = notice else {
+            self.gateways.remove(&node);
+            if node == self.node {
+                self.announce();
+            }
+            return;
+        };
+        let gateway = self.gateways.entry(node).or_default();
+        gateway.owes = gateway.owes.filter(|owed| notice.seen <= owed.last).map(|owed| {
+            if notice.seen > owed.first {
+                Owed { first: notice.seen, since: now, ..owed }
+            } else {
+                owed
+            }
+        });
+        let is_announcement = notice.is_announcement;
+        gateway.notice = notice;
+        if is_announcement {
+            for (_, other) in self.gateways.iter_mut().filter(|(other, _)| **other != node) {
+                other.owes.get_or_insert(Owed { first: offset, last: offset, since: now }).last =
+                    offset;
+            }
+            match node == self.node {
+                true => self.announced.1 = offset,
+                false => self.is_dirty = true,
+            }
+        }
+    }
+
+    /// Resumes from this gateway's last notice, once the topic has been read at startup.
+    pub fn start(&mut self, downlinks: Vec<String>, imports: bool, log_end: i64) {
+        let last = self.gateways.get(&self.node).map(|gateway| gateway.notice.clone());
+        let last = last.unwrap_or(Notice { keep_from: log_end, ..Notice::default() });
+        self.is_dirty = self.is_site || last.downlinks != downlinks || last.trimmed_to > log_end;
+        let filters = if self.is_site { last.filters } else { Vec::new() };
+        self.own = Notice {
+            is_announcement: !filters.is_empty(),
+            filters,
+            keep_from: last.keep_from.min(log_end),
+            trimmed_to: last.trimmed_to.min(log_end),
+            downlinks,
+            imports,
+            ..last
+        };
+        self.announced.0 = self.own.serial + u64::from(self.is_dirty);
+    }
+
+    /// Takes the keys and values that must be written.
+    pub fn take_unwritten(&mut self) -> Vec<(String, Option<Vec<u8>>)> {
+        let mut unwritten = std::mem::take(&mut self.unwritten);
+        if std::mem::take(&mut self.is_dirty) {
+            (self.own.serial, self.own.seen) = (self.own.serial + 1, self.end);
+            unwritten.push((format!("{GATEWAY}{}", self.node.0), Some(encode(&self.own))));
+            self.own.is_announcement = false;
+        }
+        unwritten
+    }
+
+    pub fn has_unwritten(&self) -> bool {
+        self.is_dirty || !self.unwritten.is_empty()
+    }
+
+    /// Makes all gateways log the messages that match a filter.
+    pub fn cover(&mut self, filter: &str) {
+        if self.is_site {
+            coverage::add(&mut self.recent, filter);
+            if coverage::add(&mut self.own.filters, filter) {
+                self.announce();
+                self.collect_interest();
+            }
+        }
+    }
+
+    /// Withdraws the filters that no subscription has needed since the previous call.
+    pub fn shrink<'a>(&mut self, subscribed: impl Iterator<Item = &'a str>) {
+        let mut recent = std::mem::take(&mut self.recent);
+        subscribed.for_each(|filter| _ = coverage::add(&mut self.recent, filter));
+        self.recent.iter().for_each(|filter| _ = coverage::add(&mut recent, filter));
+        recent.sort_unstable();
+        self.own.filters.sort_unstable();
+        if self.is_site && recent != self.own.filters {
+            self.own.filters = recent;
+            self.announce();
+        }
+    }
+
+    fn announce(&mut self) {
+        (self.own.is_announcement, self.is_dirty) = (self.is_site, true);
+        self.announced.0 = self.own.serial + 1;
+    }
+
+    fn collect_interest(&mut self) {
+        let notices = self.gateways.values().map(|gateway| &gateway.notice).chain([&self.own]);
+        let filters = notices.flat_map(|notice| &notice.filters).map(String::as_str);
+        self.interest =
+            filters.chain(self.groups.iter().filter_map(|it| shared_filter(it))).collect();
+    }
+
+    fn own_as_read(&self) -> Option<&Gateway> {
+        self.gateways.get(&self.node).filter(|own| own.notice.serial >= self.announced.0)
+    }
+
+    /// Whether this gateway knows all filters that are in effect.
+    pub fn is_current(&self, now: Instant) -> bool {
+        self.own_as_read().is_some_and(|own| own.owes.is_none())
+            && self.lease_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether a gateway of a site must log a message with this topic.
+    pub fn is_needed(&self, topic: &str, now: Instant) -> bool {
+        !self.is_current(now) || self.interest.has_match(topic)
+    }
+
+    /// Whether all gateways log the filters that this one has announced. If not, returns the time
+    /// by which they will, if it is known.
+    pub fn check_announced(&self, now: Instant) -> Result<(), Option<Instant>> {
+        if !self.is_site || !Guard::Announced.holds() {
+            return Ok(());
+        }
+        self.own_as_read().ok_or(None)?;
+        let others = self.gateways.iter().filter(|(node, _)| **node != self.node);
+        let owed =
+            others.filter_map(|(_, it)| it.owes).filter(|owed| owed.first <= self.announced.1);
+        match owed.map(|owed| owed.since + LEASE).max() {
+            Some(until) if until > now => Err(Some(until)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Trimming, groups, feeds, and which gateway does what.
+impl Notices {
+    pub fn own_keep_from(&self) -> i64 {
+        self.own.keep_from
+    }
+
+    pub fn set_keep_from(&mut self, offset: i64) {
+        self.is_dirty |= self.is_site && offset != self.own.keep_from;
+        self.own.keep_from = offset;
+    }
+
+    /// The lowest offset of the delivery log that any gateway needs.
+    pub fn keep_from(&self) -> i64 {
+        let others = self.gateways.iter().filter(|(node, _)| self.is_site && **node != self.node);
+        others.map(|(_, gateway)| gateway.notice.keep_from).fold(self.own.keep_from, i64::min)
+    }
+
+    /// The offset below which no subscriber needed the delivery log, as it is stored.
+    pub fn trimmed_to(&self) -> i64 {
+        self.gateways.values().map(|gateway| gateway.notice.trimmed_to).max().unwrap_or(0)
+    }
+
+    pub fn set_trimmed_to(&mut self, offset: i64) {
+        (self.own.trimmed_to, self.is_dirty) = (offset, true);
+    }
+
+    /// Notes which gateways are online. The first of them withdraws the notices of gateways that
+    /// have been offline for long.
+    pub fn set_present(&mut self, present: &BTreeSet<NodeId>, now: Instant) {
+        self.present.clone_from(present);
+        let is_first = self.is_first(|_| true);
+        for (node, gateway) in &mut self.gateways {
+            gateway.absent_since.take_if(|_| present.contains(node));
+            if !present.contains(node) && is_first {
+                let since = gateway.absent_since.get_or_insert(now);
+                if now.saturating_duration_since(*since) > ABSENT_MAX {
+                    *since = now;
+                    self.unwritten.push((format!("{GATEWAY}{}", node.0), None));
+                }
+            }
+        }
+    }
+
+    fn is_first(&self, qualifies: impl Fn(&Notice) -> bool) -> bool {
+        let mut present = self.gateways.iter().filter(|(node, _)| self.present.contains(node));
+        match self.is_site {
+            true => {
+                present.find(|(_, it)| qualifies(&it.notice)).is_some_and(|it| *it.0 == self.node)
+            }
+            false => qualifies(&self.own),
+        }
+    }
+
+    /// Whether this gateway is the one that trims the delivery log.
+    pub fn trims(&self, now: Instant) -> bool {
+        self.is_first(|_| true) && (!self.is_site || self.is_current(now))
+    }
+
+    /// Whether this gateway is the first with a downlink for which `matches` returns true.
+    pub fn reads_downlink(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.is_first(|notice| notice.downlinks.iter().any(|pattern| matches(pattern)))
+    }
+
+    /// Whether a stored notice has a downlink for which `matches` returns true.
+    pub fn has_downlink(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.gateways.values().flat_map(|it| &it.notice.downlinks).any(|pattern| matches(pattern))
+    }
+
+    /// Whether a gateway has never written a notice, as those with an earlier release.
+    pub fn is_legacy(&self, node: NodeId) -> bool {
+        node != self.node && !self.gateways.contains_key(&node)
+    }
+
+    pub fn is_legacy_present(&self) -> bool {
+        self.present.iter().any(|node| self.is_legacy(*node))
+    }
+
+    /// Whether this gateway is the one that imports.
+    pub fn imports(&self) -> bool {
+        self.own.imports && self.is_first(|notice| notice.imports)
+    }
+
+    pub fn offers_import(&self) -> bool {
+        self.own.imports
+    }
+
+    pub fn has_importer(&self) -> bool {
+        self.gateways.values().any(|gateway| gateway.notice.imports)
+    }
+
+    pub fn stop_importing(&mut self) {
+        self.is_dirty |= std::mem::take(&mut self.own.imports);
+    }
+
+    pub fn groups(&self) -> &BTreeSet<String> {
+        &self.groups
+    }
+
+    pub fn write_group(&mut self, name: &str, exists: bool) {
+        self.unwritten.push((format!("{GROUP}{name}"), exists.then(|| encode(&()))));
+    }
+
+    pub fn positions(&self) -> &BTreeMap<String, Position> {
+        &self.positions
+    }
+
+    pub fn write_position(&mut self, key: &str, position: Option<Position>) {
+        self.unwritten.push((key.into(), position.as_ref().map(encode)));
+        match position {
+            Some(position) => self.positions.insert(key.into(), position),
+            None => self.positions.remove(key),
+        };
+    }
+}

@@ -1,0 +1,444 @@
+//! The sessions on the site's other gateways, and the claims by which they move to this one. See
+//! [`crate::hub::takeover`] for the protocol.
+
+use super::SessionRecord;
+use super::checks::Checks;
+use super::copies::{Copies, Entry, Rank, Role, Seen};
+use crate::clock::earlier;
+use crate::connection::access::Owner;
+use crate::ingest::PartitionHandle;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use weir_protocol::types::NodeId;
+
+/// Time that an online gateway gets to hand a session over, or to complete its own claim.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// Maximum number of a lost gateway's sessions that are claimed concurrently.
+const CLAIMS_MAX: usize = 100;
+
+/// Maximum number of sessions that are read concurrently.
+const READS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct RemoteSessions {
+    node: NodeId,
+    copies: Copies,
+    /// Clients with new records that have not been acted on.
+    changed: BTreeSet<Rc<str>>,
+    /// The highest epoch of any session. New sessions start with it, so that they outrank the
+    /// records that an offline gateway still has of their predecessors.
+    epoch_max: u32,
+    /// During the start, the highest rank with which each session was ever held.
+    history: Option<HashMap<u64, Rank>>,
+    claims: BTreeMap<Rc<str>, Claim>,
+    /// Sessions that were handed over, until their new gateway holds them.
+    given: BTreeMap<Rc<str>, SessionRecord>,
+    /// The partition with each gateway's sessions, and the offset that is read next.
+    nodes: BTreeMap<NodeId, (PartitionHandle, i64)>,
+    offline: BTreeSet<NodeId>,
+    checks: Checks,
+    /// Claims that wait for a read, and the number of reads in flight.
+    to_read: Vec<Rc<str>>,
+    reads_count: usize,
+    /// Stale records may be deleted once this many records of this gateway are durable.
+    stale_after: u64,
+    /// Whether clients without a stored session wait for a check to be announced.
+    has_unannounced: bool,
+}
+
+#[derive(Debug)]
+struct Claim {
+    epoch: u32,
+    state: State,
+}
+
+/// | state | waits for |
+/// |---|---|
+/// | reading | the session's record, which the claim repeats |
+/// | writing | this many records of this gateway to be durable, the claim among them |
+/// | waiting | a check, and the answers of the online gateways that hold or claim the session |
+/// | loading | the final record, its pages and its unreleased publishes |
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Reading,
+    Writing(u64),
+    Waiting { since: Instant },
+    Loading { since: Instant, source: Entry },
+}
+
+/// A read for a claim.
+#[derive(Debug)]
+pub(crate) struct ToRead {
+    pub source: Entry,
+    /// The record at `source`, if it is in memory.
+    pub record: Option<SessionRecord>,
+    /// Whether the session is loaded completely, to be served here.
+    pub is_final: bool,
+}
+
+/// The work that offline gateways have left.
+#[derive(Debug, Default)]
+pub(crate) struct Leftovers {
+    /// Stale records to delete.
+    pub stale: Vec<(PartitionHandle, Rc<str>)>,
+    /// Sessions to claim.
+    pub orphans: Vec<Rc<str>>,
+}
+
+/// The gateways and their records.
+impl RemoteSessions {
+    pub fn new(node: NodeId, is_site: bool) -> RemoteSessions {
+        RemoteSessions {
+            node,
+            copies: Copies::default(),
+            changed: BTreeSet::new(),
+            epoch_max: u32::from(is_site),
+            history: Some(HashMap::new()),
+            claims: BTreeMap::new(),
+            given: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            offline: BTreeSet::new(),
+            checks: Checks::default(),
+            to_read: Vec::new(),
+            reads_count: 0,
+            stale_after: 0,
+            has_unannounced: false,
+        }
+    }
+
+    /// The gateways whose sessions are read.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().copied()
+    }
+
+    pub fn offline(&self) -> &BTreeSet<NodeId> {
+        &self.offline
+    }
+
+    /// Adds a gateway whose topic is read from an offset on. Returns whether it is new.
+    pub fn watch(&mut self, node: NodeId, place: PartitionHandle, from: i64) -> bool {
+        let is_new = !self.nodes.contains_key(&node);
+        self.nodes.entry(node).or_insert((place, from));
+        is_new
+    }
+
+    pub fn read_to(&self, node: NodeId) -> i64 {
+        self.nodes.get(&node).map_or(0, |(_, offset)| *offset)
+    }
+
+    pub fn set_read_to(&mut self, node: NodeId, next: i64) {
+        self.nodes.get_mut(&node).into_iter().for_each(|(_, offset)| *offset = next);
+    }
+
+    pub fn checks(&mut self) -> &mut Checks {
+        &mut self.checks
+    }
+
+    /// Sets whether clients wait to be announced, and returns the previous value.
+    pub fn replace_unannounced(&mut self, has_unannounced: bool) -> bool {
+        std::mem::replace(&mut self.has_unannounced, has_unannounced)
+    }
+
+    /// The epoch of a session that begins now.
+    pub fn new_epoch(&self) -> u32 {
+        self.epoch_max
+    }
+
+    /// Applies a session record of another gateway.
+    pub fn on_record(&mut self, Seen { node, client_id, entry, .. }: Seen) {
+        match entry {
+            Some(entry) => {
+                self.epoch_max = self.epoch_max.max(entry.epoch);
+                if entry.role == Role::Holder {
+                    self.note_held(entry.session_id, entry.rank());
+                }
+                self.copies.put(client_id, entry);
+            }
+            None => self.copies.remove(client_id, node),
+        }
+        if self.history.is_none() {
+            self.mark_changed(client_id);
+        }
+    }
+
+    pub fn mark_changed(&mut self, client_id: &str) {
+        if !self.changed.contains(client_id) {
+            self.changed.insert(client_id.into());
+        }
+    }
+
+    pub fn take_changed(&mut self) -> BTreeSet<Rc<str>> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Notes that a gateway holds a session or once did.
+    pub fn note_held(&mut self, session_id: u64, rank: Rank) {
+        self.epoch_max = self.epoch_max.max(rank.0);
+        if let Some(history) = self.history.as_mut().filter(|_| rank.0 > 0) {
+            history.entry(session_id).and_modify(|it| *it = rank.max(*it)).or_insert(rank);
+        }
+    }
+
+    /// Ends startup. Returns the highest rank with which each session was held, including sessions
+    /// that have since ended.
+    pub fn finish_start(&mut self) -> HashMap<u64, Rank> {
+        let history = self.history.take().unwrap_or_default();
+        self.copies.mark_stale(|entry| history.get(&entry.session_id) > Some(&entry.rank()));
+        history
+    }
+
+    /// The gateway that has a client's session or is about to get it, if it is another one.
+    pub fn leader(&self, client_id: &str) -> Option<&Entry> {
+        self.copies.leader(client_id)
+    }
+
+    /// The clients of which other gateways have a record.
+    pub fn client_ids(&self) -> impl Iterator<Item = &str> {
+        self.copies.client_ids()
+    }
+
+    pub fn has_copy(&self, client_id: &str) -> bool {
+        self.copies.source(client_id).is_some()
+    }
+
+    /// The user that a client's session on another gateway belongs to.
+    pub fn owner(&self, client_id: &str) -> Option<&Owner> {
+        self.leader(client_id)?.owner.as_ref()
+    }
+
+    /// Notes that this gateway holds a session.
+    pub fn hold(&mut self, client_id: &str, session_id: u64, epoch: u32) {
+        self.copies.supersede(client_id, session_id, (epoch, self.node));
+    }
+
+    /// Keeps stale records until this many records of this gateway are durable.
+    pub fn keep_stale_until(&mut self, pushed: u64) {
+        self.stale_after = pushed;
+    }
+
+    /// Notes that gateways are online, without concluding that the others are not.
+    pub fn note_online(&mut self, online: &BTreeSet<NodeId>) {
+        self.offline.retain(|node| !online.contains(node));
+    }
+
+    /// Sets which gateways are online. Returns the ones that are offline and also were at the last
+    /// call.
+    pub fn set_online(&mut self, online: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let offline = self.nodes().filter(|node| !online.contains(node)).collect();
+        let before = std::mem::replace(&mut self.offline, offline);
+        before.intersection(&self.offline).copied().collect()
+    }
+
+    /// Takes the work that `lost` gateways have left. `done` records of this gateway are durable.
+    pub fn take_leftovers(&mut self, lost: &BTreeSet<NodeId>, done: u64) -> Leftovers {
+        let (mut leftovers, mut deleted) = (Leftovers::default(), Vec::new());
+        for (client_id, entry) in self.copies.iter().filter(|(_, it)| lost.contains(&it.node)) {
+            if entry.is_stale && done >= self.stale_after {
+                deleted.push((client_id.clone(), entry.node));
+            } else if self.claims.len() + leftovers.orphans.len() < CLAIMS_MAX
+                && self.leader(client_id) == Some(entry)
+            {
+                leftovers.orphans.push(client_id.clone());
+            }
+        }
+        for (client_id, node) in deleted {
+            self.copies.remove(&client_id, node);
+            leftovers.stale.extend(self.nodes.get(&node).map(|(place, _)| (*place, client_id)));
+        }
+        leftovers
+    }
+}
+
+/// Sessions that leave this gateway.
+impl RemoteSessions {
+    /// Keeps the final record of a session until another gateway holds it.
+    pub fn give(&mut self, client_id: &Rc<str>, record: SessionRecord, epoch: u32, now: Instant) {
+        let entry = Entry {
+            node: self.node,
+            offset: -1,
+            session_id: record.id,
+            epoch,
+            role: Role::Giver,
+            owner: record.owner.clone(),
+            seen_at: now,
+            is_stale: false,
+        };
+        self.copies.put(client_id, entry);
+        self.given.insert(client_id.clone(), record);
+    }
+
+    /// The record and epoch of a session that was handed over and that no gateway holds yet.
+    pub fn given(&self, client_id: &str) -> Option<(&SessionRecord, u32)> {
+        let entry = self.copies.current(client_id).find(|entry| entry.node == self.node)?;
+        Some((self.given.get(client_id)?, entry.epoch))
+    }
+
+    /// Forgets a session that was handed over. Returns whether there was one.
+    pub fn forget_given(&mut self, client_id: &str) -> bool {
+        self.copies.remove(client_id, self.node);
+        self.given.remove(client_id).is_some()
+    }
+
+    /// Clients whose session was handed over for a claim that no longer exists.
+    pub fn unclaimed(&self) -> Vec<Rc<str>> {
+        let is_unclaimed = |id: &&Rc<str>| self.leader(id).is_none() && !self.is_claimed(id);
+        self.given.keys().filter(is_unclaimed).cloned().collect()
+    }
+}
+
+/// Sessions that move to this gateway.
+impl RemoteSessions {
+    pub fn is_claimed(&self, client_id: &str) -> bool {
+        self.claims.contains_key(client_id)
+    }
+
+    /// Returns the time until which another gateway's claim may run undisturbed. Two gateways that
+    /// outbid each other immediately would never finish.
+    pub fn contested_until(&self, client_id: &str, now: Instant) -> Option<Instant> {
+        let leader = self.leader(client_id).filter(|it| !self.offline.contains(&it.node))?;
+        let until = leader.seen_at + ANSWER_WITHIN;
+        (leader.role == Role::Claimant && now < until).then_some(until)
+    }
+
+    /// Begins to claim a session for a client that is waiting, unless that is under way. The claim
+    /// skips an epoch, so it outranks a simultaneous [adoption](RemoteSessions::adopt).
+    pub fn claim(&mut self, client_id: &Rc<str>) {
+        let epoch_max = self.epoch_max;
+        self.begin_claim(client_id, |highest| epoch_max.max(highest.saturating_add(2)));
+    }
+
+    /// Begins to claim a session whose client is not here. It may be connecting to another gateway
+    /// right now, and must not lose that connection to this claim.
+    pub fn adopt(&mut self, client_id: &Rc<str>) {
+        self.begin_claim(client_id, |highest| highest.saturating_add(1));
+    }
+
+    fn begin_claim(&mut self, client_id: &Rc<str>, epoch_above: impl FnOnce(u32) -> u32) {
+        let highest = self.copies.current(client_id).map(|entry| entry.epoch).max();
+        if let Some(epoch) = highest.filter(|_| !self.is_claimed(client_id)).map(epoch_above) {
+            self.epoch_max = self.epoch_max.max(epoch);
+            self.claims.insert(client_id.clone(), Claim { epoch, state: State::Reading });
+            self.to_read.push(client_id.clone());
+        }
+    }
+
+    /// Drops a claim that was outbid or whose session has ended. Returns whether it did.
+    pub fn drop_lost_claim(&mut self, client_id: &str) -> bool {
+        let Some(claim) = self.claims.get(client_id) else { return false };
+        let is_outbid = self.leader(client_id).map(Entry::rank) > Some((claim.epoch, self.node));
+        (is_outbid || !self.has_copy(client_id)) && self.claims.remove(client_id).is_some()
+    }
+
+    /// The epoch of a claim that has not been written yet.
+    pub fn unwritten_epoch(&self, client_id: &str) -> Option<u32> {
+        self.claims.get(client_id).filter(|it| it.state == State::Reading).map(|it| it.epoch)
+    }
+
+    /// Notes that a claim is durable once `pushed` records of this gateway are.
+    pub fn claim_written(&mut self, client_id: &str, pushed: u64) {
+        self.claims.get_mut(client_id).into_iter().for_each(|it| it.state = State::Writing(pushed));
+    }
+
+    /// Advances the claims as far as possible. Returns the time by which it must be called again.
+    pub fn advance(&mut self, done: u64, now: Instant) -> Option<Instant> {
+        let mut next = None;
+        for (client_id, claim) in &mut self.claims {
+            if matches!(claim.state, State::Writing(pushed) if pushed <= done) {
+                claim.state = State::Waiting { since: now };
+            }
+            let State::Waiting { since } = claim.state else { continue };
+            if !self.checks.covers_or_fails(since) {
+                continue;
+            }
+            let has_to_answer =
+                |entry: &Entry| entry.role != Role::Giver && !self.offline.contains(&entry.node);
+            if now < since + ANSWER_WITHIN && self.copies.current(client_id).any(has_to_answer) {
+                next = earlier(next, Some(since + ANSWER_WITHIN));
+            } else if let Some(source) = self.copies.source(client_id) {
+                claim.state = State::Loading { since, source: source.clone() };
+                self.to_read.push(client_id.clone());
+            }
+        }
+        next
+    }
+
+    /// Completes a claim whose session was loaded from `source`, and returns its epoch. Returns
+    /// `None` if the claim was dropped meanwhile, or if a better record must be loaded.
+    pub fn finish_claim(&mut self, client_id: &str, source: &Entry) -> Option<u32> {
+        let claim = self.claims.get_mut(client_id)?;
+        let State::Loading { since, source: loaded } = &claim.state else { return None };
+        if loaded != source {
+            return None;
+        }
+        // A holder that keeps writing without a handover must not delay the claim forever.
+        let is_same = |it: &Entry| (it.rank(), it.role) == (source.rank(), source.role);
+        if !self.copies.source(client_id).is_some_and(is_same) {
+            claim.state = State::Waiting { since: *since };
+            return None;
+        }
+        self.forget_given(client_id);
+        self.claims.remove(client_id).map(|claim| claim.epoch)
+    }
+
+    /// Returns the next read. Each must end with [`RemoteSessions::read_done`].
+    pub fn next_read(&mut self) -> Option<(Rc<str>, ToRead)> {
+        while self.reads_count < READS_MAX {
+            let client_id = self.to_read.pop()?;
+            let (source, is_final) = match self.claims.get(&client_id).map(|it| &it.state) {
+                Some(State::Reading) => (self.copies.source(&client_id), false),
+                Some(State::Loading { source, .. }) => (Some(source), true),
+                _ => continue,
+            };
+            let Some(source) = source.cloned() else { continue };
+            let record = self.given.get(&client_id).filter(|_| source.node == self.node).cloned();
+            self.reads_count += 1;
+            return Some((client_id, ToRead { source, record, is_final }));
+        }
+        None
+    }
+
+    /// Ends a read. If it has failed, it is repeated with the record that is the newest by then.
+    pub fn read_done(&mut self, client_id: &Rc<str>, has_failed: bool) {
+        self.reads_count -= 1;
+        let Some(claim) = self.claims.get_mut(client_id).filter(|_| has_failed) else { return };
+        match claim.state {
+            State::Reading => self.to_read.insert(0, client_id.clone()),
+            State::Loading { since, .. } => claim.state = State::Waiting { since },
+            State::Writing(_) | State::Waiting { .. } => {}
+        }
+    }
+
+    /// Gives up a session whose record cannot be decoded, so that its client gets a new one.
+    pub fn discard(&mut self, client_id: &str, source: &Entry) {
+        self.copies.remove(client_id, source.node);
+        self.mark_changed(client_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sees(remote: &mut RemoteSessions, client_id: &str, epoch: u32) {
+        let (node, role, seen_at) = (NodeId(3), Role::Holder, weir_net::runtime::now());
+        let (offset, session_id, owner) = (0, epoch.into(), None);
+        let entry =
+            Entry { node, offset, session_id, epoch, role, owner, seen_at, is_stale: false };
+        remote.on_record(Seen { node, client_id, entry: Some(entry), connected_as: None });
+    }
+
+    #[test]
+    fn a_claim_for_a_waiting_client_outranks_a_simultaneous_adoption() {
+        let client_id: Rc<str> = "device".into();
+        let [mut claimant, mut adopter] = [1, 2].map(|it| RemoteSessions::new(NodeId(it), true));
+        sees(&mut claimant, &client_id, 4);
+        sees(&mut adopter, &client_id, 4);
+        sees(&mut adopter, "another device", 90);
+        claimant.claim(&client_id);
+        adopter.adopt(&client_id);
+        assert_eq!(adopter.unwritten_epoch(&client_id), Some(5));
+        assert_eq!(claimant.unwritten_epoch(&client_id), Some(6));
+    }
+}

@@ -1,0 +1,259 @@
+//! One accepted connection to another broker: its limits, its keep-alive, and the messages that it
+//! has not acknowledged. The delivery consults it for each message that it sends there.
+//!
+//! | the broker | then |
+//! |---|---|
+//! | has a Maximum Packet Size | larger messages are dropped, counted and logged |
+//! | has no Retain Available | messages are sent without the flag |
+//! | has Maximum QoS 0 | messages are sent with QoS 0 |
+//! | rejects a message as over its quota | it is sent again after a pause, alone at first |
+//! | rejects it for another reason | it is dropped, counted and logged |
+//!
+//! Mosquitto's bridge applies the same limits (src/handle_connack.c).
+
+use super::settings::Source;
+use crate::delivery::Bridge;
+use crate::packet::client::{Limits, describe};
+use crate::packet::reason;
+use crate::status::{Counters, SourceStatus};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The pause after a message was over the quota. It doubles after every ten pauses in a row.
+const QUOTA_PAUSE: Duration = Duration::from_secs(1);
+const QUOTA_DOUBLINGS_MAX: u32 = 5;
+
+/// The slowest link that is waited for, about that of GSM data. A PINGREQ cannot overtake a large
+/// message, so the broker's silence means nothing until that message can have arrived. TCP detects
+/// a dead link sooner: see `net::source`.
+const BYTES_PER_SECOND_MIN: u64 = 1_000;
+const TRANSFER_MAX: Duration = Duration::from_secs(3_600);
+
+/// Bounds the requests that are tracked for a broker that never answers a PINGREQ.
+const REQUESTS_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub(crate) struct BrokerLink {
+    source: Rc<Source>,
+    number: usize,
+    counters: Arc<Counters>,
+    limits: Limits,
+    /// Zero if neither side has one.
+    keep_alive: Duration,
+    state: RefCell<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Packets that the broker has not answered, oldest first.
+    requests: VecDeque<Request>,
+    /// Total size of the messages that were sent, and of the ones known to have arrived.
+    sent_bytes: u64,
+    arrived_bytes: u64,
+    pinged_at: Instant,
+    /// Limit on messages in flight: 0 during a pause, then one more with each acknowledgement.
+    window: u16,
+    paused_until: Option<Instant>,
+    pauses_in_a_row: u32,
+    /// Topics with a message that waits to be sent again.
+    retried_topics: Vec<Box<str>>,
+    /// Whether messages have left the session without an acknowledgement since the last tick.
+    has_advanced: bool,
+}
+
+#[derive(Debug)]
+struct Request {
+    /// 0 for a PINGREQ.
+    packet_identifier: u16,
+    topic: Box<str>,
+    /// [`State::sent_bytes`] after this packet.
+    end_bytes: u64,
+}
+
+/// The work that is due on a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Due {
+    pub ping: bool,
+    /// A pause has ended.
+    pub resume: bool,
+    /// The session's position has moved, and its record should follow.
+    pub store: bool,
+    pub next: Option<Instant>,
+}
+
+impl BrokerLink {
+    pub(super) fn new(
+        (number, source): (usize, Rc<Source>),
+        counters: Arc<Counters>,
+        announced: Limits,
+        now: Instant,
+    ) -> BrokerLink {
+        let settings = &source.settings;
+        let limits = Limits {
+            packet_bytes_max: announced.packet_bytes_max.min(settings.packet_bytes_max),
+            retains: announced.retains && settings.retain,
+            ..announced
+        };
+        // Pinging more often than the broker demands does no harm (MQTT-3.2.2-21).
+        let both = [settings.keep_alive, limits.keep_alive];
+        let seconds = both.into_iter().filter(|seconds| *seconds > 0).min().unwrap_or(0);
+        let state = RefCell::new(State {
+            requests: VecDeque::new(),
+            sent_bytes: 0,
+            arrived_bytes: 0,
+            pinged_at: now,
+            window: u16::MAX,
+            paused_until: None,
+            pauses_in_a_row: 0,
+            retried_topics: Vec::new(),
+            has_advanced: false,
+        });
+        let keep_alive = Duration::from_secs(seconds.into());
+        BrokerLink { source, number, counters, limits, keep_alive, state }
+    }
+
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    pub fn paused_until(&self) -> Option<Instant> {
+        self.state.borrow().paused_until
+    }
+
+    /// Returns the time for which the broker may currently stay silent. Zero means no limit.
+    pub fn silence_max(&self) -> Duration {
+        if self.keep_alive.is_zero() {
+            return Duration::ZERO;
+        }
+        let state = self.state.borrow();
+        let end = state.requests.front().map_or(state.sent_bytes, |next| next.end_bytes);
+        let seconds = end.saturating_sub(state.arrived_bytes) / BYTES_PER_SECOND_MIN;
+        self.keep_alive * 3 / 2 + Duration::from_secs(seconds).min(TRANSFER_MAX)
+    }
+
+    pub fn tick(&self, now: Instant) -> Due {
+        let mut state = self.state.borrow_mut();
+        let ping_every = Some(self.keep_alive / 2).filter(|every| !every.is_zero());
+        let ping = ping_every.is_some_and(|every| state.pinged_at + every <= now);
+        if ping {
+            state.pinged_at = now;
+            state.track(0, "");
+        }
+        let resume = state.paused_until.take_if(|until| *until <= now).is_some();
+        if resume {
+            state.window = 1;
+        }
+        let next_ping = ping_every.map(|every| state.pinged_at + every);
+        let next = next_ping.into_iter().chain(state.paused_until).min();
+        Due { ping, resume, store: std::mem::take(&mut state.has_advanced), next }
+    }
+
+    pub fn on_pingresp(&self) {
+        self.state.borrow_mut().answered(0);
+    }
+
+    /// Handles a PUBACK. Returns whether its message must be resent.
+    pub fn on_puback(&self, packet_identifier: u16, reason: u8, now: Instant) -> bool {
+        let mut state = self.state.borrow_mut();
+        let Some(topic) = state.answered(packet_identifier) else { return false };
+        let name = &self.source.settings.name;
+        if reason == reason::QUOTA_EXCEEDED {
+            if state.paused_until.is_none() {
+                let doublings = (state.pauses_in_a_row / 10).min(QUOTA_DOUBLINGS_MAX);
+                let pause = QUOTA_PAUSE * (1 << doublings);
+                (state.window, state.paused_until) = (0, Some(now + pause));
+                state.pauses_in_a_row += 1;
+                weir_protocol::limit_reached!(
+                    "mqtt: source \"{name}\": the broker's quota is exceeded; messages are queued \
+                     and will be retried in {} s",
+                    pause.as_secs()
+                );
+            }
+            state.retried_topics.push(topic);
+            self.count(|status| status.retried += 1);
+            return true;
+        }
+        if reason >= reason::UNSPECIFIED_ERROR {
+            let why = format!("the broker rejected it: {}", describe(reason));
+            self.dropped_with(&mut state, &topic, &why);
+            return false;
+        }
+        // It has overtaken a rejected message, which must not end up as the topic's latest.
+        if state.retried_topics.contains(&topic) {
+            return true;
+        }
+        if state.paused_until.is_none() {
+            (state.window, state.pauses_in_a_row) = (state.window.saturating_add(1), 0);
+        }
+        self.count(|status| status.published += 1);
+        false
+    }
+
+    fn dropped_with(&self, state: &mut State, topic: &str, why: &str) {
+        state.has_advanced = true;
+        self.count(|status| status.dropped += 1);
+        weir_protocol::limit_reached!(
+            "mqtt: source \"{}\": a message for {topic:?} is not forwarded: {why}",
+            self.source.settings.name
+        );
+    }
+
+    fn count(&self, change: impl FnOnce(&mut SourceStatus)) {
+        self.counters.source(self.number, change);
+    }
+}
+
+impl Bridge for BrokerLink {
+    fn remote_topic(&self, topic: &str) -> Option<String> {
+        self.source.outgoing.remap(topic)
+    }
+
+    fn qos_max(&self) -> u8 {
+        self.limits.qos_max
+    }
+
+    fn retains(&self) -> bool {
+        self.limits.retains
+    }
+
+    fn window(&self) -> u16 {
+        self.state.borrow().window
+    }
+
+    fn sent(&self, topic: &str, packet_identifier: Option<u16>, bytes: usize) {
+        let mut state = self.state.borrow_mut();
+        state.sent_bytes += bytes as u64;
+        if let Some(packet_identifier) = packet_identifier {
+            // The window after a pause is 1, so all earlier messages have been answered.
+            state.retried_topics.clear();
+            state.track(packet_identifier, topic);
+        } else {
+            state.has_advanced = true;
+            self.count(|status| status.published += 1);
+        }
+    }
+
+    fn dropped(&self, topic: &str, why: &str) {
+        self.dropped_with(&mut self.state.borrow_mut(), topic, why);
+    }
+}
+
+impl State {
+    fn track(&mut self, packet_identifier: u16, topic: &str) {
+        if packet_identifier != 0 || self.requests.len() < REQUESTS_MAX {
+            let end_bytes = self.sent_bytes;
+            self.requests.push_back(Request { packet_identifier, topic: topic.into(), end_bytes });
+        }
+    }
+
+    /// Removes a request, and returns its topic.
+    fn answered(&mut self, packet_identifier: u16) -> Option<Box<str>> {
+        let at = self.requests.iter().position(|it| it.packet_identifier == packet_identifier)?;
+        let request = self.requests.remove(at)?;
+        self.arrived_bytes = self.arrived_bytes.max(request.end_bytes);
+        Some(request.topic)
+    }
+}

@@ -1,0 +1,208 @@
+//! One simulated machine: a node, its flash device and their faults.
+
+use super::link::Delays;
+use super::medium::Medium;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+use weir_core::node::{History, Input, Node, Output, Release, Settings};
+use weir_core::peer::handshake::Hello;
+use weir_log::{FLUSH_WINDOW, Io, Start};
+use weir_net::runtime;
+use weir_protocol::types::{Nanos, NodeId, Time, WallTime};
+
+/// The smallest slot that holds the largest batch.
+const SLOT_BYTES: u32 = 4 << 20;
+const SLOTS: u32 = 128;
+
+pub(in crate::tests) struct Machine {
+    pub id: NodeId,
+    pub medium: Medium,
+    pub delays: Delays,
+    /// The process ends when this reaches zero. Each write, each flush and each response to its
+    /// MQTT broker is a step.
+    pub steps_left: usize,
+    /// The process is suspended: nothing runs, and its input is queued.
+    pub is_frozen: bool,
+    /// Flushes do not finish.
+    pub holds_flushes: bool,
+    /// The next start is told that the medium comes from a backup.
+    pub is_restored: bool,
+    /// Writes to the medium since it was formatted.
+    pub writes_count: u64,
+    pub(super) process: Option<Process>,
+    starts_count: u64,
+}
+
+pub(super) struct Process {
+    node: Node,
+    started: Instant,
+    /// When the node was last told the wall clock.
+    synchronized: Instant,
+    /// When the node last had a tick.
+    ticked: Option<Instant>,
+    /// The node's deadline; `None` if it has had input since.
+    deadline: Option<Instant>,
+    /// Writes and flushes that wait, in order, behind a held flush.
+    held: VecDeque<Io>,
+    pub inbox: VecDeque<Input>,
+    pub hello: Option<Hello>,
+    pub is_ready: bool,
+}
+
+impl Machine {
+    pub(super) fn new(id: NodeId) -> Machine {
+        Machine {
+            id,
+            medium: Medium::default(),
+            delays: Delays::default(),
+            steps_left: usize::MAX,
+            is_frozen: false,
+            holds_flushes: false,
+            is_restored: false,
+            writes_count: 0,
+            process: None,
+            starts_count: 0,
+        }
+    }
+
+    /// Whether the process exists and has steps left.
+    pub fn is_up(&self) -> bool {
+        self.process.is_some() && self.steps_left > 0
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.is_up() && !self.is_frozen
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_up() && self.process.as_ref().is_some_and(|process| process.is_ready)
+    }
+
+    pub fn input(&mut self, input: Input) {
+        if let Some(process) = &mut self.process {
+            process.inbox.push_back(input);
+        }
+    }
+
+    pub(super) fn start(&mut self, voters: Vec<NodeId>) {
+        self.starts_count += 1;
+        (self.steps_left, self.delays) = (usize::MAX, Delays::default());
+        (self.is_frozen, self.holds_flushes) = (false, false);
+        let store = [self.id.0 as u8; 16];
+        let settings = Settings {
+            node: self.id,
+            rack: None,
+            advertised_host: format!("gateway-{}", self.id.0),
+            advertised_port: 9092,
+            advertised_tls: None,
+            start: match self.medium.len() {
+                0 => Start::Format { store, slot_bytes: SLOT_BYTES, slots: SLOTS },
+                _ => Start::Recover,
+            },
+            history: History { restored: std::mem::take(&mut self.is_restored), durable_group: 0 },
+            medium_bytes: self.medium.len(),
+            flush_cap: None,
+            flush_window: FLUSH_WINDOW,
+            flush_interval: weir_core::node::FLUSH_INTERVAL,
+            upkeep: Default::default(),
+            checkpoint_bytes: 4 << 20,
+            tail_cache_bytes: 1 << 20,
+            footer_cache_bytes: 1 << 20,
+            index_runs_max: 100_000,
+            topic_defaults: BTreeMap::new(),
+            num_partitions: 1,
+            default_replication_factor: None,
+            auto_create_topics: false,
+            voters,
+            holds_partitions: true,
+            peer_address: (format!("gateway-{}", self.id.0), 9093),
+            release: Release { settle: Nanos(0), ..Release::default() },
+            local_access: Default::default(),
+            replica_limits: Default::default(),
+            unguarded: Default::default(),
+            seed: self.starts_count << 8 | self.id.0 as u64,
+            nonces: Default::default(),
+        };
+        let now = runtime::now();
+        self.process = Some(Process {
+            node: Node::new(Time(1), settings),
+            started: now,
+            synchronized: now,
+            ticked: None,
+            deadline: None,
+            held: VecDeque::new(),
+            inbox: VecDeque::from([wall_clock()]),
+            hello: None,
+            is_ready: false,
+        });
+    }
+
+    /// Counts a step. Returns whether the process lives to take it.
+    pub(super) fn step(&mut self) -> bool {
+        self.steps_left = self.steps_left.saturating_sub(1);
+        self.steps_left > 0
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.process.as_ref().filter(|_| self.is_running())?.deadline
+    }
+
+    /// Gives the node its inputs and performs its I/O. Returns the other outputs, or `None` if the
+    /// node had nothing to do.
+    pub(super) fn run(&mut self, now: Instant) -> Option<Vec<Output>> {
+        let is_running = self.is_running();
+        let process = self.process.as_mut().filter(|_| is_running)?;
+        let is_due = process.deadline.is_some_and(|at| at <= now) && process.ticked != Some(now);
+        let has_io = !self.holds_flushes && !process.held.is_empty();
+        if !is_due && !has_io && process.inbox.is_empty() {
+            return None;
+        }
+        let mut process = self.process.take()?;
+        let time = Time((now - process.started).as_nanos() as u64 + 1);
+        if now >= process.synchronized + Duration::from_secs(1) {
+            process.synchronized = now;
+            process.inbox.push_front(wall_clock());
+        }
+        if is_due {
+            process.ticked = Some(now);
+            process.inbox.push_back(Input::Tick);
+        }
+        while let Some(input) = process.inbox.pop_front() {
+            process.node.handle(time, input);
+        }
+        let mut outputs = Vec::new();
+        while let Some(output) = process.node.poll(time) {
+            match output {
+                Output::Io(io @ (Io::Read { .. } | Io::Verify { .. })) => {
+                    let result = self.medium.perform(&io);
+                    process.inbox.push_back(Input::Done { op: io.op(), result });
+                }
+                Output::Io(io) => process.held.push_back(io),
+                output => outputs.push(output),
+            }
+        }
+        self.write(&mut process);
+        let deadline = process.node.deadline().map(|at| Duration::from_nanos(at.0.max(1) - 1));
+        process.deadline = deadline.and_then(|after| process.started.checked_add(after));
+        self.process = Some(process);
+        Some(outputs)
+    }
+
+    fn write(&mut self, process: &mut Process) {
+        while let Some(io) = process.held.front() {
+            if self.holds_flushes && matches!(io, Io::Flush { .. })
+                || !matches!(io, Io::Zero { .. }) && !self.step()
+            {
+                return;
+            }
+            self.writes_count += u64::from(matches!(io, Io::Write { .. }));
+            let result = self.medium.perform(io);
+            process.inbox.push_back(Input::Done { op: io.op(), result });
+            process.held.pop_front();
+        }
+    }
+}
+
+fn wall_clock() -> Input {
+    Input::WallClock { now: WallTime(runtime::wall_ms()), trusted: true }
+}

@@ -1,0 +1,118 @@
+//! Commands that clean sessions had not acknowledged when the gateway was killed are redelivered.
+
+use super::listener::Listener;
+use super::seeds::for_each_seed;
+use super::world::{World, defaults};
+use crate::delivery::Guard;
+use crate::rules::settings;
+use weir_protocol::rng::Rng;
+
+const KEYS: [&str; 2] = ["pump", "valve"];
+
+/// Long enough for a gateway to store how far its clients have acknowledged.
+const COMMIT_SECONDS: u64 = 10;
+
+fn world() -> World {
+    let (topic, to) = ("commands".into(), "site/{key}/set".into());
+    let downlink = vec![settings::Downlink { topic, to, ..settings::Downlink::default() }];
+    let mut world = World::without_mqtt(1, settings::Mqtt { downlink, ..defaults() });
+    world.create_topic("commands", 1, &[]);
+    world.start_mqtt();
+    world
+}
+
+/// A device with a clean session, and a subscription for each key that it is for.
+struct Actuator {
+    listener: Listener,
+    keys: Vec<&'static str>,
+    /// Topics and payloads of the commands that were written while it was connected.
+    wanted: Vec<(String, String)>,
+}
+
+impl Actuator {
+    fn new(name: &str, keys: &[&'static str]) -> Actuator {
+        Actuator { listener: Listener::new(name), keys: keys.into(), wanted: Vec::new() }
+    }
+
+    fn connect(&mut self, world: &mut World) {
+        self.listener.connect(world, 0, true);
+        for key in &self.keys {
+            self.listener.subscribe(world, &format!("site/{key}/set"));
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let Listener { name, got, .. } = &self.listener;
+        if let Some(lost) = self.wanted.iter().find(|wanted| !got.contains(wanted)) {
+            return Err(format!("CommandArrives: {name} never got {lost:?}"));
+        }
+        for topic in KEYS.map(|key| format!("site/{key}/set")) {
+            let all = got.iter().filter(|(one, _)| *one == topic);
+            let numbers: Vec<u32> = all.map(|(_, value)| value.parse().unwrap()).collect();
+            if numbers.last() != numbers.iter().max() {
+                return Err(format!("CommandArrives: {name}: the last of {topic} is an old one"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Commands are written while devices stall, go, and come back, and the gateway is killed.
+fn live(seed: u64) -> Result<(), String> {
+    let (mut rng, mut world) = (Rng::new(seed), world());
+    let keys = [("both", &KEYS[..]), ("pump", &KEYS[..1]), ("valve", &KEYS[1..])];
+    let mut devices = keys.map(|(name, keys)| Actuator::new(name, keys));
+    devices.iter_mut().for_each(|one| one.connect(&mut world));
+    for number in 0..40 {
+        let one = &mut devices[rng.below(3) as usize];
+        match rng.below(10) {
+            0 => {
+                world.restart();
+                devices.iter_mut().for_each(|one| one.connect(&mut world));
+            }
+            1 => {
+                // A device that disconnects by itself does not want the rest.
+                one.listener.close(&mut world);
+                one.wanted.clear();
+                one.connect(&mut world);
+            }
+            2 | 3 => world.passes(rng.below(COMMIT_SECONDS)),
+            4..7 => _ = one.listener.listen(&mut world, rng.percent(60)),
+            _ => {
+                let (key, value) = (KEYS[rng.below(2) as usize], number.to_string());
+                world.write("commands", key, &value, &[]);
+                for one in devices.iter_mut().filter(|one| one.keys.contains(&key)) {
+                    one.wanted.push((format!("site/{key}/set"), value.clone()));
+                }
+            }
+        }
+    }
+    world.passes(2);
+    devices.iter_mut().try_for_each(|one| {
+        while one.listener.listen(&mut world, true) {}
+        one.check()
+    })
+}
+
+#[test]
+fn a_command_reaches_each_device_that_was_there_though_the_gateway_is_killed() {
+    for_each_seed(20, live);
+    Guard::remove(Some(Guard::Unfinished));
+    assert!((1..100).any(|seed| live(seed).is_err()), "the guard is not missed");
+}
+
+#[test]
+fn only_what_was_not_acknowledged_comes_again_and_once() {
+    let (mut world, mut one) = (world(), Actuator::new("device", &KEYS));
+    one.connect(&mut world);
+    for (key, value) in [("pump", "1"), ("pump", "2"), ("valve", "3")] {
+        world.write("commands", key, value, &[]);
+        one.listener.listen(&mut world, false);
+        one.listener.listen(&mut world, value == "1");
+    }
+    world.passes(COMMIT_SECONDS);
+    world.restart();
+    one.listener.got.clear();
+    one.connect(&mut world);
+    assert_eq!(one.listener.drain(&mut world), ["2", "3"]);
+}

@@ -1,0 +1,141 @@
+//! The MQTT thread of a gateway: its real tasks, polled by the test.
+
+use crate::hub::Hub;
+use crate::net::clients::Look;
+use crate::net::context::Context;
+use crate::net::reactor::Reactor;
+use crate::net::{Net, source};
+use crate::rules::Rules;
+use crate::rules::settings;
+use crate::session::sources::Source;
+use crate::status::{Counters, Status};
+use crate::{Setup, begin, wind_down};
+use async_channel::Sender;
+use smol::LocalExecutor;
+use std::cell::{Cell, OnceCell, RefMut};
+use std::net::{IpAddr, TcpStream};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Instant;
+use weir_client::LocalNode;
+use weir_net::auth::Authority;
+use weir_net::listen::Admitted;
+use weir_net::runtime;
+use weir_net::tls::MaybeTls;
+
+pub(in crate::tests) struct Gateway {
+    executor: Rc<LocalExecutor<'static>>,
+    /// Set when startup is complete.
+    started: Rc<OnceCell<(Rc<Context>, Rc<Net>)>>,
+    has_stopped: Rc<Cell<bool>>,
+    authority: Arc<Authority>,
+    counters: Arc<Counters>,
+    looks: Sender<Look>,
+}
+
+impl Gateway {
+    pub(super) fn start(
+        settings: &settings::Mqtt,
+        local: Arc<dyn LocalNode>,
+        authority: Arc<Authority>,
+    ) -> Gateway {
+        let (looks, looked) = async_channel::bounded(16);
+        let counters = Arc::new(Counters::default());
+        let sources: Vec<_> = settings.source.iter().map(|it| Source::new(it).unwrap()).collect();
+        *counters.sources.lock().unwrap() = sources.iter().map(Source::status).collect();
+        let setup = Setup {
+            settings: settings.clone(),
+            rules: Rules::new(settings).unwrap(),
+            sources,
+            listeners: Vec::new(),
+            guard: Box::new(|_| None),
+            local,
+            authority: authority.clone(),
+            acceptor: None,
+            registry: None,
+            counters: counters.clone(),
+            serving: async_channel::bounded(1).1,
+            looked,
+            stopped: async_channel::bounded(1).1,
+            reactor: Reactor::new().unwrap(),
+        };
+        let (executor, started) = (Rc::new(LocalExecutor::new()), Rc::new(OnceCell::new()));
+        executor.spawn(start(setup, Rc::downgrade(&executor), started.clone())).detach();
+        Gateway { executor, started, has_stopped: Rc::default(), authority, counters, looks }
+    }
+
+    pub fn hub(&self) -> RefMut<'_, Hub> {
+        self.started().0.hub()
+    }
+
+    fn started(&self) -> &(Rc<Context>, Rc<Net>) {
+        self.started.get().expect("the gateway serves")
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.started.get().is_some()
+    }
+
+    pub(super) fn stop(&self) {
+        let (context, has_stopped) = (self.started().0.clone(), self.has_stopped.clone());
+        let stop = async move {
+            wind_down(&context).await;
+            has_stopped.set(true);
+        };
+        self.executor.spawn(stop).detach();
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.has_stopped.get()
+    }
+
+    /// Asks for the counters that are not kept up to date.
+    pub(super) fn look(&self) {
+        self.looks.try_send(Look::Status(async_channel::bounded(1).0)).ok().unwrap();
+    }
+
+    pub fn status(&self) -> Status {
+        self.counters.status()
+    }
+
+    /// Hands over a connection, as a listener does. Returns whether it is accepted.
+    pub(super) fn accept(&self, socket: TcpStream, address: IpAddr) -> bool {
+        let mut hub = self.started().0.peek();
+        let place = match hub.wants_logins().then(|| self.authority.pending().enter(address)) {
+            Some(None) => return false,
+            place => place.flatten(),
+        };
+        let Some(key) = hub.accepted(runtime::now()) else { return false };
+        hub.arrived(key, address, Admitted { tls: MaybeTls::default(), place });
+        drop(hub);
+        self.started().1.register(key, socket).is_ok()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.started.get()?.1.deadline()
+    }
+
+    /// Polls the sockets once and the tasks until all of them wait. Returns whether any task ran.
+    pub(super) fn run(&self) -> bool {
+        self.started.get().into_iter().for_each(|(_, net)| net.poll_events());
+        (0..50).take_while(|_| self.executor.try_tick()).count() > 0
+    }
+}
+
+/// Performs the MQTT thread's startup, up to accepting connections.
+async fn start(
+    setup: Setup,
+    executor: Weak<LocalExecutor<'static>>,
+    started: Rc<OnceCell<(Rc<Context>, Rc<Net>)>>,
+) {
+    let (context, upgraded) = begin(&setup, executor).await.unwrap();
+    let net = Net::new(context.clone(), setup.reactor, None, setup.guard);
+    net.start(setup.local, setup.looked);
+    let (starting, sources_started) = async_channel::bounded(1);
+    for number in 0..setup.sources.len() {
+        context.spawn(source::run(net.clone(), number, upgraded, starting.clone()));
+    }
+    drop(starting);
+    source::wait_for_sessions(sources_started).await;
+    let _ = started.set((context, net));
+}

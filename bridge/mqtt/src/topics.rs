@@ -1,0 +1,256 @@
+//! Maps messages to Kafka topics using the rules, and tracks the gateway's internal topics.
+
+use super::connection::Blocked;
+use super::delivery::{LOG, RETAINED};
+use super::encoding::{Encoder, Form, Verdict};
+use super::notices;
+use super::packet::Incoming;
+use super::session;
+use super::status::Diverted;
+use crate::ingest::{Ingest, Kind, PartitionHandle, TopicNumber};
+use crate::rules::settings;
+use crate::rules::{Key as RecordKey, Mapped, Message, Rules, Subject};
+use std::collections::HashSet;
+use std::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct TopicMap {
+    rules: Rules,
+    /// For each rule its topic, if that has a fixed name. The last is the default topic.
+    fixed: Vec<Option<TopicNumber>>,
+    /// For each rule its dead-letter topic, if it has a subject.
+    dead_letters: Vec<Option<TopicNumber>>,
+    default: TopicNumber,
+    /// Indexed by [`Internal`].
+    internal: [TopicNumber; 4],
+    /// Topics that rules with captures have created. Topics that existed at startup stay in use
+    /// beyond `made_max`, so that a name keeps its topic across a restart.
+    made: HashSet<String>,
+    made_max: usize,
+    is_limit_logged: bool,
+    are_fixed_opened: bool,
+    /// Reused from message to message, so that mapping allocates nothing.
+    mapped: Mapped,
+    encoder: Encoder,
+}
+
+/// The gateway's own topics, each with one partition. They are opened at the start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Internal {
+    Sessions,
+    Retained,
+    Notices,
+    Log,
+}
+
+/// The partition and form in which a message is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    pub place: PartitionHandle,
+    /// Set if it goes to the default topic instead of its rule's topic.
+    pub diverted: Option<Diverted>,
+    /// An empty retained message clears the one before (MQTT-3.3.1-10). In a compacted topic that
+    /// is a record without a value.
+    pub tombstone: bool,
+    pub form: Form,
+}
+
+impl Target {
+    /// Whether the message goes to the default topic or a dead-letter topic instead of its rule's.
+    pub fn is_redirected(self) -> bool {
+        self.diverted.is_some() || self.form == Form::DeadLetter
+    }
+}
+
+impl TopicMap {
+    pub fn new(
+        rules: Rules,
+        encoder: Encoder,
+        settings: &settings::Mqtt,
+        ingest: &mut Ingest,
+    ) -> TopicMap {
+        let retention_ms = i64::from(settings.session_queue_seconds) * 1_000;
+        // A request lists its topics in this order, so a retained copy precedes its message.
+        let internal = [
+            ingest.topic(&session::topic(ingest.node()), 1, Kind::Compacted),
+            ingest.topic(RETAINED, 1, Kind::Compacted),
+            ingest.topic(notices::TOPIC, 1, Kind::Compacted),
+            ingest.topic(LOG, 1, Kind::Expiring { retention_ms }),
+        ];
+        let topic =
+            |rule| Some(ingest.topic(rules.topic(rule)?, rules.partitions(rule), Kind::Plain));
+        let fixed: Vec<_> = (0..rules.len()).map(topic).collect();
+        let topic = |rule| Some(ingest.topic(&rules.subject(rule)?.dead_letter, 1, Kind::Plain));
+        let dead_letters = (0..rules.len()).map(topic).collect();
+        let default = fixed.last().copied().flatten().expect("the default rule has a fixed topic");
+        ingest.set_default(default);
+        TopicMap {
+            rules,
+            fixed,
+            dead_letters,
+            default,
+            internal,
+            made: HashSet::new(),
+            made_max: settings.topics_max,
+            is_limit_logged: false,
+            are_fixed_opened: false,
+            mapped: Mapped::default(),
+            encoder,
+        }
+    }
+
+    pub fn internal(&self) -> [TopicNumber; 4] {
+        self.internal
+    }
+
+    pub fn place(&self, topic: Internal, ingest: &Ingest) -> PartitionHandle {
+        ingest.places(self.internal[topic as usize]).next().expect("it was opened at the start")
+    }
+
+    /// Returns the rules' topics that have fixed names, and the dead-letter topics.
+    pub fn fixed(&self) -> impl Iterator<Item = TopicNumber> {
+        self.fixed.iter().chain(&self.dead_letters).flatten().copied()
+    }
+
+    /// Notes a topic that exists at the start.
+    pub fn exists(&mut self, name: &str) {
+        let is_fixed = (0..self.rules.len()).any(|rule| self.is_named_by(rule, name));
+        if !is_fixed && self.is_made(name, "#") {
+            self.made.insert(name.into());
+        }
+    }
+
+    /// Whether a rule with captures may have created a topic for messages that match a filter.
+    pub fn is_made(&self, topic: &str, filter: &str) -> bool {
+        let is_it = |rule| self.rules.makes(rule, topic) && self.rules.may_match(rule, filter);
+        (0..self.rules.len()).any(is_it)
+    }
+
+    /// Whether the rules may put messages that match a filter into a topic.
+    pub fn may_hold(&self, topic: &str, filter: &str) -> bool {
+        let is_it = |rule: usize| {
+            // Any message may be diverted to the default topic.
+            let may_match = rule + 1 == self.rules.len() || self.rules.may_match(rule, filter);
+            self.is_named_by(rule, topic) && may_match
+        };
+        (0..self.rules.len()).any(is_it) || self.is_made(topic, filter)
+    }
+
+    /// Finds the rule of a message.
+    pub fn map(&mut self, message: &Incoming, ingest: &mut Ingest) {
+        // Until the first message, an operator may create these topics with other partitions.
+        if !std::mem::replace(&mut self.are_fixed_opened, true) {
+            self.fixed().for_each(|topic| _ = ingest.is_open(topic));
+        }
+        let publish = message.publish;
+        let (client_id, topic, properties) = (message.client_id, message.topic, publish.properties);
+        self.rules.map(&Message { topic, client_id, properties }, &mut self.mapped);
+    }
+
+    /// Chooses the partition of the message that was mapped last, or returns the reason why it must
+    /// wait.
+    pub fn route(
+        &mut self,
+        message: &Incoming,
+        ingest: &mut Ingest,
+        now: Instant,
+    ) -> Result<Target, Blocked> {
+        let wanted = self.mapped_topic(ingest);
+        let topic = ingest.taken_by(wanted.unwrap_or(self.default), now).ok_or(Blocked::Topic)?;
+        let mut tombstone = false;
+        if message.publish.clears_retained() {
+            tombstone = ingest.is_compacted(topic, now).ok_or(Blocked::Topic)?;
+        }
+        let place = self.place_with_room(message, topic, ingest)?;
+        let diverted = match wanted {
+            None => Some(Diverted::TopicsMax),
+            Some(wanted) => (topic != wanted).then_some(Diverted::Unusable),
+        };
+        Ok(Target { place, diverted, tombstone, form: Form::Plain })
+    }
+
+    /// Chooses the partition of the message that was mapped last, as a dead letter.
+    pub fn route_dead_letter(
+        &self,
+        message: &Incoming,
+        ingest: &mut Ingest,
+        now: Instant,
+    ) -> Result<Target, Blocked> {
+        let wanted = self.dead_letters[self.mapped.rule].unwrap_or(self.default);
+        let topic = ingest.taken_by(wanted, now).ok_or(Blocked::Topic)?;
+        let place = self.place_with_room(message, topic, ingest)?;
+        let diverted = (topic != wanted).then_some(Diverted::Unusable);
+        Ok(Target { place, diverted, tombstone: false, form: Form::DeadLetter })
+    }
+
+    fn place_with_room(
+        &self,
+        message: &Incoming,
+        topic: TopicNumber,
+        ingest: &Ingest,
+    ) -> Result<PartitionHandle, Blocked> {
+        let place = ingest.place(topic, self.record_key(message));
+        let retained = message.publish.retain.then(|| self.place(Internal::Retained, ingest));
+        let full = retained.into_iter().chain([place]).find(|it| !ingest.has_room(*it));
+        full.map_or(Ok(place), |full| Err(Blocked::Room(full)))
+    }
+
+    /// The subject of the message that was mapped last.
+    pub fn subject(&self) -> Option<&Subject> {
+        self.rules.subject(self.mapped.rule)
+    }
+
+    /// Encodes the payload of the message that was mapped last.
+    pub fn encode(&mut self, message: &Incoming, now: Instant) -> Verdict {
+        let subject = self.rules.subject(self.mapped.rule);
+        subject.map_or(Verdict::Fits, |it| self.encoder.encode(it, message.publish, now))
+    }
+
+    /// Gives the reason why the message that was mapped last is a dead letter after all.
+    pub fn reject(&mut self, reason: String) {
+        self.encoder.reject(reason);
+    }
+
+    pub fn encoder(&self) -> &Encoder {
+        &self.encoder
+    }
+
+    /// Whether a topic is a rule's fixed topic or its dead-letter topic.
+    fn is_named_by(&self, rule: usize, topic: &str) -> bool {
+        self.rules.topic(rule) == Some(topic)
+            || self.rules.subject(rule).is_some_and(|subject| subject.dead_letter == topic)
+    }
+
+    /// The key of the message that was mapped last.
+    pub fn record_key<'a>(&'a self, message: &Incoming<'a>) -> &'a [u8] {
+        match &self.mapped.key {
+            RecordKey::Topic => message.topic.as_bytes(),
+            RecordKey::ClientId => message.client_id.as_bytes(),
+            RecordKey::Other(key) => key.as_bytes(),
+        }
+    }
+
+    /// Returns the topic of the rule that matched, or `None` if it would exceed `topics_max`.
+    fn mapped_topic(&mut self, ingest: &mut Ingest) -> Option<TopicNumber> {
+        let (rule, name) = (self.mapped.rule, self.mapped.topic.as_str());
+        if let Some(topic) = self.fixed[rule] {
+            return Some(topic);
+        }
+        if !ingest.knows(name) && !self.made.contains(name) {
+            if self.made.len() >= self.made_max {
+                if !std::mem::replace(&mut self.is_limit_logged, true) {
+                    log::warn!(
+                        "mqtt: rules have created {} topics, which is the limit: messages for \
+                         \"{name}\" and other new topics go to {}. Raise mqtt.topics_max to give \
+                         them their own topics",
+                        self.made_max,
+                        ingest.name_of(self.default)
+                    );
+                }
+                return None;
+            }
+            self.made.insert(name.into());
+        }
+        Some(ingest.topic(name, self.rules.partitions(rule), Kind::Plain))
+    }
+}

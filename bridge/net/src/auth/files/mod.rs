@@ -1,0 +1,363 @@
+//! Loads Mosquitto's password and ACL files, and reloads them when they change.
+//!
+//! | file | at startup | later |
+//! |---|---|---|
+//! | valid | applied | applied at the next check |
+//! | invalid | the last valid version applies; without one, startup fails | the same |
+//!
+//! Some hash formats do not work for every client: Kafka's Java client requires 4,096 iterations,
+//! and SCRAM cannot use `$6$` or Argon2. So when a user first logs in with the plain password, as
+//! MQTT devices do, both SCRAM credentials are derived from it and stored.
+
+mod acl;
+mod kept;
+mod passwords;
+#[cfg(test)]
+mod tests;
+
+use super::Authority;
+use super::salt::credentials;
+use super::secret::Secret;
+use crate::text;
+use kept::{Kept, Renewed, hash_of};
+use log::{error, info, warn};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use weir_protocol::auth::scram::{Credential, ITERATIONS_MIN};
+use weir_protocol::auth::{AclFile, Local, Mapping, Permission};
+
+/// A change is detected at one poll and loaded at the next. By then, a program that writes the file
+/// in place, as `mosquitto_passwd` does, has finished.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// Enough for 80,000 lines written by `mosquitto_passwd`.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Derived credentials are written in batches, because 10,000 devices may log in together.
+const WRITE_EVERY: Duration = Duration::from_secs(10);
+/// The most users that are remembered after their `user` line was removed from the ACL file.
+const FORMER_USERS_MAX: usize = 10_000;
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Whether clients may connect without logging in.
+    pub anonymous: bool,
+    /// The permission for resources without an ACL.
+    pub default: Permission,
+    /// See [`Local::has_registry`].
+    pub has_registry: bool,
+    pub password_file: Option<PathBuf>,
+    pub acl_file: Option<PathBuf>,
+    /// The data directory. Without one, nothing is stored.
+    pub folder: Option<PathBuf>,
+}
+
+/// The loaded password file and ACL file.
+pub struct Files {
+    settings: Settings,
+    state: Mutex<State>,
+    /// Locked during each call, so that the listener never gets an older [`Local`] after a newer
+    /// one.
+    listener: Mutex<Option<Listener>>,
+}
+
+type Listener = Box<dyn Fn(Arc<Local>) + Send>;
+
+struct State {
+    users: BTreeMap<String, Secret>,
+    mqtt: Option<AclFile>,
+    mapping: Mapping,
+    /// The files to poll, until [`Files::watch`] moves them to its thread.
+    watched: Vec<Watched>,
+    kept: Kept,
+    /// When `kept` was last written, and whether it has changed since.
+    written_at: Option<Instant>,
+    is_unwritten: bool,
+    /// Whether the result of [`Files::local`] has changed since its last call.
+    is_new: bool,
+}
+
+impl Files {
+    /// Reads the files. The error is a message for the operator.
+    pub fn open(settings: Settings) -> Result<Arc<Files>, String> {
+        let mut kept = settings.folder.as_deref().map(Kept::read).unwrap_or_default();
+        let paths: Vec<&PathBuf> =
+            settings.password_file.iter().chain(&settings.acl_file).collect();
+        let count = kept.contents.len();
+        kept.contents.retain(|name, _| paths.iter().any(|path| name_of(path) == *name));
+        let forgets_users = settings.acl_file.is_none() && !kept.acl_users.is_empty();
+        if forgets_users {
+            kept.acl_users.clear();
+        }
+        let state = State {
+            users: BTreeMap::new(),
+            mqtt: None,
+            mapping: Mapping::default(),
+            watched: paths.into_iter().map(|path| Watched::new(path)).collect(),
+            is_unwritten: kept.contents.len() < count || forgets_users,
+            kept,
+            written_at: None,
+            is_new: false,
+        };
+        let files = Files { settings, state: Mutex::new(state), listener: Mutex::default() };
+        for path in [&files.settings.password_file, &files.settings.acl_file].into_iter().flatten()
+        {
+            let Err(why) = files.take(path) else { continue };
+            let last = files.state().kept.contents.get(&name_of(path)).cloned();
+            if last.is_none_or(|bytes| files.parse(path, &bytes).is_err()) {
+                return Err(why);
+            }
+            error!("{why}: the last valid version stays in force until the file is corrected");
+        }
+        files.write();
+        Ok(Arc::new(files))
+    }
+
+    /// Returns the users and permissions that the files define.
+    pub fn local(&self) -> Arc<Local> {
+        let mut state = self.state();
+        state.is_new = false;
+        let users = state.users.iter().filter_map(|(name, secret)| {
+            let credentials = match (state.renewed(name, secret), secret) {
+                (Some(renewed), _) => renewed.to_vec(),
+                (None, Secret::Scram(credential)) => vec![credential.clone()],
+                (None, _) => return None,
+            };
+            Some((name.clone(), credentials))
+        });
+        Arc::new(Local {
+            anonymous: self.settings.anonymous,
+            users: users.collect(),
+            names: state.users.keys().cloned().collect(),
+            mqtt: state.mqtt.clone(),
+            mapping: state.mapping.clone(),
+            default: self.settings.default,
+            has_registry: self.settings.has_registry,
+        })
+    }
+
+    /// Polls the files and reports changes to the callback, until `self` is dropped. It uses its
+    /// own thread, because the files may be on a network mount that hangs.
+    pub fn watch(self: &Arc<Files>, tell: impl Fn(Arc<Local>) + Send + 'static) -> io::Result<()> {
+        *self.listener.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(tell));
+        let mut watched = std::mem::take(&mut self.state().watched);
+        if watched.is_empty() {
+            return Ok(());
+        }
+        let files = Arc::downgrade(self);
+        let look = move || {
+            while let Some(files) = files.upgrade() {
+                for file in &mut watched {
+                    if file.has_changed() {
+                        files.take_again(&file.path);
+                    }
+                }
+                files.notify();
+                files.write();
+                drop(files);
+                std::thread::sleep(LOOK_EVERY);
+            }
+        };
+        std::thread::Builder::new().name("weir-logins".into()).spawn(look).map(drop)
+    }
+
+    /// Returns a user's secret from the password file.
+    pub(super) fn secret(&self, user: &str) -> Option<Secret> {
+        self.state().users.get(user).cloned()
+    }
+
+    /// Whether a user of the file still lacks credentials that every Kafka client supports.
+    pub(super) fn wants_renewal(&self, user: &str) -> bool {
+        let state = self.state();
+        state.users.get(user).is_some_and(|secret| state.renewed(user, secret).is_none())
+    }
+
+    /// Derives SCRAM credentials from a verified password, unless the user has them. Takes
+    /// milliseconds.
+    pub(super) fn renew(&self, user: &str, password: &[u8]) {
+        let of = {
+            let state = self.state();
+            let secret = state.users.get(user);
+            let Some(secret) = secret.filter(|secret| state.renewed(user, secret).is_none()) else {
+                return;
+            };
+            secret.clone()
+        };
+        let iterations = match &of {
+            Secret::Scram(credential) => credential.iterations.max(ITERATIONS_MIN),
+            _ => ITERATIONS_MIN,
+        };
+        let Ok(credentials) = credentials(password, iterations) else { return };
+        let renewed = Renewed { of: hash_of(of.bytes()), credentials: credentials.into() };
+        let mut state = self.state();
+        state.kept.renewed.insert(user.into(), renewed);
+        state.is_unwritten = true;
+        state.is_new = true;
+    }
+
+    /// Calls the listener if anything has changed.
+    fn notify(&self) {
+        let listener = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = self.state().is_new;
+        if let Some(listener) = listener.as_ref().filter(|_| is_new) {
+            listener(self.local());
+        }
+    }
+
+    fn take_again(&self, path: &Path) {
+        match self.take(path) {
+            Ok(()) => info!("{} was reloaded", path.display()),
+            Err(why) => error!("{why}: the previous version stays in force"),
+        }
+    }
+
+    /// Reads a file, and applies it if it is valid.
+    fn take(&self, path: &Path) -> Result<(), String> {
+        let bytes = text::read_bytes(path, FILE_BYTES_MAX);
+        let bytes = bytes.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        self.parse(path, &bytes)?;
+        let mut state = self.state();
+        let name = name_of(path);
+        if state.kept.contents.get(&name) != Some(&bytes) {
+            state.kept.contents.insert(name, bytes);
+            state.is_unwritten = true;
+        }
+        Ok(())
+    }
+
+    fn parse(&self, path: &Path, bytes: &[u8]) -> Result<(), String> {
+        let name = path.display();
+        // A comment in a code page must not invalidate the file. The parsers report names in one.
+        let text = text::clean_lossy(bytes).map_err(|why| format!("{name}: {why}"))?;
+        let remarks = if self.settings.password_file.as_deref() == Some(path) {
+            let (users, problems) = passwords::read(&text);
+            let mut state = self.state();
+            let State { kept, .. } = &mut *state;
+            kept.renewed.retain(|name, _| users.contains_key(name));
+            state.users = users;
+            problems
+        } else {
+            let refused = |errors: Vec<String>| format!("{name}: {}", errors.join("; "));
+            let acl::Contents { rules, users, mut remarks } = acl::read(&text).map_err(refused)?;
+            let mut state = self.state();
+            remarks.extend(state.remember_acl_users(users));
+            state.mqtt = Some(AclFile::new(rules, state.kept.acl_users.clone()));
+            remarks
+        };
+        self.state().is_new = true;
+        remarks.iter().for_each(|remark| warn!("{name}: {remark}"));
+        Ok(())
+    }
+
+    /// Writes the stored state if it has changed, at most once per [`WRITE_EVERY`].
+    fn write(&self) {
+        let is_due = self.state().written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY);
+        if is_due {
+            self.write_now();
+        }
+    }
+
+    fn write_now(&self) {
+        let mut state = self.state();
+        if let (true, Some(folder)) = (state.is_unwritten, &self.settings.folder) {
+            state.written_at = Some(Instant::now());
+            state.is_unwritten = false;
+            if let Err(error) = state.kept.write(folder) {
+                let folder = folder.display();
+                warn!("cannot store credentials in {folder}: {error}");
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // A panic cannot leave the state inconsistent.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        self.write_now();
+    }
+}
+
+impl Authority {
+    /// Passes the MQTT broker's new topic mapping to the node.
+    pub fn set_mapping(&self, mapping: Mapping) {
+        let Some(files) = self.files.get() else { return };
+        {
+            let mut state = files.state();
+            (state.mapping, state.is_new) = (mapping, true);
+        }
+        files.notify();
+    }
+}
+
+impl State {
+    /// Merges the ACL file's current users with its former ones: removing a site user's lines must
+    /// not give that user `auth.default`. Returns a warning if some are forgotten.
+    fn remember_acl_users(&mut self, mut users: BTreeSet<String>) -> Option<String> {
+        let former: Vec<&String> = self.kept.acl_users.difference(&users).collect();
+        let forgotten = former.len().saturating_sub(FORMER_USERS_MAX);
+        let former: Vec<String> = former.into_iter().skip(forgotten).cloned().collect();
+        users.extend(former);
+        self.is_unwritten |= users != self.kept.acl_users;
+        self.kept.acl_users = users;
+        (forgotten > 0).then(|| {
+            format!(
+                "{forgotten} removed users were forgotten, because at most {FORMER_USERS_MAX} are \
+                 remembered. If they are site users, auth.default now applies to them; set it to \
+                 \"deny\""
+            )
+        })
+    }
+
+    fn renewed(&self, user: &str, secret: &Secret) -> Option<&[Credential]> {
+        let renewed = self.kept.renewed.get(user)?;
+        (renewed.of == hash_of(secret.bytes())).then_some(&renewed.credentials[..])
+    }
+}
+
+fn name_of(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+/// A file that is polled for changes.
+struct Watched {
+    path: PathBuf,
+    taken: Looks,
+    seen: Looks,
+}
+
+/// The inode, size, mtime and ctime of a file, or `None` if it does not exist.
+type Looks = Option<[i64; 6]>;
+
+impl Watched {
+    fn new(path: &Path) -> Watched {
+        let mut watched = Watched { path: path.to_path_buf(), taken: None, seen: None };
+        watched.taken = watched.looks();
+        watched.seen = watched.taken;
+        watched
+    }
+
+    fn looks(&self) -> Looks {
+        let data = fs::metadata(&self.path).ok()?;
+        let (written, changed) = (data.mtime(), data.ctime());
+        let places = [data.ino() as i64, data.size() as i64];
+        Some([places[0], places[1], written, data.mtime_nsec(), changed, data.ctime_nsec()])
+    }
+
+    /// Whether the file differs from the loaded version, and is unchanged since the previous poll.
+    fn has_changed(&mut self) -> bool {
+        let looks = self.looks();
+        let is_quiet = std::mem::replace(&mut self.seen, looks) == looks;
+        let has_changed = is_quiet && looks != self.taken;
+        if has_changed {
+            self.taken = looks;
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,251 @@
+//! Weir's HTTP client: HTTP/1.1 from hyper, over TCP or Weir's TLS.
+//!
+//! A [`Client`] belongs to one base [`Url`]. Each request has its own [`Limits`] and opens its own
+//! connection; TLS sessions are resumed for as long as the client lives. `KeepAlive` wraps a client
+//! to reuse one connection.
+//!
+//! The client does not follow redirects, because requests carry credentials. It does not retry
+//! or decompress either, and ignores proxy settings in the environment.
+
+mod error;
+mod pool;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod url;
+
+pub use error::{Error, ErrorKind};
+pub use http::{HeaderMap, Method, StatusCode, header};
+pub use pool::KeepAlive;
+pub use stream::StreamedResponse;
+pub use url::{Url, escaped};
+
+use base64ct::{Base64, Encoding};
+use bytes::Bytes;
+use futures_lite::future;
+use http::{HeaderName, HeaderValue};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use smol_hyper::rt::FuturesIo;
+use std::time::Duration;
+
+use crate::runtime::tcp::Dialer;
+use crate::tls::client::{ClientTls, Trust};
+
+/// The content type of an HTML form.
+pub const FORM: &str = "application/x-www-form-urlencoded";
+pub const JSON: &str = "application/json";
+
+/// The time allowed for name resolution, the TCP connection and the TLS handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest response head. Identity providers and load balancers set large cookies.
+const HEAD_BYTES_MAX: usize = 128 << 10;
+
+/// Sends requests to one server.
+#[derive(Debug)]
+pub struct Client {
+    base: Url,
+    trust: Trust,
+}
+
+/// An open connection.
+struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    /// Does the I/O while it is polled. `None` once the connection has ended.
+    driver: Option<Driver>,
+    /// The value of the `Host` header.
+    host: HeaderValue,
+}
+
+type Driver = http1::Connection<FuturesIo<Box<dyn transport::Stream>>, Full<Bytes>>;
+
+/// The limits of one request.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time allowed for the whole request, from connecting to the end of the response.
+    pub timeout: Duration,
+    /// The time allowed until the response head arrives, and then between parts of the body.
+    pub read_timeout: Duration,
+    /// The largest response body.
+    pub body_bytes_max: usize,
+}
+
+/// A request, relative to the base URL of a [`Client`].
+pub struct Request {
+    method: Method,
+    path: String,
+    headers: Vec<(HeaderName, String)>,
+    body: Bytes,
+}
+
+/// A complete response with any status except a redirect.
+#[derive(Debug)]
+pub struct Response {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Vec<u8>,
+}
+
+impl Request {
+    /// Creates a request. `path` is appended to the path of the base URL and may have a query; use
+    /// [`escaped`] for its variable parts. An empty path requests the base URL itself.
+    pub fn new(method: Method, path: &str) -> Request {
+        Request { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
+    }
+
+    /// Sets a header, replacing any earlier value. An invalid value fails [`Client::send`].
+    pub fn header(mut self, name: HeaderName, value: &str) -> Request {
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    /// Adds HTTP Basic credentials (RFC 7617). They take precedence over a login in the URL.
+    pub fn basic_auth(self, user: &str, password: &str) -> Request {
+        self.header(header::AUTHORIZATION, &basic(user, password))
+    }
+
+    pub fn body(mut self, content_type: &str, body: impl Into<Bytes>) -> Request {
+        self.body = body.into();
+        self.header(header::CONTENT_TYPE, content_type)
+    }
+
+    /// Builds the message for hyper, without the `Host` header.
+    fn into_message(self, base: &Url) -> Result<http::Request<Full<Bytes>>, Error> {
+        let invalid = |what: &str| {
+            Error::new(ErrorKind::Invalid, format!("{what} contains an invalid character"))
+        };
+        let agent = concat!("weir/", env!("CARGO_PKG_VERSION"));
+        let mut headers = vec![(header::USER_AGENT, agent.to_string())];
+        headers.push((header::CONNECTION, "close".into()));
+        if let Some((user, password)) = base.login() {
+            headers.push((header::AUTHORIZATION, basic(user, password)));
+        }
+        // hyper omits a length of 0, but servers may insist on it (RFC 9110, section 8.6).
+        if [Method::POST, Method::PUT, Method::PATCH].contains(&self.method) {
+            headers.push((header::CONTENT_LENGTH, self.body.len().to_string()));
+        }
+        let mut message = http::Request::new(Full::new(self.body));
+        *message.method_mut() = self.method;
+        *message.uri_mut() = base.target(&self.path).parse().map_err(|_| invalid("the path"))?;
+        for (name, value) in headers.into_iter().chain(self.headers) {
+            let value = HeaderValue::try_from(value);
+            let value = value.map_err(|_| invalid(&format!("the header {name}")))?;
+            message.headers_mut().insert(name, value);
+        }
+        Ok(message)
+    }
+}
+
+impl Client {
+    /// Creates a client. `tls` is used only if the URL starts with `https://`.
+    pub fn new(base: Url, tls: ClientTls) -> Client {
+        Client { base, trust: Trust::new(tls) }
+    }
+
+    pub fn url(&self) -> &Url {
+        &self.base
+    }
+
+    /// Sends a request and reads the whole response. A status of 4xx or 5xx is not an error.
+    pub async fn send(&self, request: Request, limits: Limits) -> Result<Response, Error> {
+        self.send_with(&Dialer::default(), request, limits).await
+    }
+
+    /// Sends a request with the meter and proxy of `dialer`.
+    pub async fn send_with(
+        &self,
+        dialer: &Dialer,
+        request: Request,
+        limits: Limits,
+    ) -> Result<Response, Error> {
+        // Boxed, because a TLS session would add kilobytes to the future of every caller.
+        within(
+            dialer,
+            limits.timeout,
+            "complete response",
+            Box::pin(self.exchange(dialer, request, limits)),
+        )
+        .await
+    }
+
+    async fn exchange(
+        &self,
+        dialer: &Dialer,
+        request: Request,
+        limits: Limits,
+    ) -> Result<Response, Error> {
+        let mut message = request.into_message(&self.base)?;
+        let Connection { mut sender, driver, host } = self.connect(dialer).await?;
+        message.headers_mut().entry(header::HOST).or_insert(host);
+        let response = sender.send_request(message);
+        let read = async {
+            let response = async { response.await.map_err(Error::from) };
+            let (head, body) =
+                within(dialer, limits.read_timeout, "response", response).await?.into_parts();
+            if head.status.is_redirection() && head.status != StatusCode::NOT_MODIFIED {
+                return Err(Error::redirect(head.status, head.headers.get(header::LOCATION)));
+            }
+            let body = read_body(dialer, body, limits).await?;
+            Ok(Response { status: head.status, headers: head.headers, body })
+        };
+        let drive = async {
+            if let Some(driver) = driver {
+                // hyper also reports a failure of the connection through the response.
+                driver.await.ok();
+            }
+            future::pending().await
+        };
+        future::or(read, drive).await
+    }
+
+    async fn connect(&self, dialer: &Dialer) -> Result<Connection, Error> {
+        let connect = transport::connect(&self.base, &self.trust, dialer);
+        let (stream, port) = within(dialer, CONNECT_TIMEOUT, "connection", connect).await?;
+        let host = HeaderValue::try_from(self.base.host_header(port));
+        let host = host.map_err(|_| Error::new(ErrorKind::Invalid, "invalid host name"))?;
+        // Small servers expect `Content-Length` in this spelling, and the request in one piece.
+        let mut builder = http1::Builder::new();
+        builder.title_case_headers(true).writev(false).max_buf_size(HEAD_BYTES_MAX);
+        let (sender, driver) = builder.handshake(FuturesIo::new(stream)).await?;
+        Ok(Connection { sender, driver: Some(driver), host })
+    }
+}
+
+async fn read_body(dialer: &Dialer, mut body: Incoming, limits: Limits) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    loop {
+        let next = async { body.frame().await.transpose().map_err(Error::in_body) };
+        let Some(frame) = within(dialer, limits.read_timeout, "further data", next).await? else {
+            return Ok(bytes);
+        };
+        let Some(data) = frame.data_ref() else { continue };
+        if data.len() > limits.body_bytes_max - bytes.len() {
+            let limit = limits.body_bytes_max;
+            let message = format!("the response exceeds the limit of {limit} bytes");
+            return Err(Error::new(ErrorKind::TooLarge, message));
+        }
+        bytes.extend_from_slice(data);
+    }
+}
+
+/// Fails with "no `awaited` within `limit`" if `work` takes longer than that.
+async fn within<T>(
+    dialer: &Dialer,
+    limit: Duration,
+    awaited: &str,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let timeout = async {
+        dialer.sleep(limit).await;
+        let seconds = limit.as_secs_f64();
+        Err(Error::new(ErrorKind::TimedOut, format!("no {awaited} within {seconds} s")))
+    };
+    future::or(work, timeout).await
+}
+
+/// Returns the value of an authorization header for HTTP Basic (RFC 7617).
+pub fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", Base64::encode_string(format!("{user}:{password}").as_bytes()))
+}

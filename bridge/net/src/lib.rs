@@ -1,0 +1,11 @@
+//! Networking that all listeners and clients share: the runtime, TLS, logins and the HTTP client.
+
+pub mod auth;
+mod filter;
+pub mod http;
+pub mod listen;
+pub mod runtime;
+pub mod text;
+pub mod tls;
+
+pub use filter::filter_is_valid;

@@ -1,0 +1,77 @@
+//! The clocks, timers, tasks and outgoing sockets of the Kafka client and the MQTT broker.
+//!
+//! These are the system's clocks and smol's timers and executor. They are behind this module so
+//! that the MQTT simulation can run the same code on one thread and in simulated time.
+
+pub mod meter;
+#[cfg(feature = "testing")]
+pub mod simulated;
+pub mod socket;
+pub mod tcp;
+mod tcp_info;
+pub mod tunnel;
+
+use smol::Task;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Reads the monotonic clock.
+pub fn now() -> Instant {
+    #[cfg(feature = "testing")]
+    if let Some(now) = simulated::now() {
+        return now;
+    }
+    Instant::now()
+}
+
+/// Returns the time that has passed since `start`.
+pub fn elapsed(start: Instant) -> Duration {
+    now().saturating_duration_since(start)
+}
+
+/// Reads the wall clock, in milliseconds since 1970.
+pub fn wall_ms() -> i64 {
+    #[cfg(feature = "testing")]
+    if let Some(wall_ms) = simulated::wall_ms() {
+        return wall_ms;
+    }
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
+pub async fn sleep(duration: Duration) {
+    match now().checked_add(duration) {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+pub async fn sleep_until(deadline: Instant) {
+    #[cfg(feature = "testing")]
+    if simulated::now().is_some() {
+        return simulated::Sleep::until(deadline).await;
+    }
+    smol::Timer::at(deadline).await;
+}
+
+/// Runs a task in the background until its handle is dropped.
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Task<T> {
+    #[cfg(feature = "testing")]
+    if let Some(executor) = simulated::executor() {
+        return executor.spawn(task);
+    }
+    smol::spawn(task)
+}
+
+/// Runs slow, blocking work on another thread.
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    #[cfg(feature = "testing")]
+    if simulated::now().is_some() {
+        return work();
+    }
+    smol::unblock(work).await
+}
+
+/// Locks a value that a panic cannot leave half changed.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

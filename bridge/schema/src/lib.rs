@@ -1,0 +1,21 @@
+//! A schema registry with Confluent's REST API, whose state is the compacted topic `_schemas`.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `format` | parses, compares and applies Avro, Protobuf and JSON Schema |
+//! | `state`, `rest` | the registry's contents, and the API as a function of them; no I/O |
+//! | `store` | follows `_schemas` and appends to it |
+//! | `registry` | the handle that joins them, for the listener, the console and MQTT rules |
+//! | `upstream` | lets a central registry assign the ids |
+
+pub mod format;
+mod registry;
+pub mod rest;
+pub mod state;
+mod store;
+pub mod upstream;
+
+use weir_net::runtime::lock;
+
+pub use registry::{Latest, LookupError, Registry, STACK_BYTES, Settings, Unrestricted, Version};
+pub use store::{TOPIC, Unavailable};

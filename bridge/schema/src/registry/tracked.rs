@@ -1,0 +1,138 @@
+//! Keeps the latest versions of the subjects that MQTT rules use, parsed and ready.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use async_channel::{Receiver, Sender};
+
+use super::cache::is_same;
+use crate::format::{Invalid, Schema};
+use crate::lock;
+use crate::state::{Resolved, State};
+use crate::upstream::Upstream;
+
+/// Bounds the memory for parsed schemas.
+const SUBJECTS_MAX: usize = 1_000;
+
+#[derive(Clone, Debug)]
+pub struct Version {
+    pub id: u32,
+    pub version: u32,
+    pub schema: Arc<Schema>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Latest {
+    /// Not known yet. The change counter moves when it is.
+    Loading,
+    /// The subject does not exist, or all its versions are deleted.
+    Missing,
+    /// The stored schema cannot be parsed.
+    Invalid(Invalid),
+    Found(Version),
+}
+
+/// A subject's latest version number and schema before parsing, if it has one.
+type Source = Option<(u32, Result<Resolved, Invalid>)>;
+
+pub struct Tracked {
+    /// Locked only briefly, because the MQTT thread reads it.
+    latest: Mutex<BTreeMap<String, Latest>>,
+    /// The sources of `latest`. Locked for a whole update.
+    sources: Mutex<BTreeMap<String, Source>>,
+    changes: AtomicU64,
+    /// A channel that is closed and replaced at each change, which wakes all its receivers.
+    signal: Mutex<(Sender<()>, Receiver<()>)>,
+}
+
+impl Default for Tracked {
+    fn default() -> Tracked {
+        Tracked {
+            latest: Mutex::default(),
+            sources: Mutex::default(),
+            changes: AtomicU64::new(0),
+            signal: Mutex::new(async_channel::bounded(1)),
+        }
+    }
+}
+
+impl Tracked {
+    /// Returns `None` for a new subject, which the next update loads.
+    pub fn get(&self, subject: &str) -> Option<Latest> {
+        let mut latest = lock(&self.latest);
+        if let Some(known) = latest.get(subject) {
+            return Some(known.clone());
+        }
+        if latest.len() >= SUBJECTS_MAX {
+            let problem = format!("rules use more than {SUBJECTS_MAX} subjects");
+            return Some(Latest::Invalid(Invalid(problem)));
+        }
+        latest.insert(subject.into(), Latest::Loading);
+        None
+    }
+
+    pub fn subjects(&self) -> Vec<String> {
+        lock(&self.latest).keys().cloned().collect()
+    }
+
+    pub fn is_loading(&self) -> bool {
+        lock(&self.latest).values().any(|latest| matches!(latest, Latest::Loading))
+    }
+
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    pub async fn changed(&self, seen: u64) {
+        loop {
+            let signal = lock(&self.signal).1.clone();
+            if self.changes() != seen {
+                return;
+            }
+            let _ = signal.recv().await;
+        }
+    }
+
+    /// Parses the versions that have changed. The state is fetched under the lock, so that an older
+    /// state never overwrites a newer one.
+    pub fn update(&self, state: impl FnOnce() -> Option<Arc<State>>, upstream: Option<&Upstream>) {
+        let mut sources = lock(&self.sources);
+        let Some(state) = state() else { return };
+        for subject in self.subjects() {
+            let number = state.latest_version(state.unalias(&subject)).map(|it| it.number);
+            let mut source = number.zip(state.latest(&subject));
+            if let Some(upstream) = upstream {
+                source.take_if(|_| !Upstream::has_latest(&state, state.unalias(&subject)));
+                if source.is_none() && upstream.is_fetching(&subject) {
+                    continue;
+                }
+            }
+            if sources.get(&subject).is_some_and(|known| is_unchanged(known, &source)) {
+                continue;
+            }
+            let latest = parse(&source);
+            sources.insert(subject.clone(), source);
+            lock(&self.latest).insert(subject, latest);
+            self.changes.fetch_add(1, Ordering::Release);
+            *lock(&self.signal) = async_channel::bounded(1);
+        }
+    }
+}
+
+fn is_unchanged(known: &Source, source: &Source) -> bool {
+    match (known, source) {
+        (Some((number, Ok(one))), Some((other_number, Ok(other)))) => {
+            number == other_number && is_same(one, other)
+        }
+        _ => known == source,
+    }
+}
+
+fn parse(source: &Source) -> Latest {
+    let Some((version, resolved)) = source.clone() else { return Latest::Missing };
+    let found = resolved.and_then(|resolved| {
+        Ok(Version { id: resolved.id, version, schema: Arc::new(resolved.parse()?) })
+    });
+    found.map_or_else(Latest::Invalid, Latest::Found)
+}

@@ -1,0 +1,183 @@
+//! Confluent's REST API as values, independent of any HTTP server.
+//!
+//! The reference is <https://docs.confluent.io/platform/current/schema-registry/develop/api.html>.
+//! Contexts, GUIDs, exporters and the DEK registry are absent. Rule sets are stored and returned,
+//! and clients run them.
+//!
+//! Unlike Confluent's registry, this one removes a schema only when asked to delete it permanently:
+//! entering IMPORT mode keeps soft-deleted versions, and an import never replaces a version.
+
+mod access;
+mod candidate;
+mod compatibility;
+mod contract;
+mod delete;
+mod error;
+mod limits;
+mod read;
+mod register;
+pub(super) mod route;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use self::access::Access;
+use self::route::{Query, Route};
+use super::state::{Record, State};
+use weir_net::http::Method;
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub method: Method,
+    /// The path and the query string, still percent-encoded.
+    pub target: String,
+    pub body: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Response {
+    pub status: u16,
+    /// JSON, except where the API returns the bare text of a Protobuf schema.
+    pub body: Bytes,
+}
+
+/// The permissions of the client that makes a request.
+pub trait Rights {
+    fn may_read(&self, subject: &str) -> bool;
+    fn may_write(&self, subject: &str) -> bool;
+    fn is_administrator(&self) -> bool;
+}
+
+/// The outcome of a request. Send the response only after the records are committed.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    pub response: Response,
+    /// To be appended in order. Every prefix leaves a valid state.
+    pub records: Vec<Record>,
+}
+
+/// Everything that a handler needs.
+struct Call<'a> {
+    state: &'a State,
+    access: Access<'a>,
+    query: Query,
+    body: &'a [u8],
+}
+
+/// A decision, or the response that rejects the request.
+type Outcome = Result<Decision, Response>;
+
+/// Handles a request without changing anything. A new id is at least `id_floor`, and higher than
+/// every id that was ever used.
+pub fn decide(state: &State, request: &Request, rights: &dyn Rights, id_floor: u32) -> Decision {
+    Call::admit(state, request, rights)
+        .and_then(|(call, route)| call.handle(&route, id_floor))
+        .map(|decision| Decision { records: state.in_all_spellings(decision.records), ..decision })
+        .unwrap_or_else(|response| Decision { response, records: Vec::new() })
+}
+
+/// Checks only the permissions for a request, for a caller that forwards it to another registry.
+/// Listings and lookups by id pass: `decide` filters those by what the state holds.
+pub fn authorize(state: &State, request: &Request, rights: &dyn Rights) -> Result<(), Response> {
+    let (call, route) = Call::admit(state, request, rights)?;
+    match route {
+        Route::Register(_) | Route::Lookup(_) | Route::Check(..) => call.submission().map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// The topic whose ACLs apply to a subject. A context, as in `:.staging:orders-value`, is ignored.
+pub fn topic_of(subject: &str) -> &str {
+    let qualified = subject.strip_prefix(":.").and_then(|rest| rest.split_once(':'));
+    let name = qualified.map_or(subject, |(_, name)| name);
+    name.strip_suffix("-key").or(name.strip_suffix("-value")).unwrap_or(name)
+}
+
+impl Request {
+    /// Whether the request never produces records, so that any gateway can handle it.
+    pub fn is_read_only(&self) -> bool {
+        !Route::parse(self).is_ok_and(|route| route.is_write())
+    }
+}
+
+impl Response {
+    /// An error with one of Confluent's codes, whose first three digits are the HTTP status.
+    pub fn error(code: u32, message: impl Into<String>) -> Response {
+        let status = if code < 1000 { code } else { code / 100 };
+        let body = json!({ "error_code": code, "message": message.into() });
+        Response { status: u16::try_from(status).unwrap_or(500), body: body.to_string().into() }
+    }
+}
+
+impl<'a> Call<'a> {
+    fn admit(
+        state: &'a State,
+        request: &'a Request,
+        rights: &'a dyn Rights,
+    ) -> Result<(Call<'a>, Route), Response> {
+        let route = Route::parse(request)?;
+        let access = Access::new(state, rights);
+        access.check(&route)?;
+        Ok((Call { state, access, query: Query::parse(request), body: &request.body }, route))
+    }
+
+    fn handle(&self, route: &Route, id_floor: u32) -> Outcome {
+        let state = self.state;
+        match route {
+            Route::Root => reply(json!({})),
+            Route::Types => reply(json!(["JSON", "PROTOBUF", "AVRO"])),
+            Route::Contexts => reply(json!(["."])),
+            Route::ClusterId => {
+                let clusters = json!({ "schema-registry-cluster": "schema-registry" });
+                reply(json!({ "id": "", "scope": { "path": [], "clusters": clusters } }))
+            }
+            Route::ServerVersion => {
+                reply(json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "" }))
+            }
+            Route::Schemas => self.list_schemas(),
+            Route::Id(id, part) => self.read_id(*id, *part),
+            Route::Subjects => self.list_subjects(),
+            Route::Versions(subject) => self.list_versions(state.unalias(subject)),
+            Route::Version(subject, which, part) => {
+                self.read_version(state.unalias(subject), *which, *part)
+            }
+            Route::Metadata(subject) => self.find_by_metadata(state.unalias(subject)),
+            Route::Lookup(subject) => self.look_up(state.unalias(subject)),
+            Route::Register(subject) => self.register(state.unalias(subject), id_floor),
+            Route::Check(subject, which) => self.check(state.unalias(subject), *which),
+            Route::DeleteSubject(subject) => self.delete_subject(state.unalias(subject)),
+            Route::DeleteVersion(subject, which) => {
+                self.delete_version(state.unalias(subject), *which)
+            }
+            Route::Config(subject) => self.read_config(subject.as_deref()),
+            Route::SetConfig(subject) => self.set_config(subject.as_deref()),
+            Route::DeleteConfig(subject) => self.delete_config(subject.as_deref()),
+            Route::Mode(subject) => self.read_mode(subject.as_deref()),
+            Route::SetMode(subject) => self.set_mode(subject.as_deref()),
+            Route::DeleteMode(subject) => self.delete_mode(subject.as_deref()),
+        }
+    }
+
+    /// Parses the body. Unknown fields are no error, because clients keep adding some.
+    fn json<T: DeserializeOwned>(&self) -> Result<T, Response> {
+        if self.body.trim_ascii_start().first().is_none_or(|first| *first == b'[') {
+            return Err(Response::error(422, "The request body must be a JSON object"));
+        }
+        serde_json::from_slice(self.body).map_err(|error| {
+            let code = if error.is_data() { 422 } else { 400 };
+            Response::error(code, format!("The request body is not valid: {error}"))
+        })
+    }
+}
+
+fn reply(body: Value) -> Outcome {
+    commit(body, Vec::new())
+}
+
+fn commit(body: Value, records: Vec<Record>) -> Outcome {
+    Ok(Decision { response: Response { status: 200, body: body.to_string().into() }, records })
+}

@@ -1,0 +1,220 @@
+//! Sends one request to a sink's URL and classifies the response.
+//!
+//! | status | InfluxDB 1 | InfluxDB 2 | QuestDB | outcome |
+//! |---|---|---|---|---|
+//! | 400 | invalid line or type; no `db` | invalid line | invalid line or type | refused |
+//! | 422 | | some points were dropped | | refused |
+//! | 413 | | body too large | line too long | refused |
+//! | 401, 403 | | token | permission | failed |
+//! | 404 | unknown database | unknown bucket | wrong method | failed |
+//! | 429, 5xx | unknown retention policy | overload | write error | failed |
+//!
+//! Sources: trials with InfluxDB 1.6.7; docs.influxdata.com/influxdb/v2/write-data/troubleshoot;
+//! `LineHttpProcessorState.Status` in QuestDB. InfluxDB stores the valid lines of a refused
+//! request, and sending them again overwrites them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderName;
+use weir_protocol::batch::Codec;
+
+use super::secret::Redactor;
+use super::settings::Settings;
+use weir_net::http::{
+    Client, ErrorKind, KeepAlive, Limits, Method, Request, Response, StatusCode, Url, basic, header,
+};
+use weir_net::runtime;
+use weir_net::runtime::tcp::Dialer;
+
+/// The part of a response that is read. A longer one costs the connection.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
+/// The length of a response in a rejected record, and in the status and the log.
+const RESPONSE_CHARS_MAX: usize = 1_000;
+const ERROR_CHARS_MAX: usize = 200;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+
+/// Client errors that concern the URL, the headers, the account or the moment, not the records.
+const NOT_ABOUT_RECORDS: [u16; 21] = [
+    401, 402, 403, 404, 405, 406, 407, 408, 410, 411, 414, 415, 417, 421, 423, 425, 426, 428, 429,
+    431, 451,
+];
+
+pub(super) struct Endpoint<'a> {
+    settings: &'a Settings,
+    client: Option<KeepAlive>,
+}
+
+pub(super) enum Outcome {
+    /// With the size of the body on the wire.
+    Accepted(usize),
+    /// The server will not accept this body.
+    Refused(Refusal),
+    /// The same request may succeed later.
+    Failed(Failure),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Refusal {
+    pub status: StatusCode,
+    /// May quote the records.
+    pub response: String,
+}
+
+pub(super) struct Failure {
+    pub message: String,
+    pub retry_after: Duration,
+    pub cause: Cause,
+}
+
+/// The failures that a smaller request may avoid.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// Status 500, which one record may cause.
+    ServerError,
+    /// The link may be too slow for the request.
+    Timeout,
+    Other,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Failure {
+        Failure { message, retry_after: Duration::ZERO, cause: Cause::Other }
+    }
+}
+
+/// Returns the scheme, host and port of a sink's URL, or nothing if it cannot be read yet.
+pub(super) fn target(settings: &Settings) -> String {
+    let url = settings.url.expand(&mut Redactor::default()).and_then(|url| Url::parse(&url));
+    url.map_or(String::new(), |url| {
+        format!("http{}://{}", if url.is_https() { "s" } else { "" }, url.address(url.port()))
+    })
+}
+
+impl<'a> Endpoint<'a> {
+    pub fn new(settings: &'a Settings) -> Endpoint<'a> {
+        Endpoint { settings, client: None }
+    }
+
+    pub async fn send(&mut self, body: String, idempotency_key: Option<&str>) -> Outcome {
+        let outcome = self.try_send(body, idempotency_key).await;
+        outcome.unwrap_or_else(|message| Outcome::Failed(message.into()))
+    }
+
+    /// Reads the secrets for every request, so that a replaced file takes effect immediately.
+    async fn try_send(&mut self, body: String, key: Option<&str>) -> Result<Outcome, String> {
+        let (settings, mut redactor) = (self.settings, Redactor::default());
+        let url = self.url(&mut redactor).map_err(|why| format!("url: {why}"))?;
+        let body = match settings.gzip {
+            true => weir_client::compress::compress(Codec::Gzip, body.as_bytes())
+                .map_err(|error| error.to_string())?
+                .into(),
+            false => Bytes::from(body),
+        };
+        let bytes = body.len();
+        let request = self.request(body, key, &mut redactor)?;
+        let tunnel = settings.proxy.as_ref().map(|proxy| proxy.tunnel()).transpose();
+        let dialer = Dialer::new(None, tunnel.map_err(|error| error.to_string())?);
+        self.client.take_if(|client| *client.url() != url);
+        let client = self
+            .client
+            .get_or_insert_with(|| KeepAlive::new(Client::new(url, settings.tls.clone())));
+        let timeout = settings.request_timeout;
+        let limits = Limits { timeout, read_timeout: timeout, body_bytes_max: RESPONSE_BYTES_MAX };
+        match client.send(&dialer, request, limits).await {
+            Ok(response) => Ok(classify(&response, bytes, &redactor)),
+            Err(error) if error.kind() == ErrorKind::Untrusted => Err(format!("{error}: set ca")),
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                Ok(Outcome::Failed(Failure { cause: Cause::Timeout, ..error.to_string().into() }))
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn url(&self, redactor: &mut Redactor) -> Result<Url, String> {
+        let text = self.settings.url.expand(redactor)?;
+        let url = Url::parse(&text)?;
+        let (_, rest) = text.split_once("://").unwrap_or_default();
+        redactor.add_parts(&rest[rest.find(['/', '?']).unwrap_or(rest.len())..]);
+        if let Some((user, password)) = url.login() {
+            redactor.add(password);
+            redactor.add_parts(&basic(user, password));
+        }
+        Ok(url)
+    }
+
+    fn request(
+        &self,
+        body: Bytes,
+        key: Option<&str>,
+        redactor: &mut Redactor,
+    ) -> Result<Request, String> {
+        let settings = self.settings;
+        let method = if settings.uses_put { Method::PUT } else { Method::POST };
+        let mut request = Request::new(method, "").body(settings.format.content_type(), body);
+        if settings.gzip {
+            request = request.header(header::CONTENT_ENCODING, "gzip");
+        }
+        if let Some(key) = key {
+            request = request.header(HeaderName::from_static("idempotency-key"), key);
+        }
+        if let Some((user, password)) = &settings.login {
+            let password = password.read().map_err(|why| format!("password_file {why}"))?;
+            redactor.add(&password);
+            redactor.add_parts(&basic(user, &password));
+            request = request.basic_auth(user, &password);
+        }
+        for (name, value) in &settings.headers {
+            let value = value.expand(redactor).map_err(|why| format!("header {name}: {why}"))?;
+            let name = HeaderName::try_from(name).map_err(|error| error.to_string())?;
+            if name == header::AUTHORIZATION {
+                redactor.add(value.rsplit(' ').next().unwrap_or_default());
+            }
+            if name != header::CONTENT_TYPE {
+                redactor.add_parts(&value);
+            }
+            request = request.header(name, &value);
+        }
+        Ok(request)
+    }
+}
+
+fn classify(response: &Response, bytes: usize, redactor: &Redactor) -> Outcome {
+    let status = response.status;
+    if status.is_success() {
+        return Outcome::Accepted(bytes);
+    }
+    if status.is_client_error() && !NOT_ABOUT_RECORDS.contains(&status.as_u16()) {
+        let response = redactor.excerpt(&response.body, RESPONSE_CHARS_MAX);
+        return Outcome::Refused(Refusal { status, response });
+    }
+    let advice = match status.as_u16() {
+        300..=399 => " (redirects are not followed: change url)",
+        401 | 403 => " (check the credentials)",
+        404 | 405 | 410 => " (check url)",
+        _ => "",
+    };
+    let mut message = format!("the server responded with {status}{advice}");
+    // The body of a redirect repeats the URL.
+    if !response.body.is_empty() && !status.is_redirection() {
+        message = format!("{message}: {}", redactor.excerpt(&response.body, ERROR_CHARS_MAX));
+    }
+    let retry_after = retry_after(response).unwrap_or_default().min(RETRY_AFTER_MAX);
+    let cause = if status.as_u16() == 500 { Cause::ServerError } else { Cause::Other };
+    Outcome::Failed(Failure { message, retry_after, cause })
+}
+
+/// Reads `Retry-After` (RFC 9110, section 10.2.3). A date is compared with the server's own clock
+/// if possible, because the gateway's may be wrong.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = |name| response.headers.get(name)?.to_str().ok();
+    let seconds = |name| {
+        let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text(name)?);
+        date.ok().map(|date| date.as_second())
+    };
+    if let Ok(seconds) = text(header::RETRY_AFTER)?.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let now = seconds(header::DATE).unwrap_or_else(|| runtime::wall_ms() / 1_000);
+    (seconds(header::RETRY_AFTER)? - now).try_into().ok().map(Duration::from_secs)
+}

@@ -1,0 +1,211 @@
+//! The HTTP sink: posts the records of topics to a webhook or a database, at least once.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `settings`, `secret` | one `[[sink]]`, and its references to variables and files |
+//! | `template` | a record as JSON, line protocol or text |
+//! | `reader`, `batch` | fetch committed records, and collect them into batches |
+//! | `endpoint`, `sender` | one request; retries, and the search for an invalid record |
+//! | `rejected` | the topic `NAME.rejected` |
+//! | `positions` | the offsets of the group `weir.sink.NAME` |
+//! | `supervisor` | decides which gateway sends, commits, and reports holds to retention |
+//!
+//! All sinks share one thread, which exists only if there is a sink. Each has its own connections,
+//! so a sink that waits delays no other.
+
+mod batch;
+mod endpoint;
+mod positions;
+mod reader;
+mod rejected;
+mod secret;
+mod sender;
+mod settings;
+mod status;
+mod supervisor;
+mod template;
+
+pub use secret::SecretText;
+pub use settings::Settings;
+pub use status::{SinkState, SinkStatus};
+pub use template::Format;
+
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use positions::Positions;
+use template::Template;
+use weir_client::LocalNode;
+use weir_client::TopicFilter;
+use weir_net::auth::Authority;
+use weir_net::runtime::{self, lock};
+use weir_schema::{Registry, STACK_BYTES};
+
+/// A sink that keeps failing logs at most this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The sinks of a gateway.
+pub struct Sinks {
+    node: Arc<dyn LocalNode>,
+    authority: Arc<Authority>,
+    registry: Option<Registry>,
+    reports: Mutex<Vec<Arc<Mutex<Report>>>>,
+    /// Held while sinks start or stop. Closing the channel ends the thread.
+    thread: Mutex<Option<(async_channel::Sender<()>, JoinHandle<()>)>>,
+}
+
+#[derive(Default)]
+struct Report {
+    status: SinkStatus,
+    failing_since: Option<Instant>,
+    logged_at: Option<Instant>,
+    /// Whether the log has the current failure, and so needs its end.
+    is_logged: bool,
+}
+
+/// The state that all sinks share on their thread.
+struct Context {
+    node: Arc<dyn LocalNode>,
+    authority: Arc<Authority>,
+    registry: Option<Registry>,
+    cluster_id: RefCell<String>,
+    is_stopping: Cell<bool>,
+}
+
+/// The state that the sender and the supervisor of one sink share.
+struct Sink {
+    settings: Settings,
+    filter: TopicFilter,
+    template: Template,
+    positions: Positions,
+    report: Arc<Mutex<Report>>,
+    /// Whether this gateway runs the sink.
+    is_active: Cell<bool>,
+    /// Whether stopping now would repeat records after the restart.
+    is_busy: Cell<bool>,
+    /// Makes the sender drop its batch and start again from the positions.
+    restart: (async_channel::Sender<()>, async_channel::Receiver<()>),
+}
+
+impl Sinks {
+    pub fn new(
+        node: Arc<dyn LocalNode>,
+        authority: Arc<Authority>,
+        registry: Option<Registry>,
+    ) -> Sinks {
+        Sinks { node, authority, registry, reports: Mutex::default(), thread: Mutex::default() }
+    }
+
+    /// Replaces the running sinks. A sink that keeps its name keeps its position and its totals.
+    /// The first call must precede the node's first retention pass.
+    pub fn set(&self, settings: &[Settings]) -> Result<(), String> {
+        self.stop();
+        let mut thread = lock(&self.thread);
+        self.node.hold_for_sinks(supervisor::initial_holds(settings));
+        let before = self.status();
+        let (mut sinks, mut reports) = (Vec::new(), Vec::new());
+        for settings in settings {
+            let totals = before.iter().find(|status| status.name == settings.name).cloned();
+            let status = SinkStatus {
+                name: settings.name.clone(),
+                topics: settings.topics.clone(),
+                target: endpoint::target(settings),
+                state: SinkState::Starting,
+                error: None,
+                ..totals.unwrap_or_default()
+            };
+            let report = Arc::new(Mutex::new(Report { status, ..Report::default() }));
+            sinks.push((
+                settings.clone(),
+                settings.filter()?,
+                settings.template()?,
+                report.clone(),
+            ));
+            reports.push(report);
+        }
+        *lock(&self.reports) = reports;
+        if sinks.is_empty() {
+            return Ok(());
+        }
+        let context = Context {
+            node: self.node.clone(),
+            authority: self.authority.clone(),
+            registry: self.registry.clone(),
+            cluster_id: RefCell::default(),
+            is_stopping: Cell::new(false),
+        };
+        let (stop, stopped) = async_channel::bounded(1);
+        let run = move || {
+            let sinks: Vec<Sink> = sinks.into_iter().map(Sink::new).collect();
+            smol::block_on(Box::pin(supervisor::run(&context, &sinks, stopped)));
+        };
+        let builder = std::thread::Builder::new().name("weir-sinks".into()).stack_size(STACK_BYTES);
+        let started = builder.spawn(run);
+        let started =
+            started.map_err(|error| format!("cannot start a thread for sinks: {error}"))?;
+        *thread = Some((stop, started));
+        Ok(())
+    }
+
+    /// Commits the positions and ends the thread. It takes a few seconds at most.
+    pub fn stop(&self) {
+        let mut running = lock(&self.thread);
+        if let Some((stop, thread)) = running.take() {
+            stop.close();
+            if thread.join().is_err() {
+                log::error!("sinks: the thread panicked");
+            }
+        }
+    }
+
+    pub fn status(&self) -> Vec<SinkStatus> {
+        let status = |report: &Arc<Mutex<Report>>| {
+            let report = lock(report);
+            let failing_seconds = report.failing_since.map(|at| runtime::elapsed(at).as_secs());
+            SinkStatus { failing_seconds, ..report.status.clone() }
+        };
+        lock(&self.reports).iter().map(status).collect()
+    }
+}
+
+impl Sink {
+    fn new(parts: (Settings, TopicFilter, Template, Arc<Mutex<Report>>)) -> Sink {
+        let (settings, filter, template, report) = parts;
+        let (positions, is_active, is_busy) = Default::default();
+        let restart = async_channel::bounded(1);
+        Sink { settings, filter, template, positions, report, is_active, is_busy, restart }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut SinkStatus)) {
+        change(&mut lock(&self.report).status);
+    }
+
+    fn restart_sender(&self) {
+        // A full channel has the same request already.
+        self.restart.0.try_send(()).ok();
+    }
+
+    fn report_failure(&self, message: String) {
+        let mut report = lock(&self.report);
+        if report.logged_at.is_none_or(|at| runtime::elapsed(at) >= LOG_INTERVAL) {
+            (report.logged_at, report.is_logged) = (Some(runtime::now()), true);
+            log::warn!("sink {}: {message}; retrying", self.settings.name);
+        }
+        report.failing_since.get_or_insert_with(runtime::now);
+        (report.status.state, report.status.error) = (SinkState::Retrying, Some(message));
+    }
+
+    fn report_success(&self) {
+        if std::mem::take(&mut lock(&self.report).is_logged) {
+            log::info!("sink {}: sending again", self.settings.name);
+        }
+        self.report_state(SinkState::Sending);
+    }
+
+    fn report_state(&self, state: SinkState) {
+        let mut report = lock(&self.report);
+        (report.status.state, report.status.error, report.failing_since) = (state, None, None);
+    }
+}

@@ -1,0 +1,276 @@
+//! A sink's position in each partition, stored as the offsets of the group `weir.sink.NAME`.
+//!
+//! The sink never joins the group, so the usual tools can reset it while the sink runs. Its own
+//! commits have the metadata `v1 TOPIC-ID`. Any other metadata marks an operator's reset, and
+//! another id marks the offset of a deleted topic of the same name.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use weir_protocol::types::{Offset, TopicId};
+use weir_protocol::wire::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
+use super::settings::Settings;
+use weir_client::StartAt;
+use weir_client::{Broker, Client, CommittedOffset, EARLIEST, LATEST, Result, Topic, join_all};
+use weir_net::runtime;
+
+/// Offsets expire seven days after their commit, so unchanged ones are committed again this often.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+
+const METADATA_PREFIX: &str = "v1 ";
+
+/// An offset, and the leader epoch of the record before it, or -1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    pub offset: i64,
+    pub epoch: i32,
+}
+
+/// A partition that this gateway is sending.
+#[derive(Clone, Debug)]
+pub(super) struct Partition {
+    pub topic: String,
+    pub topic_id: TopicId,
+    pub index: i32,
+    /// The first record that is neither delivered nor rejected.
+    pub done: Cell<Position>,
+    /// The next record to fetch.
+    pub read: Cell<Position>,
+    /// The last stable offset, as last seen.
+    pub end: Cell<i64>,
+}
+
+#[derive(Default)]
+pub(super) struct Positions {
+    /// Empty while another gateway runs the sink.
+    partitions: RefCell<Vec<Rc<Partition>>>,
+    /// The group's offsets, as last read.
+    committed: RefCell<Vec<CommittedOffset>>,
+    has_started: Cell<bool>,
+    refreshed_at: Cell<Option<Instant>>,
+}
+
+/// Finds the entry of a partition in a list.
+type Index<'a> = HashMap<(&'a str, i32), usize>;
+
+impl Position {
+    pub fn at(offset: i64) -> Position {
+        Position { offset, epoch: -1 }
+    }
+}
+
+impl Positions {
+    pub fn partitions(&self) -> Vec<Rc<Partition>> {
+        self.partitions.borrow().clone()
+    }
+
+    pub fn lag(&self) -> u64 {
+        let lag = |it: &Rc<Partition>| (it.end.get() - it.done.get().offset).max(0) as u64;
+        self.partitions.borrow().iter().map(lag).sum()
+    }
+
+    /// Reads the group's offsets.
+    pub async fn load(&self, client: &Client, settings: &Settings) -> Result<()> {
+        let committed = client.committed(&settings.group(), None, false).await?;
+        *self.committed.borrow_mut() = committed;
+        Ok(())
+    }
+
+    /// Forgets the partitions, because another gateway sends them.
+    pub fn release(&self) {
+        self.partitions.borrow_mut().clear();
+        self.has_started.set(true);
+        self.refreshed_at.set(None);
+    }
+
+    /// Follows new and deleted topics and partitions, and resets of the group. Returns whether the
+    /// position of a running partition was reset.
+    pub async fn follow(&self, client: &Client, settings: &Settings, topics: &[&Topic]) -> bool {
+        let (old, committed) = (self.partitions(), self.committed.borrow().clone());
+        let running: Index<'_> =
+            old.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.index), at)).collect();
+        let stored = index(&committed);
+        let (mut partitions, mut new, mut is_reset) = (Vec::new(), Vec::new(), false);
+        for &topic in topics {
+            for number in topic.partitions.iter().map(|partition| partition.index) {
+                let key = (topic.name.as_str(), number);
+                let running = running.get(&key).map(|at| &old[*at]);
+                let running = running.filter(|partition| partition.topic_id == topic.id);
+                let stored = stored.get(&key).map(|at| &committed[*at]);
+                match (running, stored.filter(|stored| is_of(stored, topic.id))) {
+                    (Some(running), Some(stored)) if is_reset_by_operator(stored) => {
+                        is_reset = true;
+                        let partition = Partition::new(topic, number, Position::at(stored.offset));
+                        partition.end.set(running.end.get());
+                        partitions.push(partition);
+                    }
+                    (Some(running), _) => partitions.push(running.clone()),
+                    (None, Some(stored)) => {
+                        let at = Position { offset: stored.offset, epoch: stored.leader_epoch };
+                        partitions.push(Partition::new(topic, number, at));
+                    }
+                    (None, None) => new.push(Partition::new(topic, number, Position::at(0))),
+                }
+            }
+        }
+        // Topics and partitions that appear later have no old records to skip.
+        let is_first_start = !self.has_started.get() && committed.is_empty();
+        let skips = is_first_start && settings.start == StartAt::Latest;
+        let starts =
+            list_offsets(client, topics, &new, if skips { LATEST } else { EARLIEST }).await;
+        if skips && starts.contains(&None) {
+            return false;
+        }
+        for (partition, start) in new.into_iter().zip(starts) {
+            let Some(start) = start.map(Position::at) else { continue };
+            partition.done.set(start);
+            partition.read.set(start);
+            partitions.push(partition);
+        }
+        self.has_started.set(true);
+        *self.partitions.borrow_mut() = partitions;
+        is_reset
+    }
+
+    /// Commits new and reset positions. With `is_due`, also commits positions that have advanced.
+    pub async fn commit(&self, client: &Client, settings: &Settings, is_due: bool) -> Result<()> {
+        let refreshes =
+            self.refreshed_at.get().is_none_or(|at| runtime::elapsed(at) >= REFRESH_INTERVAL);
+        let committed = self.committed.borrow().clone();
+        let stored = index(&committed);
+        let mut offsets = Vec::new();
+        for partition in self.partitions() {
+            let Position { offset, epoch } = partition.done.get();
+            let metadata = metadata(partition.topic_id);
+            let stored = stored.get(&(partition.topic.as_str(), partition.index));
+            let is_current = stored.map(|at| &committed[*at]).is_some_and(|stored| {
+                stored.metadata == metadata && (stored.offset == offset || !is_due)
+            });
+            if refreshes || !is_current {
+                let (topic, partition) = (partition.topic.clone(), partition.index);
+                let leader_epoch = epoch;
+                offsets.push(CommittedOffset { topic, partition, offset, leader_epoch, metadata });
+            }
+        }
+        client.commit(&settings.group(), &offsets).await?;
+        if refreshes {
+            self.refreshed_at.set(Some(runtime::now()));
+        }
+        Ok(())
+    }
+
+    /// Commits for the last time, without overwriting a reset that the sink has not followed yet.
+    pub async fn close(&self, client: &Client, settings: &Settings) -> Result<()> {
+        if self.partitions.borrow().is_empty() {
+            return Ok(());
+        }
+        self.load(client, settings).await?;
+        for reset in self.committed.borrow().iter().filter(|it| is_reset_by_operator(it)) {
+            let mut partitions = self.partitions.borrow_mut();
+            partitions.retain(|it| it.topic != reset.topic || it.index != reset.partition);
+        }
+        self.commit(client, settings, true).await
+    }
+
+    pub async fn update_ends(&self, client: &Client, topics: &[&Topic]) {
+        let partitions = self.partitions();
+        let ends = list_offsets(client, topics, &partitions, LATEST).await;
+        for (partition, end) in partitions.iter().zip(ends) {
+            partition.end.set(end.unwrap_or(partition.end.get()));
+        }
+    }
+
+    /// Returns the first offset of each partition that the sink would need after a crash.
+    pub fn unsent(&self, topics: &[&Topic]) -> Vec<(TopicId, Vec<Offset>)> {
+        let committed = self.committed.borrow();
+        let stored = index(&committed);
+        let mut unsent = Vec::new();
+        for topic in topics {
+            let first = |number| {
+                let found = stored.get(&(topic.name.as_str(), number)).map(|at| &committed[*at]);
+                Offset(found.filter(|it| is_of(it, topic.id)).map_or(0, |it| it.offset))
+            };
+            unsent.push((topic.id, (0..topic.partitions.len() as i32).map(first).collect()));
+        }
+        unsent
+    }
+}
+
+impl Partition {
+    fn new(topic: &Topic, index: i32, position: Position) -> Rc<Partition> {
+        Rc::new(Partition {
+            topic: topic.name.clone(),
+            topic_id: topic.id,
+            index,
+            done: Cell::new(position),
+            read: Cell::new(position),
+            end: Cell::new(0),
+        })
+    }
+}
+
+fn index(offsets: &[CommittedOffset]) -> Index<'_> {
+    offsets.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.partition), at)).collect()
+}
+
+fn metadata(topic: TopicId) -> String {
+    format!("{METADATA_PREFIX}{:032x}", u128::from_be_bytes(topic.0))
+}
+
+fn is_reset_by_operator(stored: &CommittedOffset) -> bool {
+    !stored.metadata.starts_with(METADATA_PREFIX)
+}
+
+fn is_of(stored: &CommittedOffset, topic: TopicId) -> bool {
+    is_reset_by_operator(stored) || stored.metadata == metadata(topic)
+}
+
+/// Lists offsets with one request for each leader. Unlike [`Client::list_offsets`], it does not
+/// wait for a partition that has no leader.
+async fn list_offsets(
+    client: &Client,
+    topics: &[&Topic],
+    partitions: &[Rc<Partition>],
+    timestamp: i64,
+) -> Vec<Option<i64>> {
+    let wanted: Index<'_> =
+        partitions.iter().enumerate().map(|(at, it)| ((it.topic.as_str(), it.index), at)).collect();
+    let mut requests: Vec<(i32, ListOffsetsRequest)> = Vec::new();
+    for topic in topics {
+        for partition in topic.partitions.iter().filter(|partition| partition.leader >= 0) {
+            if !wanted.contains_key(&(topic.name.as_str(), partition.index)) {
+                continue;
+            }
+            let at = requests.iter().position(|(leader, _)| *leader == partition.leader);
+            let at = at.unwrap_or_else(|| {
+                let committed_only =
+                    ListOffsetsRequest { replica_id: -1, isolation_level: 1, ..Default::default() };
+                requests.push((partition.leader, committed_only));
+                requests.len() - 1
+            });
+            let (asked, partition_index) = (&mut requests[at].1.topics, partition.index);
+            let one = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
+            match asked.last_mut().filter(|last| last.name == topic.name) {
+                Some(last) => last.partitions.push(one),
+                None => {
+                    asked.push(ListOffsetsTopic { name: topic.name.clone(), partitions: vec![one] })
+                }
+            }
+        }
+    }
+    let responses = requests.iter().map(|(to, request)| client.request(Broker::Node(*to), request));
+    let mut offsets = vec![None; partitions.len()];
+    for topic in join_all(responses).await.into_iter().flatten().flat_map(|it| it.topics) {
+        for found in topic.partitions.iter().filter(|it| !it.error_code.is_error()) {
+            if let Some(at) = wanted.get(&(topic.name.as_str(), found.partition_index)) {
+                offsets[*at] = Some(found.offset.max(0));
+            }
+        }
+    }
+    offsets
+}

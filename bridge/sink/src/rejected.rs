@@ -1,0 +1,144 @@
+//! Writes the records that a sink cannot deliver to the topic `NAME.rejected`.
+
+use bytes::Bytes;
+use weir_protocol::auth::{self, ANY_HOST, Operation, Principal, ResourceType, Rights};
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
+
+use super::endpoint::Refusal;
+use super::reader::{Content, Entry};
+use weir_client::{Acks, Client, NewTopic, Result};
+use weir_net::runtime;
+
+/// A batch is written once it has this size, which any topic accepts.
+const BATCH_BYTES: usize = 64 << 10;
+
+pub(super) struct Rejection {
+    pub entry: Entry,
+    /// Does not quote the record.
+    pub reason: String,
+    pub refusal: Option<Refusal>,
+}
+
+/// Appends the rejections to `topic`, which is created if necessary.
+pub(super) async fn write(
+    client: &Client,
+    rights: &Rights,
+    topic: &str,
+    mut rejections: &[Rejection],
+) -> Result<()> {
+    create(client, topic).await?;
+    let mut checked = ("", false);
+    while !rejections.is_empty() {
+        let (mut batch, mut count) = (Builder::new(), 0);
+        for rejection in rejections {
+            let source = &rejection.entry.partition.topic;
+            if checked.0 != source {
+                checked = (source, would_reveal(rights, source, topic));
+            }
+            if count > 0 && batch.len() + rejection.value_bytes() > BATCH_BYTES {
+                break;
+            }
+            rejection.push(&mut batch, checked.1.then_some("permissions"));
+            count += 1;
+        }
+        let (written, rest) = rejections.split_at(count);
+        let produce =
+            |batch: Builder| client.produce(topic, 0, batch.build(None).into(), Acks::All);
+        match produce(batch).await {
+            Err(error) if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) => {
+                let mut batch = Builder::new();
+                written.iter().for_each(|rejection| rejection.push(&mut batch, Some("size")));
+                produce(batch).await?
+            }
+            other => other?,
+        };
+        rejections = rest;
+    }
+    Ok(())
+}
+
+async fn create(client: &Client, topic: &str) -> Result<()> {
+    if client.topic(topic).await.is_ok() {
+        return Ok(());
+    }
+    // The site's default may be compaction, which needs keys and would drop records.
+    let configs = vec![("cleanup.policy".into(), "delete".into())];
+    let topic = NewTopic { name: topic.into(), partitions: 1, replication_factor: -1, configs };
+    match client.create_topic(&topic).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(()),
+        created => created,
+    }
+}
+
+impl Rejection {
+    pub fn offset(&self) -> i64 {
+        match self.entry.content {
+            Content::Unreadable(first, _) => first,
+            _ => self.entry.next.offset - 1,
+        }
+    }
+
+    fn value_bytes(&self) -> usize {
+        match &self.entry.content {
+            Content::Record(record) => record.value.as_ref().map_or(0, Bytes::len),
+            _ => 0,
+        }
+    }
+
+    /// With a reason in `omitted`, writes only where the record is and why it was rejected.
+    fn push(&self, batch: &mut Builder, omitted: Option<&str>) {
+        let partition = &self.entry.partition;
+        let record = match &self.entry.content {
+            Content::Record(record) if omitted.is_none() => Some(record),
+            _ => None,
+        };
+        let mut headers: Vec<(String, Option<Bytes>)> = Vec::new();
+        for (name, value) in record.iter().flat_map(|record| &record.headers) {
+            headers.push((weir_client::headers::of_copy(name).into(), value.clone()));
+        }
+        let refusal = self.refusal.as_ref();
+        let may_quote = omitted != Some("permissions");
+        for (name, value) in [
+            ("reason", Some(self.reason.clone())),
+            ("status", refusal.map(|refusal| refusal.status.as_u16().to_string())),
+            ("response", refusal.filter(|_| may_quote).map(|refusal| refusal.response.clone())),
+            ("topic", Some(partition.topic.clone())),
+            ("partition", Some(partition.index.to_string())),
+            ("offset", Some(self.offset().to_string())),
+            ("timestamp", record.map(|record| record.timestamp.to_string())),
+            ("omitted", omitted.map(String::from)),
+        ] {
+            headers.extend(value.map(|value| (format!("weir.sink.{name}"), Some(value.into()))));
+        }
+        let headers: Vec<_> = headers.iter().map(|(name, it)| (&**name, it.as_deref())).collect();
+        let key = record.and_then(|record| record.key.as_deref());
+        let value = record.and_then(|record| record.value.as_deref());
+        batch.push(runtime::wall_ms(), key, value, &headers);
+    }
+}
+
+/// Whether any client may read `copy` but not `source`.
+///
+/// ACLs distinguish clients only by the users and hosts that they name, so it is enough to try
+/// those, the site's users, and one client that is none of them.
+fn would_reveal(rights: &Rights, source: &str, copy: &str) -> bool {
+    let access = rights.access();
+    let mut users: Vec<&str> = access.users.keys().map(String::as_str).chain(["\0"]).collect();
+    let mut hosts = vec![ANY_HOST, ""];
+    for acl in access.acls.iter().filter(|acl| acl.resource == ResourceType::Topic) {
+        let user = acl.principal.strip_prefix("User:");
+        users.extend(user.filter(|user| !access.users.contains_key(*user)));
+        if !hosts.contains(&acl.host.as_str()) {
+            hosts.push(&acl.host);
+        }
+    }
+    let users = users.into_iter().map(|user| Principal::User(user.into()));
+    users.chain([Principal::Anonymous]).any(|principal| {
+        hosts.iter().any(|host| {
+            let client = auth::Client { principal: &principal, host };
+            let reads = |topic| rights.allows(&client, Operation::Read, ResourceType::Topic, topic);
+            reads(copy) && !reads(source)
+        })
+    })
+}

@@ -1,0 +1,177 @@
+//! Runs the sinks: follows the cluster, commits positions, and reports them to retention.
+//!
+//! The first serving gateway of a site sends. Every gateway reports holds, because each applies
+//! retention to its own replicas. Nothing fences the previous sender after a failover: if both run
+//! for a moment, records are repeated but none is skipped.
+
+use std::time::Duration;
+use weir_protocol::client_ids::SINK_CLIENT_ID;
+
+use futures_lite::future;
+use weir_protocol::holds::{Holds, RouteHolds};
+use weir_protocol::limits::SINK_PRIORITY;
+
+use super::sender::Sender;
+use super::{Context, Settings, Sink, SinkState, endpoint};
+use weir_client::{Bootstrap, Client, Result, Topic, join_all};
+use weir_net::runtime;
+
+/// The pause between two passes. It grows by a millisecond for each partition of the site.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause while the node or the group coordinator is starting.
+const START_INTERVAL: Duration = Duration::from_millis(200);
+/// Each commit is a flush. A crash repeats the records that were sent since the last one.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The times that a shutdown waits for responses, and then for the last commit.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+const COMMIT_GRACE: Duration = Duration::from_secs(3);
+
+/// Returns the holds that apply until the first report: they cover no topic, so all are held.
+pub(super) fn initial_holds(sinks: &[Settings]) -> Holds {
+    Holds { routes: sinks.iter().filter_map(route_holds).collect(), ..Holds::default() }
+}
+
+fn route_holds(settings: &Settings) -> Option<RouteHolds> {
+    settings.retention_waits.then(|| RouteHolds {
+        // No mirror can have this name.
+        name: format!("sink {}", settings.name),
+        priority: SINK_PRIORITY,
+        retention_waits: true,
+        ..RouteHolds::default()
+    })
+}
+
+pub(super) async fn run(context: &Context, sinks: &[Sink], stopped: async_channel::Receiver<()>) {
+    let client = connect(context);
+    let senders = async {
+        join_all(sinks.iter().map(|sink| send(context, sink))).await;
+    };
+    let control = async {
+        future::or(async { _ = stopped.recv().await }, supervise(context, sinks, &client)).await;
+        context.is_stopping.set(true);
+        let deadline = runtime::now() + RESPONSE_GRACE;
+        while sinks.iter().any(|sink| sink.is_busy.get()) && runtime::now() < deadline {
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    future::or(control, senders).await;
+    let close = async {
+        // On the first connection, these requests follow any commit that is still in flight.
+        let closed = sinks.iter().map(|sink| sink.positions.close(&client, &sink.settings));
+        for error in join_all(closed).await.into_iter().filter_map(Result::err) {
+            log::warn!("sinks: {error}; the latest records will be sent again");
+        }
+    };
+    future::or(close, runtime::sleep(COMMIT_GRACE)).await;
+}
+
+fn connect(context: &Context) -> Client {
+    Client::new(weir_client::Settings {
+        request_timeout: Duration::from_secs(10),
+        retry_for: Duration::from_secs(2),
+        ..weir_client::Settings::new(Bootstrap::Local(context.node.clone()), SINK_CLIENT_ID)
+    })
+}
+
+/// Runs a sink's sender whenever this gateway is responsible for it. Never returns.
+async fn send(context: &Context, sink: &Sink) {
+    loop {
+        let send = async {
+            if sink.is_active.get() {
+                let client = connect(context);
+                Sender::new(sink, context, &client).run().await;
+            }
+            future::pending().await
+        };
+        future::or(async { _ = sink.restart.1.recv().await }, Box::pin(send)).await;
+        sink.is_busy.set(false);
+    }
+}
+
+async fn supervise(context: &Context, sinks: &[Sink], client: &Client) {
+    let (mut committed_at, mut has_started) = (runtime::now(), false);
+    loop {
+        let is_due = runtime::elapsed(committed_at) >= COMMIT_INTERVAL;
+        if is_due {
+            committed_at = runtime::now();
+        }
+        let pause = match pass(context, sinks, client, is_due).await {
+            Ok(partitions) => {
+                has_started = true;
+                INTERVAL + Duration::from_millis(partitions as u64)
+            }
+            Err(error) => {
+                log::debug!("sinks: {error}");
+                if has_started { INTERVAL } else { START_INTERVAL }
+            }
+        };
+        runtime::sleep(pause).await;
+    }
+}
+
+/// Updates every sink once, and returns the number of partitions in the site.
+async fn pass(context: &Context, sinks: &[Sink], client: &Client, is_due: bool) -> Result<usize> {
+    let mut cluster = client.cluster(None).await?;
+    cluster.topics.retain(|topic| !topic.error_code.is_error());
+    *context.cluster_id.borrow_mut() = cluster.cluster_id.clone().unwrap_or_default();
+    let (is_first, topics) = (cluster.is_first(&client.settings().bootstrap), &cluster.topics);
+    let updates = sinks.iter().map(async |sink| {
+        let reads = |topic: &&Topic| sink.settings.reads(&sink.filter, &topic.name);
+        let topics: Vec<&Topic> = topics.iter().filter(reads).collect();
+        let updated = match is_first {
+            true => lead(sink, client, &topics, is_due).await,
+            false => stand_by(sink, client).await,
+        };
+        // After an error the offsets are older ones, which hold more than necessary.
+        let mut holds = route_holds(&sink.settings);
+        if let Some(holds) = &mut holds {
+            holds.unsent = sink.positions.unsent(&topics).into_iter().collect();
+        }
+        (holds, updated)
+    });
+    let (routes, updates): (Vec<_>, Vec<_>) = join_all(updates).await.into_iter().unzip();
+    let covered = topics.iter().map(|topic| (topic.id, topic.partitions.len()));
+    let routes = routes.into_iter().flatten().collect();
+    context.node.hold_for_sinks(Holds { routes, topics: covered.collect() });
+    updates.into_iter().collect::<Result<()>>()?;
+    Ok(topics.iter().map(|topic| topic.partitions.len()).sum())
+}
+
+async fn lead(sink: &Sink, client: &Client, topics: &[&Topic], is_due: bool) -> Result<()> {
+    let (settings, positions) = (&sink.settings, &sink.positions);
+    positions.load(client, settings).await?;
+    if positions.follow(client, settings, topics).await {
+        log::info!("sink {}: resuming at the offsets that its group was reset to", settings.name);
+        sink.restart_sender();
+    }
+    if !sink.is_active.replace(true) {
+        let target = endpoint::target(settings);
+        log::info!("sink {}: sending {} to {target}", settings.name, settings.topics.join(", "));
+        sink.update(|status| status.target = target);
+        sink.restart_sender();
+    }
+    let committed = positions.commit(client, settings, is_due).await;
+    positions.update_ends(client, topics).await;
+    sink.update(|status| {
+        status.lag = positions.lag();
+        if matches!(status.state, SinkState::Starting | SinkState::Standby) {
+            status.state = SinkState::Sending;
+        }
+    });
+    committed
+}
+
+async fn stand_by(sink: &Sink, client: &Client) -> Result<()> {
+    let (settings, positions) = (&sink.settings, &sink.positions);
+    let mut closed = Ok(());
+    if sink.is_active.replace(false) {
+        log::info!("sink {}: another gateway has taken over", settings.name);
+        sink.restart_sender();
+        closed = positions.close(client, settings).await;
+    }
+    positions.release();
+    sink.report_state(SinkState::Standby);
+    sink.update(|status| status.lag = 0);
+    positions.load(client, settings).await.and(closed)
+}

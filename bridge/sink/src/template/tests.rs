@@ -1,0 +1,121 @@
+//! Templates against awkward records.
+
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use weir_client::OwnedRecord;
+use weir_protocol::rng::Rng;
+
+fn record(key: &str, value: &[u8]) -> OwnedRecord {
+    OwnedRecord {
+        offset: 7,
+        timestamp: 1_500,
+        key: Some(key.to_string().into()),
+        value: Some(value.to_vec().into()),
+        headers: vec![("mqtt.topic".into(), Some("plant/line 1/temp".into()))],
+        is_external: false,
+    }
+}
+
+fn render(format: Format, body: Option<&str>, record: &OwnedRecord) -> Result<String, String> {
+    let (decoded_key, decoded_value) = (None, None);
+    let input = Input { record, topic: "t", partition: 2, id: "id", decoded_key, decoded_value };
+    Template::new(format, body, Precision::of_url("/write?db=d&precision=ms"))?.render(&input)
+}
+
+fn check(body: &str, key: &str, value: &str) -> Result<String, String> {
+    render(Format::of_body(Some(body)), Some(body), &record(key, value.as_bytes()))
+}
+
+#[test]
+fn a_field_gets_the_type_of_its_text() {
+    for (value, field) in [
+        ("21.5\r\n", "21.5"),
+        ("\u{feff}-3", "-3"),
+        ("+.5", "0.5"),
+        ("TRUE", "true"),
+        ("on", "\"on\""),
+        ("\"on\"", "\"on\""),
+        ("1 2\nm x=\"\\", r#""1 2\\nm x=\"\\""#),
+    ] {
+        assert_eq!(check("m v={value}", "", value), Ok(format!("m v={field} 1500")));
+    }
+    for value in ["NaN", "-inf", "1e999", "", "null"] {
+        assert!(check("m v={value}", "", value).unwrap_err().contains("no value"), "{value}");
+    }
+    let typed = check(r#"m a={value}i,b="x, {value}",c=1u"#, "", "3");
+    assert_eq!(typed.unwrap(), r#"m a=3i,b="x, 3",c=1u 1500"#);
+    assert!(check("m a={value}i", "", "3.5").is_err());
+}
+
+#[test]
+fn names_and_tags_are_escaped_omitted_or_rejected() {
+    let line = check(r"{mqtt.topic},a\ b={key},l={mqtt.topic.-2},n={value.x} v=1", "x=1,y\\ z", "");
+    assert_eq!(line.unwrap(), r"plant/line\ 1/temp,a\ b=x\=1\,y\\\ z,l=line\ 1 v=1 1500");
+    for key in ["a\nb", "a\\", "#a", ""] {
+        assert!(check("{key} v=1", key, "").is_err(), "{key}");
+    }
+    let forged = OwnedRecord { is_external: true, ..record("", b"") };
+    assert_eq!(render(Format::Text, Some("{mqtt.topic}"), &forged).unwrap(), "t");
+}
+
+#[test]
+fn json_payloads_give_fields_and_timestamps() {
+    let value =
+        r#"{"a b": 1, "n": {"x": [true, null]}, "s": "2", "at": "1970-01-01T01:00:02+01:00"}"#;
+    let all = check("m {fields} {value.at}", "", value).unwrap();
+    assert_eq!(all, r#"m a\ b=1,n_x_0=true,s="2",at="1970-01-01T01:00:02+01:00" 2000"#);
+    let lines = check("m v={value.s}\r\nn v={value.none}\no v={value.n.x.0}\n", "", value);
+    assert_eq!(lines.unwrap(), "m v=2 1500\no v=true 1500");
+    let deep = "[".repeat(10_000) + &"]".repeat(10_000);
+    assert!(check("m {fields}", "", &deep).unwrap_err().contains("levels"));
+}
+
+#[test]
+fn json_keeps_numbers_and_marks_binary_data() {
+    let body = r#"{"a":{"b":{value.n}},"t":"{timestamp} {{x}}","none":{value.x}}"#;
+    let text = check(body, "", "{\n\"n\": 12345678901234567890.10}").unwrap();
+    let expected = r#"{"a":{"b":12345678901234567890.10},"t":"1970-01-01T00:00:01.500Z {x}","#;
+    assert_eq!(text, format!("{expected}\"none\":null}}"));
+    let binary = record("k", &[0xff, 0]);
+    assert!(render(Format::Json, None, &binary).unwrap().contains(r#""value_base64":"/wA=""#));
+    assert!(render(Format::Json, Some("[{value}]"), &binary).is_err());
+}
+
+#[test]
+fn invalid_templates_are_explained() {
+    for (body, message) in [
+        ("m v={valeu}", "unknown placeholder {valeu}"),
+        ("m v={value", "closing brace"),
+        ("just some words here", "set format"),
+        ("m,{fields} v=1", "set format"),
+        ("m,t={fields} v=1", "field set"),
+        ("m v=\"{value}", "unmatched quote"),
+        ("m v=1 {timestamp_ns}", "precision"),
+        ("m v={mqtt.topic.0}", "count from 1"),
+        (r#"{"a": 1{value}}"#, "not valid JSON"),
+        (r#"{"a": "\{value}"}"#, "not valid JSON"),
+    ] {
+        let error = check(body, "", "1").unwrap_err();
+        assert!(error.contains(message), "{body}: {error}");
+    }
+}
+
+#[test]
+fn random_text_never_changes_the_structure_of_a_body() {
+    let (mut rng, alphabet) = (Rng::new(1), ["\"", "\\", "\n", "\r", " ", ",", "=", "{", "é", "1"]);
+    for _ in 0..2_000 {
+        let text: String = (0..rng.below(6)).map(|_| alphabet[rng.below(10) as usize]).collect();
+        let json = check(r#"{"k":{key},"s":"<{value}>","v":{value}}"#, &text, &text).unwrap();
+        let parsed: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!(
+            (&parsed["k"], &parsed["s"]),
+            (&text.clone().into(), &format!("<{text}>").into())
+        );
+        assert!(!json.contains(['\n', '\r']), "{json}");
+        let line = check("m,t={key} a={value},b=\"{value}\"", &text, &text).unwrap_or_default();
+        assert!(!line.contains(['\n', '\r']), "{line}");
+        // As a template it may be invalid, but must not panic.
+        check(&format!("m {text}={text}"), "k", "1").ok();
+    }
+}

@@ -1,0 +1,276 @@
+//! Placeholders, and their values in a record.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use base64ct::{Base64, Encoding};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::json;
+use weir_client::OwnedRecord;
+use weir_client::headers;
+
+/// A record and its origin.
+pub(crate) struct Input<'a> {
+    pub record: &'a OwnedRecord,
+    pub topic: &'a str,
+    pub partition: i32,
+    pub id: &'a str,
+    /// The key and the value as JSON, if they were encoded with a schema.
+    pub decoded_key: Option<&'a str>,
+    pub decoded_value: Option<&'a str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Placeholder {
+    name: String,
+    source: Source,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    /// The value or the key, or a JSON field within it.
+    Value(Vec<String>),
+    Key(Vec<String>),
+    ValueBase64,
+    Fields,
+    Topic,
+    Partition,
+    Offset,
+    Id,
+    /// RFC 3339.
+    Timestamp,
+    /// A count of units since 1970, with the nanoseconds of one unit.
+    Epoch(i64),
+    UniqueNanoseconds,
+    /// The MQTT topic, or one level: from 1, or from -1 at the end.
+    MqttTopic(Option<i32>),
+    /// A header that only the gateway's MQTT broker may have written.
+    Mqtt,
+    Header(String),
+    Headers,
+}
+
+pub(super) enum Value<'a> {
+    Missing,
+    Text(Cow<'a, str>),
+    /// A valid JSON number, boolean, array or object.
+    Json(Cow<'a, str>),
+    /// A complete payload, which may or may not be JSON.
+    Payload(&'a str),
+}
+
+const NAMES: &str = "value, value.FIELD, value_base64, fields, key, key.FIELD, topic, partition, \
+    offset, id, timestamp, timestamp_s, timestamp_ms, timestamp_us, timestamp_ns, \
+    timestamp_ns_unique, mqtt.topic, mqtt.topic.LEVEL, mqtt.client_id, mqtt.user, mqtt.qos, \
+    header.NAME, headers";
+
+impl Placeholder {
+    pub fn parse(name: &str) -> Result<Placeholder, String> {
+        let unknown = || format!("unknown placeholder {{{name}}}; valid ones are {NAMES}");
+        let path = |path: &str| path.split('.').map(String::from).collect();
+        let source = match (name, name.split_once('.')) {
+            ("value", _) => Source::Value(Vec::new()),
+            ("key", _) => Source::Key(Vec::new()),
+            ("value_base64", _) => Source::ValueBase64,
+            ("fields", _) => Source::Fields,
+            ("topic", _) => Source::Topic,
+            ("partition", _) => Source::Partition,
+            ("offset", _) => Source::Offset,
+            ("id", _) => Source::Id,
+            ("headers", _) => Source::Headers,
+            ("timestamp", _) => Source::Timestamp,
+            ("timestamp_s", _) => Source::Epoch(1_000_000_000),
+            ("timestamp_ms", _) => Source::Epoch(1_000_000),
+            ("timestamp_us", _) => Source::Epoch(1_000),
+            ("timestamp_ns", _) => Source::Epoch(1),
+            ("timestamp_ns_unique", _) => Source::UniqueNanoseconds,
+            (headers::TOPIC, _) => Source::MqttTopic(None),
+            (headers::CLIENT_ID | headers::USER | headers::QOS, _) => Source::Mqtt,
+            (_, Some((_, ""))) => return Err(unknown()),
+            (_, Some(("value", rest))) => Source::Value(path(rest)),
+            (_, Some(("key", rest))) => Source::Key(path(rest)),
+            (_, Some(("header", rest))) => Source::Header(rest.into()),
+            _ => {
+                let level = name.strip_prefix("mqtt.topic.").ok_or_else(unknown)?;
+                let level = level.parse().ok().filter(|level| *level != 0);
+                let invalid = || format!("{{{name}}}: levels count from 1, or from -1 at the end");
+                Source::MqttTopic(Some(level.ok_or_else(invalid)?))
+            }
+        };
+        Ok(Placeholder { name: name.into(), source })
+    }
+
+    pub fn is_fields(&self) -> bool {
+        self.source == Source::Fields
+    }
+
+    /// Returns the nanoseconds of one unit, if this is a numeric timestamp.
+    pub fn unit(&self) -> Option<i64> {
+        match self.source {
+            Source::Epoch(unit) => Some(unit),
+            Source::UniqueNanoseconds => Some(1),
+            _ => None,
+        }
+    }
+
+    pub fn value<'a>(&self, input: &Input<'a>) -> Result<Value<'a>, String> {
+        let record = input.record;
+        let number = |number: i128| Some(Value::Json(number.to_string().into()));
+        let text = |text: &'a str| Some(Value::Text(text.into()));
+        let nanoseconds = i128::from(record.timestamp) * 1_000_000;
+        let value = match &self.source {
+            Source::Value(path) => input.value().and_then(|value| value.at(path)),
+            Source::Key(path) => input.key().and_then(|key| key.at(path)),
+            Source::Fields => input.value(),
+            Source::ValueBase64 => Some(match &record.value {
+                Some(bytes) => Value::Text(Base64::encode_string(bytes).into()),
+                None => Value::Missing,
+            }),
+            Source::Topic => text(input.topic),
+            Source::Partition => number(input.partition.into()),
+            Source::Offset => number(record.offset.into()),
+            Source::Id => text(input.id),
+            Source::Timestamp => Some(input.timestamp()),
+            Source::Epoch(unit) => number(nanoseconds.div_euclid((*unit).into())),
+            Source::UniqueNanoseconds => {
+                number(nanoseconds + i128::from(record.offset % 1_000_000))
+            }
+            Source::MqttTopic(level) => input.mqtt_topic(*level),
+            Source::Mqtt if record.is_external => Some(Value::Missing),
+            Source::Mqtt => input.header(&self.name),
+            Source::Header(name) => input.header(name),
+            Source::Headers => Some(Value::Json(json::headers(record).into())),
+        };
+        value.ok_or_else(|| format!("{self} is not UTF-8 text, and no known schema decodes it"))
+    }
+}
+
+impl fmt::Display for Placeholder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{{}}}", self.name)
+    }
+}
+
+/// The methods return `None` for binary data.
+impl<'a> Input<'a> {
+    pub(super) fn value(&self) -> Option<Value<'a>> {
+        match (self.decoded_value, &self.record.value) {
+            (Some(json), _) => Value::of_json(json),
+            (None, Some(bytes)) => text_of(bytes).map(Value::Payload),
+            (None, None) => Some(Value::Missing),
+        }
+    }
+
+    pub(super) fn key(&self) -> Option<Value<'a>> {
+        match (self.decoded_key, &self.record.key) {
+            (Some(json), _) => Value::of_json(json),
+            (None, Some(bytes)) => text_of(bytes).map(|text| Value::Text(text.into())),
+            (None, None) => Some(Value::Missing),
+        }
+    }
+
+    pub(super) fn timestamp(&self) -> Value<'a> {
+        let time = jiff::Timestamp::from_millisecond(self.record.timestamp);
+        time.map_or(Value::Missing, |time| Value::Text(format!("{time:.3}").into()))
+    }
+
+    fn header(&self, name: &str) -> Option<Value<'a>> {
+        match self.record.headers.iter().rfind(|(found, _)| found == name) {
+            Some((_, Some(bytes))) => text_of(bytes).map(|text| Value::Text(text.into())),
+            _ => Some(Value::Missing),
+        }
+    }
+
+    /// A record that was not published over MQTT has the name of its Kafka topic.
+    fn mqtt_topic(&self, level: Option<i32>) -> Option<Value<'a>> {
+        let topic = match self.header(headers::TOPIC) {
+            Some(Value::Text(Cow::Borrowed(topic))) if !self.record.is_external => topic,
+            _ => self.topic,
+        };
+        let found = match level {
+            None => Some(topic),
+            Some(level @ 1..) => topic.split('/').nth(level as usize - 1),
+            Some(level) => topic.rsplit('/').nth(level.unsigned_abs() as usize - 1),
+        };
+        Some(found.map_or(Value::Missing, |text| Value::Text(text.into())))
+    }
+}
+
+impl<'a> Value<'a> {
+    /// Converts valid JSON. A string with half of a surrogate pair is not text.
+    pub fn of_json(json: &'a str) -> Option<Value<'a>> {
+        Some(match json {
+            "null" => Value::Missing,
+            _ if json.starts_with('"') => {
+                Value::Text(serde_json::from_str::<String>(json).ok()?.into())
+            }
+            _ => Value::Json(json.into()),
+        })
+    }
+
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Value::Missing => None,
+            Value::Text(text) | Value::Json(text) => Some(text),
+            Value::Payload(text) => Some(text),
+        }
+    }
+
+    /// Follows a path of field names and array indexes.
+    fn at(self, path: &[String]) -> Option<Value<'a>> {
+        let mut json = match self {
+            _ if path.is_empty() => return Some(self),
+            Value::Payload(json) => json,
+            Value::Text(Cow::Borrowed(json)) | Value::Json(Cow::Borrowed(json)) => json,
+            _ => return Some(Value::Missing),
+        };
+        for step in path {
+            let found = children(json).into_iter().rfind(|(name, _)| name == step);
+            let Some((_, child)) = found else { return Some(Value::Missing) };
+            json = child;
+        }
+        Value::of_json(json)
+    }
+}
+
+/// A leading zero byte marks a value that is encoded with a schema, even if it is valid UTF-8.
+pub(super) fn text_of(bytes: &[u8]) -> Option<&str> {
+    let bytes = bytes.strip_prefix(weir_net::text::UTF8_MARK).unwrap_or(bytes);
+    std::str::from_utf8(bytes).ok().filter(|text| !text.starts_with('\0'))
+}
+
+/// Returns the text without surrounding whitespace, if it is valid JSON.
+pub(super) fn as_json(text: &str) -> Option<&str> {
+    serde_json::from_str::<&RawValue>(text).ok().map(RawValue::get)
+}
+
+/// Returns the members of a JSON object, or the elements of an array by index. Their text is not
+/// parsed further, so numbers keep all their digits.
+pub(super) fn children(json: &str) -> Vec<(String, &str)> {
+    if json.trim_start().starts_with('[') {
+        let elements: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
+        return elements.iter().enumerate().map(|(at, it)| (at.to_string(), it.get())).collect();
+    }
+    let mut parser = serde_json::Deserializer::from_str(json);
+    parser.deserialize_map(Members).ok().filter(|_| parser.end().is_ok()).unwrap_or_default()
+}
+
+struct Members;
+
+impl<'a> Visitor<'a> for Members {
+    type Value = Vec<(String, &'a str)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut members = Vec::new();
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            members.push((name, value.get()));
+        }
+        Ok(members)
+    }
+}

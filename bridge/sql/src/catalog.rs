@@ -1,0 +1,186 @@
+//! The streams, tables and queries of a site, and how far each query has come, as they are stored
+//! in the compacted topic `__queries`.
+//!
+//! | partition | key | value | written by |
+//! |---|---|---|---|
+//! | 0 | the name | [`Definition`] as JSON | any gateway, in a transaction that fences the others |
+//! | 1 | the query's id in hex | [`Progress`] as JSON | the running gateway, with the results |
+//! | 2 | the id (8 bytes), a key of the state | its due time (8 bytes), its value | the same |
+//!
+//! A query is planned anew from its SQL at every start, and its state depends on the order of the
+//! slots in that plan. A change to that order is a change of this format.
+//!
+//! Why positions are not a consumer group's offsets: offsets expire after seven days, cannot hold a
+//! partition's time, and would cost two more requests in every transaction.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use weir_protocol::auth::Operation;
+use weir_protocol::types::TopicId;
+
+use super::access::{Access, Owner};
+use super::error::{Error, ErrorKind, Result};
+use super::plan::{self, Mode, Plan};
+use super::source::{Format, Source};
+use super::sql::ast::Statement;
+use super::sql::{self, Piece};
+use super::status::{Counters, QueryState};
+
+pub const TOPIC: &str = "__queries";
+pub const DEFINITIONS: i32 = 0;
+pub const PROGRESS: i32 = 1;
+pub const STATE: i32 = 2;
+
+/// The version of both JSON formats and of the state. A gateway leaves other versions alone.
+pub const VERSION: u32 = 1;
+
+/// The transactional ids of changes to the definitions, and of results. Only gateways may use them.
+pub const CATALOG_WRITER: &str = "weir.queries.catalog";
+pub const RESULTS_WRITER: &str = "weir.queries.results";
+
+/// The records of a partition by key. `None` stands for one that this release cannot read.
+pub type Entries<T> = Arc<BTreeMap<String, Option<Arc<T>>>>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Definition {
+    pub version: u32,
+    /// The topic and its format. For a query, this is the topic of its results.
+    pub source: Source,
+    pub sql: String,
+    pub owner: Owner,
+    pub query: Option<Query>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Query {
+    /// Random, so that a query that is created again under its name inherits nothing.
+    pub id: u64,
+    /// The sources as they were defined when the query was created.
+    pub inputs: Vec<Source>,
+    pub start: Start,
+    /// The format that was asked for. `Auto` is JSON, or the input's value for `SELECT *`.
+    pub format: Format,
+    pub late_into: Option<String>,
+    pub partitions: i32,
+    pub replicas: i16,
+    /// Whether time advances while no records arrive.
+    pub clock_runs: bool,
+    pub is_paused: bool,
+    /// Counts `RESUME` statements, each of which lets a failed query try again.
+    pub attempt: u32,
+}
+
+/// The positions at which a query starts reading.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Start {
+    pub inputs: Vec<InputPositions>,
+    /// The time of `SINCE`.
+    pub since_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Progress {
+    pub version: u32,
+    pub inputs: Vec<InputPositions>,
+    /// The topic that has the results of the records since each position's `first`.
+    #[serde(default)]
+    pub output_id: TopicId,
+    pub counters: Counters,
+    pub state: QueryState,
+    pub error: Option<String>,
+    pub state_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct InputPositions {
+    pub topic_id: TopicId,
+    pub partitions: Vec<Position>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Position {
+    /// The next offset to read, and the leader epoch of the batch before it.
+    pub offset: i64,
+    pub epoch: Option<i32>,
+    /// The partition's time, or 0 before its first record.
+    pub time: i64,
+    /// The offset since which no record has been missed, and the output topic has been the same.
+    pub first: i64,
+    /// The end of the partition when the query started. `SINCE` filters the records before it.
+    pub history_end: i64,
+    /// For each window that is open, when it closes and its first offset.
+    pub open: Vec<(i64, i64)>,
+}
+
+impl Definition {
+    /// Plans the query again from its SQL.
+    pub fn plan(&self, query: &Query) -> Result<Plan> {
+        let piece = Piece { text: &self.sql, start: Default::default(), is_terminated: true };
+        let select = match sql::parse(piece)? {
+            Statement::Create(create) => create.select,
+            _ => None,
+        };
+        let select = select.filter(|select| select.sources.len() == query.inputs.len());
+        let select =
+            select.ok_or_else(|| Error::new(ErrorKind::Invalid, "its definition is damaged"))?;
+        let mode = if self.source.kind.is_table() { Mode::Table } else { Mode::Stream };
+        plan::plan(&select, query.inputs.clone(), mode, query.format)
+    }
+
+    /// The topic in which the query sets records aside.
+    pub fn aside(&self, query: &Query) -> String {
+        query.late_into.clone().unwrap_or_else(|| format!("{}.rejected", self.source.name))
+    }
+
+    /// Returns the first permission that the query needs and `access` lacks.
+    pub fn missing_permission(&self, query: &Query, access: &Access) -> Option<String> {
+        let reads = query.inputs.iter().map(|input| (Operation::Read, "read", &input.topic));
+        let outputs = [&self.source.topic].into_iter().chain(&query.late_into);
+        let mut needed = reads.chain(outputs.map(|topic| (Operation::Write, "write to", topic)));
+        let (_, verb, topic) =
+            needed.find(|(operation, _, topic)| !access.may(*operation, topic))?;
+        Some(format!("{verb} the topic {topic}"))
+    }
+
+    pub fn is_visible_to(&self, access: &Access) -> bool {
+        access.may(Operation::Read, &self.source.topic) || self.is_managed_by(access)
+    }
+
+    pub fn is_managed_by(&self, access: &Access) -> bool {
+        access.is_administrator() || access.owns(&self.owner, &self.source.topic)
+    }
+}
+
+impl Position {
+    /// The offset before which every window has closed.
+    pub fn settled(&self) -> i64 {
+        self.open.first().map_or(self.offset, |(_, offset)| *offset)
+    }
+}
+
+impl Query {
+    pub fn progress_key(&self) -> String {
+        format!("{:016x}", self.id)
+    }
+
+    /// Returns its last committed progress, or its start. `None` if that cannot be read.
+    pub fn progress(&self, all: &Entries<Progress>) -> Option<Progress> {
+        match all.get(&self.progress_key()) {
+            Some(saved) => saved.as_deref().cloned(),
+            None => Some(Progress {
+                version: VERSION,
+                inputs: self.start.inputs.clone(),
+                ..Progress::default()
+            }),
+        }
+    }
+}
+
+/// Iterates over the definitions that are queries.
+pub fn queries(
+    definitions: &Entries<Definition>,
+) -> impl Iterator<Item = (&Arc<Definition>, &Query)> {
+    definitions.values().flatten().filter_map(|it| Some((it, it.query.as_ref()?)))
+}

@@ -1,0 +1,38 @@
+//! A `WHERE` condition on its own, for filtering records outside a query.
+
+use super::error::Result;
+use super::format::{Record, decode};
+use super::plan::{Mode, Plan, plan};
+use super::source::{Format, Source};
+use super::sql::ast::{Aliased, Name, Select};
+use super::sql::parse_condition;
+use super::value::Value;
+use weir_net::text;
+
+/// The condition of `SELECT * FROM topic WHERE ...`, for a topic without a declaration.
+#[derive(Debug)]
+pub struct Condition(Plan);
+
+impl Condition {
+    /// Positions in errors count from the start of `sql`.
+    pub fn new(topic: &str, sql: &str) -> Result<Condition> {
+        let filter = parse_condition(sql)?;
+        let name = Name { text: topic.into(), position: filter.position };
+        let sources = vec![Aliased { name, alias: None }];
+        let select = Select { sources, filter: Some(filter), ..Select::default() };
+        plan(&select, vec![Source::of_topic(topic)], Mode::Bounded, Format::Json).map(Condition)
+    }
+
+    /// Tests a record. `texts` holds its key and its value as JSON, if a schema has decoded them.
+    /// A record that a query would count as unreadable does not match. The value of a tombstone
+    /// is `NULL`.
+    pub fn holds(&self, record: &Record<'_>, texts: &[Option<String>; 2]) -> bool {
+        let Plan { inputs, slots, filter, .. } = &self.0;
+        let wide = record.value.filter(|value| text::utf16(value).is_some());
+        let wide = wide.map(|value| [texts[0].clone(), text::decode(value).ok().map(String::from)]);
+        let mut row = vec![Value::Null; slots.len()];
+        let source = (&inputs[0].source, &inputs[0].reads[..]);
+        decode(source, record, wide.as_ref().unwrap_or(texts), &mut row).is_ok()
+            && filter.as_ref().is_some_and(|filter| filter.holds(&row))
+    }
+}

@@ -1,0 +1,82 @@
+//! Tells a mirror which records a windowed table has summarised, so that it can thin a backlog.
+
+use super::catalog::{DEFINITIONS, Definition, PROGRESS, Position, Progress};
+use super::engine::last_due;
+use super::sql::ast::Shape;
+use super::status::QueryState;
+use super::store::{Followed, Reach};
+use weir_client::{Client, Coverage, CoverageLookup, PendingCoverage};
+
+/// Follows the catalog, so that each request reads only what is new.
+pub struct Coverages {
+    definitions: Followed<Definition>,
+    progress: Followed<Progress>,
+}
+
+impl Default for Coverages {
+    fn default() -> Coverages {
+        Coverages { definitions: Followed::new(DEFINITIONS), progress: Followed::new(PROGRESS) }
+    }
+}
+
+impl CoverageLookup for Coverages {
+    fn get<'a>(&'a self, client: &'a Client, name: &'a str) -> PendingCoverage<'a> {
+        Box::pin(self.read(client, name))
+    }
+}
+
+impl Coverages {
+    async fn read(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> weir_client::Result<Result<Coverage, String>> {
+        let definitions = self.definitions.read(client, Reach::Visible).await?;
+        let definition = definitions.get(name).and_then(Option::as_deref);
+        let Some((definition, query)) = definition.and_then(|it| Some((it, it.query.as_ref()?)))
+        else {
+            return Ok(Err(format!("there is no query named {name}")));
+        };
+        let progress = query.progress(&self.progress.read(client, Reach::Visible).await?);
+        let Progress { state, inputs, output_id, .. } = progress.unwrap_or_default();
+        let state = if query.is_paused { QueryState::Paused } else { state };
+        if matches!(state, QueryState::Paused | QueryState::Denied | QueryState::Failed) {
+            return Ok(Err(format!("the query {name} has the state {state}")));
+        }
+        let has_results = client.topic(&definition.source.topic).await?.id == output_id;
+        let positions = inputs.into_iter().next();
+        let plan = definition.plan(query).ok().filter(|plan| {
+            let is_final = plan.grouping.as_ref().is_some_and(|grouping| !grouping.emits_changes);
+            is_final
+                && last_due(plan, 0).is_some()
+                && plan.pairing.is_none()
+                && plan.alarm.is_none()
+        });
+        let shape = plan.as_ref().and_then(|plan| plan.window()).map(|window| window.shape);
+        let (Some(plan), Some(Shape::Hopping { size, .. }), Some(positions)) =
+            (plan, shape, positions)
+        else {
+            return Ok(Err(format!(
+                "{name} is not a table of final results over the tumbling or hopping windows of \
+                 one stream"
+            )));
+        };
+        let covered = |at: &Position| {
+            // SINCE may have skipped any record that was there at the start.
+            let first = if query.start.since_ms.is_some() {
+                at.first.max(at.history_end)
+            } else {
+                at.first
+            };
+            first..if has_results { at.settled().max(first) } else { first }
+        };
+        Ok(Ok(Coverage {
+            input: plan.inputs[0].source.topic.clone(),
+            input_id: positions.topic_id,
+            output: definition.source.topic.clone(),
+            size_ms: size,
+            uses_record_time: plan.inputs[0].time.is_none(),
+            covered: positions.partitions.iter().map(covered).collect(),
+        }))
+    }
+}

@@ -1,0 +1,196 @@
+//! Aggregates rows by group, in windows or without one.
+
+use super::codec::{Reader, put, put_integer};
+use super::state::NEVER;
+use super::{END, Steps};
+use crate::eval::{Accumulator, Aggregate};
+use crate::plan::{Grouping, Mode, Plan, WINDOW_END, WINDOW_START, Window};
+use crate::sql::ast::Shape;
+use crate::value::Value;
+
+/// The length of a window's key before its group.
+const WINDOW_PREFIX: usize = 9;
+
+/// Returns when the last window that contains a time closes. `None` unless windows have a size.
+pub fn last_due(plan: &Plan, time: i64) -> Option<i64> {
+    let Window { shape: Shape::Hopping { size, advance }, grace } = plan.window()? else {
+        return None;
+    };
+    Some(time - time.rem_euclid(advance) + size + grace)
+}
+
+impl Steps<'_> {
+    pub(super) fn group(&mut self, grouping: &Grouping, time: i64, row: &[Value<'_>]) {
+        let mut key = Vec::with_capacity(64);
+        match grouping.window.map(|window| window.shape) {
+            Some(Shape::Hopping { .. }) => key.resize(WINDOW_PREFIX, b'W'),
+            Some(Shape::Session { .. }) => key.push(b'S'),
+            None => key.push(b'G'),
+        }
+        grouping.groups.iter().for_each(|(group, _)| put(&mut key, &group.eval(row).normalized()));
+        let Some(Window { shape, grace }) = grouping.window else {
+            return self.add_to_group(grouping, &key, (time, row));
+        };
+        match shape {
+            Shape::Session { .. } if time + grace < self.seen => self.is_late = true,
+            Shape::Session { gap } => self.add_to_session(grouping, key, (gap, grace), (time, row)),
+            Shape::Hopping { size, advance } => {
+                let mut start = (time - size).div_euclid(advance) * advance + advance;
+                while start <= time {
+                    let due = start + size + grace;
+                    if due <= self.seen {
+                        self.is_late = true;
+                    } else {
+                        key[1..WINDOW_PREFIX].copy_from_slice(&(start ^ i64::MIN).to_be_bytes());
+                        self.state.update(&key, due, &mut |old, new| {
+                            add(grouping, old, (time, row), new)
+                        });
+                        self.emit_change(grouping, &key, time);
+                    }
+                    start += advance;
+                }
+            }
+        }
+    }
+
+    /// Emits the final result of an entry that is due.
+    pub(super) fn close_group(&mut self, key: &[u8], value: &[u8]) {
+        if let Some(grouping) = self.plan.grouping.as_ref().filter(|it| !it.emits_changes) {
+            self.emit_group(grouping, key, value, 0);
+        }
+    }
+
+    /// Emits the one row that aggregates without `GROUP BY` have even if no record was read.
+    pub fn open_total(self) {
+        let is_total = |it: &Grouping| it.groups.is_empty() && it.window.is_none();
+        if self.plan.mode == Mode::Bounded && self.plan.grouping.as_ref().is_some_and(is_total) {
+            self.state.put(b"G", END, &[]);
+        }
+    }
+
+    fn add_to_group(&mut self, grouping: &Grouping, key: &[u8], (time, row): (i64, &[Value<'_>])) {
+        let may_retract = self.plan.emits_deletes && grouping.having.is_some();
+        let before = self.state.get(key).filter(|_| may_retract).map(<[u8]>::to_vec);
+        let due = if grouping.emits_changes { NEVER } else { END };
+        self.state.update(key, due, &mut |old, new| add(grouping, old, (time, row), new));
+        if !self.emit_change(grouping, key, time)
+            && let Some(before) = before
+            && let Some((row, _)) = result(self.plan, grouping, key, &before)
+        {
+            self.retract(time, &row);
+        }
+    }
+
+    /// Merges the row with the sessions that are at most `gap` away from it.
+    fn add_to_session(
+        &mut self,
+        grouping: &Grouping,
+        mut key: Vec<u8>,
+        (gap, grace): (i64, i64),
+        (time, row): (i64, &[Value<'_>]),
+    ) {
+        let (group_len, mut start, mut end, mut merged) = (key.len(), time, time, None::<Vec<u8>>);
+        put_integer(&mut key, time - gap);
+        loop {
+            let next = self.state.from(&key).next().filter(|it| it.starts_with(&key[..group_len]));
+            let start_of = |key: &[u8]| Reader(self.state.get(key).unwrap_or_default()).integer();
+            let Some(found) = next.filter(|it| start_of(it) <= time + gap).cloned() else { break };
+            let value = self.state.remove(&found).unwrap_or_default();
+            start = start.min(Reader(&value).integer());
+            end = end.max(Reader(&found[group_len..]).integer());
+            merged = Some(
+                merged.map_or_else(|| value.to_vec(), |earlier| merge(grouping, &earlier, &value)),
+            );
+        }
+        key.truncate(group_len);
+        put_integer(&mut key, end);
+        self.state.update(&key, end + gap + grace + 1, &mut |_, new| {
+            add(grouping, merged.as_deref(), (time, row), new);
+            new[..8].copy_from_slice(&(start ^ i64::MIN).to_be_bytes());
+        });
+        self.emit_change(grouping, &key, time);
+    }
+
+    /// Returns whether a row was emitted.
+    fn emit_change(&mut self, grouping: &Grouping, key: &[u8], time: i64) -> bool {
+        let value = grouping.emits_changes.then(|| self.state.get(key).map(<[u8]>::to_vec));
+        value.flatten().is_some_and(|value| self.emit_group(grouping, key, &value, time))
+    }
+
+    /// `time` applies if the group has no window.
+    fn emit_group(&mut self, grouping: &Grouping, key: &[u8], value: &[u8], time: i64) -> bool {
+        let Some((mut row, window_time)) = result(self.plan, grouping, key, value) else {
+            return false;
+        };
+        self.after_grouping(window_time.unwrap_or(time), &mut row);
+        true
+    }
+}
+
+/// Returns the aggregated row of an entry and the time of its window, if it satisfies `HAVING`.
+fn result<'a>(
+    plan: &Plan,
+    grouping: &Grouping,
+    key: &'a [u8],
+    value: &'a [u8],
+) -> Option<(Vec<Value<'a>>, Option<i64>)> {
+    let (mut key, mut value) = (Reader(&key[1..]), Reader(value));
+    let shape = grouping.window.map(|window| window.shape);
+    let first = value.integer();
+    let start = if let Some(Shape::Hopping { .. }) = shape { key.integer() } else { first };
+    let mut row = vec![Value::Null; plan.slots.len()];
+    grouping.groups.iter().for_each(|(_, slot)| row[*slot] = key.value());
+    for (aggregate, _, slot) in &grouping.aggregates {
+        row[*slot] = aggregate.result(read(*aggregate, &mut value));
+    }
+    let time = shape.map(|shape| {
+        let (end, time) = match shape {
+            Shape::Hopping { size, .. } => (start + size, start),
+            Shape::Session { .. } => [key.integer(); 2].into(),
+        };
+        (row[WINDOW_START], row[WINDOW_END]) = (Value::Int(start), Value::Int(end));
+        time
+    });
+    grouping.having.as_ref().is_none_or(|having| having.holds(&row)).then_some((row, time))
+}
+
+/// Writes the entry that results from adding a row to `old`.
+fn add(
+    grouping: &Grouping,
+    old: Option<&[u8]>,
+    (time, row): (i64, &[Value<'_>]),
+    new: &mut Vec<u8>,
+) {
+    let mut old = Reader(old.unwrap_or_default());
+    put_integer(new, old.integer());
+    for (aggregate, argument, _) in &grouping.aggregates {
+        let one = aggregate.of(argument.eval(row), time);
+        write(*aggregate, &aggregate.merge(read(*aggregate, &mut old), one), new);
+    }
+}
+
+fn merge(grouping: &Grouping, earlier: &[u8], later: &[u8]) -> Vec<u8> {
+    let (mut earlier, mut later, mut both) = (Reader(earlier), Reader(later), Vec::new());
+    put_integer(&mut both, earlier.integer().min(later.integer()));
+    for (aggregate, ..) in &grouping.aggregates {
+        let merged = aggregate.merge(read(*aggregate, &mut earlier), read(*aggregate, &mut later));
+        write(*aggregate, &merged, &mut both);
+    }
+    both
+}
+
+/// An entry that has ended yields an accumulator that has seen no value.
+fn read<'a>(aggregate: Aggregate, entry: &mut Reader<'a>) -> Accumulator<'a> {
+    let (value, count) = (entry.value(), entry.integer());
+    let squares =
+        if aggregate.has_squares() { f64::from_bits(entry.integer() as u64) } else { 0.0 };
+    Accumulator { value, count, squares }
+}
+
+fn write(aggregate: Aggregate, accumulator: &Accumulator<'_>, out: &mut Vec<u8>) {
+    put(out, &accumulator.value);
+    put_integer(out, accumulator.count);
+    if aggregate.has_squares() {
+        put_integer(out, accumulator.squares.to_bits() as i64);
+    }
+}

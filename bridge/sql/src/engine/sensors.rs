@@ -1,0 +1,128 @@
+//! Alarms with hysteresis, silent sensors and dead bands, each for one result key at a time.
+
+use super::codec::{self, Reader, put, put_integer};
+use super::state::NEVER;
+use super::{Steps, key_of};
+use crate::format::json;
+use crate::plan::{ALARM, Alarm};
+use crate::sql::ast::{DeadBand, Trigger};
+use crate::value::Value;
+
+/// Readings are decimal, so 20.2 differs from 20.1 by 0.1 although their doubles differ by less.
+const TOLERANCE: f64 = 1e-9;
+
+impl Steps<'_> {
+    pub(super) fn watch(&mut self, alarm: &Alarm, time: i64, row: &mut [Value<'_>]) {
+        let raised = codec::key(b'A', &key_of(self.plan, row));
+        match &alarm.trigger {
+            Trigger::Alarm { raise, .. } if self.state.get(&raised).is_none() => {
+                if raise.holds(row) {
+                    self.state.put(&raised, NEVER, &[]);
+                    self.report(true, time, row);
+                }
+            }
+            Trigger::Alarm { raise, clear } => {
+                if clear.as_ref().map_or_else(|| raise.test(row) == Some(false), |it| it.holds(row))
+                {
+                    self.clear(alarm, &raised, time, row);
+                }
+            }
+            Trigger::Silence(duration) => {
+                let last = [b"Z", &raised[1..]].concat();
+                let last_time = self.state.get(&last).map(|value| Reader(value).integer());
+                // The timer has not fired yet if other partitions are behind.
+                if last_time.is_some_and(|last_time| time - last_time > *duration) {
+                    let value = self.state.remove(&last).unwrap_or_default();
+                    self.report_silence(&last, &value, &mut vec![Value::Null; row.len()]);
+                }
+                self.clear(alarm, &raised, time, row);
+                if last_time.is_none_or(|last_time| time >= last_time) {
+                    self.state.update(&last, time + duration + alarm.delay + 1, &mut |_, out| {
+                        put_integer(out, time);
+                        row.iter().for_each(|value| put(out, value));
+                    });
+                }
+            }
+        }
+    }
+
+    pub(super) fn report_silence<'a>(
+        &mut self,
+        key: &[u8],
+        value: &'a [u8],
+        row: &mut [Value<'a>],
+    ) {
+        let Some(Alarm { trigger: Trigger::Silence(duration), emits_clear, .. }) = self.plan.alarm
+        else {
+            return;
+        };
+        let mut reader = Reader(value);
+        let time = reader.integer();
+        row.fill_with(|| reader.value());
+        if emits_clear {
+            self.state.put(&[b"A", &key[1..]].concat(), NEVER, &[]);
+        }
+        self.report(true, time + duration, row);
+    }
+
+    fn clear(&mut self, alarm: &Alarm, raised: &[u8], time: i64, row: &mut [Value<'_>]) {
+        if self.state.remove(raised).is_some() && alarm.emits_clear {
+            self.report(false, time, row);
+        }
+    }
+
+    fn report(&mut self, is_raised: bool, time: i64, row: &mut [Value<'_>]) {
+        row[ALARM] = Value::Bool(is_raised);
+        self.project(time, row);
+    }
+
+    /// Returns whether a result leaves the dead band, and remembers it if so.
+    pub(super) fn has_changed(
+        &mut self,
+        band: DeadBand,
+        (time, key): (i64, &Value<'_>),
+        columns: &[Value<'_>],
+    ) -> bool {
+        let key = codec::key(b'C', key);
+        let outputs = self.plan.outputs.iter().zip(columns);
+        let compared = outputs.filter(|(output, _)| output.is_compared).map(|(_, value)| value);
+        let is_same = self.state.get(&key).is_some_and(|last| {
+            let mut last = Reader(last);
+            // The distance counts in both directions, because a clock can be set back.
+            let distance = time.abs_diff(last.integer());
+            band.every.is_none_or(|every| distance < every as u64)
+                && compared.clone().all(|value| is_within(band, &last.value(), value, true))
+        });
+        if !is_same {
+            self.state.update(&key, NEVER, &mut |_, out| {
+                put_integer(out, time);
+                compared.clone().for_each(|value| put(out, value));
+            });
+        }
+        !is_same
+    }
+}
+
+/// The band also applies to the fields of a column that is an object.
+fn is_within(band: DeadBand, last: &Value<'_>, value: &Value<'_>, is_column: bool) -> bool {
+    if last == value {
+        return true;
+    }
+    if let (Value::Json(last), Value::Json(value), true) = (last, value, is_column) {
+        let (mut before, mut is_same) = (Vec::new(), true);
+        let are_objects =
+            json::members(last, &mut |name, json| before.push((name.to_string(), json)));
+        let mut before = before.into_iter();
+        let are_objects = are_objects
+            && json::members(value, &mut |name, json| {
+                is_same &= before.next().is_some_and(|(old_name, old)| {
+                    old_name == name
+                        && is_within(band, &json::value(old), &json::value(json), false)
+                });
+            });
+        return are_objects && is_same && before.next().is_none();
+    }
+    let Some((a, b)) = last.as_f64().zip(value.as_f64()) else { return false };
+    let width = if band.is_percent { a.abs() * band.width / 100.0 } else { band.width };
+    last.number().order(&value.number()).is_eq() || (a - b).abs() < width * (1.0 - TOLERANCE)
+}

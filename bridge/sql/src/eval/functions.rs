@@ -1,0 +1,218 @@
+//! Scalar functions, and the operators that are evaluated like them.
+
+use std::cmp::Ordering;
+
+use jiff::Timestamp;
+use jiff::tz::Offset;
+
+use super::{Expr, Operator, text};
+use crate::format::json;
+use crate::value::{Type, Value};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Function {
+    And,
+    Or,
+    Not,
+    /// Whether the operands are in this order, or whether they are not.
+    Compare(Ordering, bool),
+    IsNull,
+    Between,
+    In,
+    Like,
+    /// `CASE WHEN`: pairs of a condition and a value, then the value for `ELSE`.
+    Case,
+    /// `CASE x WHEN`: the same after `x`.
+    Switch,
+    Cast(Type),
+    Coalesce,
+    NullIf,
+    /// `GREATEST` or `LEAST`.
+    Extreme(Ordering),
+    Negate,
+    Abs,
+    Sign,
+    Round,
+    Floor,
+    Ceil,
+    Sqrt,
+    Power,
+    Exp,
+    Ln,
+    Log10,
+    Len,
+    Upper,
+    Lower,
+    Trim,
+    Concat,
+    Substring,
+    Instr,
+    Replace,
+    SplitPart,
+    ArrayLength,
+    FormatTimestamp,
+    Hour,
+    Minute,
+    DayOfWeek,
+}
+
+const MANY: usize = usize::MAX;
+
+/// The name, the least and the most arguments, and the type of the result. `Any` stands for the
+/// type of the arguments.
+pub const FUNCTIONS: &[(&str, Function, usize, usize, Type)] = &[
+    ("ABS", Function::Abs, 1, 1, Type::Any),
+    ("ARRAY_LENGTH", Function::ArrayLength, 1, 1, Type::Bigint),
+    ("CEIL", Function::Ceil, 1, 1, Type::Any),
+    ("COALESCE", Function::Coalesce, 1, MANY, Type::Any),
+    ("CONCAT", Function::Concat, 1, MANY, Type::String),
+    ("DAYOFWEEK", Function::DayOfWeek, 1, 1, Type::Bigint),
+    ("EXP", Function::Exp, 1, 1, Type::Double),
+    ("FLOOR", Function::Floor, 1, 1, Type::Any),
+    ("FORMAT_TIMESTAMP", Function::FormatTimestamp, 1, 1, Type::String),
+    ("GREATEST", Function::Extreme(Ordering::Greater), 1, MANY, Type::Any),
+    ("HOUR", Function::Hour, 1, 1, Type::Bigint),
+    ("IFNULL", Function::Coalesce, 2, 2, Type::Any),
+    ("INSTR", Function::Instr, 2, 2, Type::Bigint),
+    ("LCASE", Function::Lower, 1, 1, Type::String),
+    ("LEAST", Function::Extreme(Ordering::Less), 1, MANY, Type::Any),
+    ("LEN", Function::Len, 1, 1, Type::Bigint),
+    ("LENGTH", Function::Len, 1, 1, Type::Bigint),
+    ("LN", Function::Ln, 1, 1, Type::Double),
+    ("LOG10", Function::Log10, 1, 1, Type::Double),
+    ("LOWER", Function::Lower, 1, 1, Type::String),
+    ("MINUTE", Function::Minute, 1, 1, Type::Bigint),
+    ("NULLIF", Function::NullIf, 2, 2, Type::Any),
+    ("PARSE_TIMESTAMP", Function::Cast(Type::Timestamp), 1, 1, Type::Timestamp),
+    ("POWER", Function::Power, 2, 2, Type::Double),
+    ("REPLACE", Function::Replace, 3, 3, Type::String),
+    ("ROUND", Function::Round, 1, 2, Type::Any),
+    ("SIGN", Function::Sign, 1, 1, Type::Bigint),
+    ("SPLIT_PART", Function::SplitPart, 3, 3, Type::String),
+    ("SQRT", Function::Sqrt, 1, 1, Type::Double),
+    ("SUBSTRING", Function::Substring, 2, 3, Type::String),
+    ("TRIM", Function::Trim, 1, 1, Type::String),
+    ("UCASE", Function::Upper, 1, 1, Type::String),
+    ("UPPER", Function::Upper, 1, 1, Type::String),
+];
+
+impl Function {
+    pub fn takes_numbers(self) -> bool {
+        use Function::*;
+        matches!(self, Negate | Abs | Sign | Round | Floor | Ceil | Sqrt | Power | Exp | Ln | Log10)
+    }
+
+    /// `None` stands for `NULL`.
+    pub(super) fn call<'a>(self, arguments: &'a [Expr], row: &'a [Value<'_>]) -> Option<Value<'a>> {
+        use Function::*;
+        let at = |index: usize| arguments[index].eval(row);
+        let mut values = arguments.iter().map(|argument| argument.eval(row));
+        match self {
+            And | Or | Not | Compare(..) | IsNull | Between | In => {
+                self.decide(arguments, row).map(Value::Bool)
+            }
+            Case | Switch => {
+                let subject = (self == Switch).then(|| at(0));
+                let (otherwise, pairs) = arguments[usize::from(self == Switch)..].split_last()?;
+                let chosen = pairs.chunks_exact(2).find(|pair| match &subject {
+                    Some(subject) => subject.compare(&pair[0].eval(row)) == Some(Ordering::Equal),
+                    None => pair[0].holds(row),
+                });
+                Some(chosen.map_or(otherwise, |pair| &pair[1]).eval(row))
+            }
+            Cast(to) => Some(at(0).cast(to)),
+            Coalesce => values.find(|value| !value.is_null()),
+            NullIf => Some(at(0)).filter(|value| value.compare(&at(1)) != Some(Ordering::Equal)),
+            Extreme(wanted) => values.reduce(|best, value| extreme(best, value, wanted)),
+            Like | Len | Upper | Lower | Trim | Concat | Substring | Instr | Replace
+            | SplitPart => text::call(self, arguments, row),
+            ArrayLength => Some(Value::Int(json::length(&at(0).into_text()?)?)),
+            FormatTimestamp | Hour | Minute | DayOfWeek => {
+                let time = Timestamp::from_millisecond(at(0).as_time()?).ok()?;
+                let civil = Offset::UTC.to_datetime(time);
+                Some(match self {
+                    Hour => Value::Int(civil.hour().into()),
+                    Minute => Value::Int(civil.minute().into()),
+                    DayOfWeek => Value::Int(civil.weekday().to_monday_one_offset().into()),
+                    _ => Value::text(format!("{time:.3}")),
+                })
+            }
+            _ => self.compute(at(0).number(), arguments.get(1).map(|second| second.eval(row))),
+        }
+    }
+
+    /// Evaluates a condition in SQL's logic of three values.
+    fn decide(self, arguments: &[Expr], row: &[Value<'_>]) -> Option<bool> {
+        let compared = |left: &Value<'_>, index: usize| left.compare(&arguments[index].eval(row));
+        match self {
+            Function::Or => any(&mut arguments.iter().map(|it| it.test(row))),
+            Function::And => {
+                any(&mut arguments.iter().map(|it| Some(!it.test(row)?))).map(|it| !it)
+            }
+            Function::Not => Some(!arguments[0].test(row)?),
+            Function::Compare(order, is_wanted) => {
+                Some((compared(&arguments[0].eval(row), 1)? == order) == is_wanted)
+            }
+            Function::Between => {
+                let value = arguments[0].eval(row);
+                let is_below = compared(&value, 1).map(Ordering::is_lt);
+                let is_above = compared(&value, 2).map(Ordering::is_gt);
+                any(&mut [is_below, is_above].into_iter()).map(|is_outside| !is_outside)
+            }
+            Function::In => {
+                let value = arguments[0].eval(row);
+                any(&mut (1..arguments.len()).map(|at| compared(&value, at).map(Ordering::is_eq)))
+            }
+            _ => Some(arguments[0].eval(row).is_null()),
+        }
+    }
+
+    fn compute<'a>(self, number: Value<'a>, second: Option<Value<'a>>) -> Option<Value<'a>> {
+        let (x, is_integer) = (number.as_f64()?, matches!(number, Value::Int(_)));
+        Some(match self {
+            Function::Abs if x >= 0.0 => number,
+            Function::Abs | Function::Negate => Operator::Subtract.apply(Value::Int(0), number),
+            Function::Sign => Value::Int(i64::from(x > 0.0) - i64::from(x < 0.0)),
+            Function::Floor | Function::Ceil if is_integer => number,
+            Function::Floor => Value::Double(x.floor()).normalized(),
+            Function::Ceil => Value::Double(x.ceil()).normalized(),
+            Function::Round => {
+                let digits = second.map_or(Some(0), |digits| digits.as_i64())?.clamp(-300, 300);
+                let scale = 10f64.powi(digits.abs() as i32);
+                match digits {
+                    0.. if is_integer || !(x * scale).is_finite() => number,
+                    1.. => Value::double((x * scale).round() / scale),
+                    _ => Value::double((x / scale).round() * scale).normalized(),
+                }
+            }
+            Function::Power => Value::double(x.powf(second?.as_f64()?)),
+            Function::Sqrt => Value::double(x.sqrt()),
+            Function::Exp => Value::double(x.exp()),
+            Function::Ln => Value::double(x.ln()),
+            _ => Value::double(x.log10()),
+        })
+    }
+}
+
+/// True if any is true, otherwise `NULL` if any is `NULL`.
+fn any(truths: &mut dyn Iterator<Item = Option<bool>>) -> Option<bool> {
+    let mut result = Some(false);
+    for truth in truths {
+        match truth {
+            Some(true) => return truth,
+            Some(false) => {}
+            None => result = None,
+        }
+    }
+    result
+}
+
+/// Returns the greater or the lesser value. Any value beats `NULL`, and a number beats text such as
+/// "nan" or "offline".
+pub(super) fn extreme<'a>(best: Value<'a>, other: Value<'a>, wanted: Ordering) -> Value<'a> {
+    let is_better = match other.compare(&best) {
+        Some(order) => order == wanted,
+        None => other.order(&best).is_lt(),
+    };
+    if is_better { other } else { best }
+}

@@ -1,0 +1,162 @@
+//! Stream SQL: answers questions about topics, and keeps queries running exactly once.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `sql` | parses statements |
+//! | `plan` | checks names and types once, and turns a `SELECT` into steps |
+//! | `value`, `eval`, `format` | values, expressions, and the formats of records |
+//! | `engine` | runs the steps: joins, windows, alarms and their state; no I/O |
+//! | `catalog`, `store` | the definitions, positions and state in the topic `__queries` |
+//! | `run` | reads topics, and commits results, state and positions in one transaction |
+//! | `statement` | executes a statement with a user's permissions |
+//! | `condition` | tests single records for the console, exports and `weir consume` |
+//!
+//! A `SELECT` runs on the thread of its caller. Persistent queries share one thread, which exists
+//! only while the site has any. One task reads all partitions of a query, so a `GROUP BY` or a join
+//! on any column needs no repartitioning.
+
+mod access;
+mod catalog;
+mod condition;
+mod coverage;
+mod engine;
+mod error;
+mod eval;
+mod format;
+mod limits;
+mod plan;
+mod run;
+mod shared;
+mod source;
+mod sql;
+mod statement;
+mod status;
+mod store;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use condition::Condition;
+pub use coverage::Coverages;
+pub use error::{Error, ErrorKind, Position, Result};
+pub use format::Record;
+pub use limits::STATEMENT_BYTES_MAX;
+pub use sql::{Piece, split};
+pub use statement::{Column, Options, Outcome, Rows};
+pub use status::{Counters, QueryState, QueryStatus};
+
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use async_channel::{Receiver, Sender};
+use futures_lite::FutureExt;
+
+use shared::Shared;
+use store::Reach;
+use weir_client::LocalNode;
+use weir_net::auth::{Authority, User};
+use weir_net::runtime::{lock, sleep};
+use weir_schema::{Registry, STACK_BYTES};
+
+/// The interval at which a gateway without a query thread checks for queries created elsewhere.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// The memory for the state of one query.
+    pub state_bytes: u64,
+}
+
+/// The queries of a site, as one gateway sees them. Clones share them.
+#[derive(Clone)]
+pub struct Queries {
+    shared: Arc<Shared>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    /// Holds a message once a statement may have created a query.
+    created: (Sender<()>, Receiver<()>),
+}
+
+impl Queries {
+    pub fn new(
+        settings: &Settings,
+        node: Arc<dyn LocalNode>,
+        authority: Arc<Authority>,
+        registry: Option<Registry>,
+    ) -> Queries {
+        let shared = Arc::new(Shared::new(settings, node, authority, registry));
+        Queries { shared, thread: Arc::default(), created: async_channel::bounded(1) }
+    }
+
+    /// Starts the thread whenever the site has queries. Run it once the gateway serves.
+    pub async fn watch(self) {
+        let mut client = None;
+        self.shared.note_serving();
+        while !self.shared.is_stopping() {
+            let connected = client.get_or_insert_with(|| self.shared.client());
+            let definitions =
+                Box::pin(self.shared.definitions().read(connected, Reach::Complete)).await;
+            let has_queries = definitions.map(|all| catalog::queries(&all).next().is_some());
+            if has_queries == Ok(true) {
+                client = None;
+                self.run_thread().await;
+            }
+            let may_change = has_queries != Ok(false) || !self.shared.is_standalone();
+            if !may_change {
+                client = None;
+            }
+            let created = async { _ = self.created.1.recv().await };
+            created.or(sleep(if may_change { WATCH_INTERVAL } else { Duration::MAX })).await;
+        }
+    }
+
+    /// Commits what is pending and ends the thread. Blocks.
+    pub fn stop(&self) {
+        self.shared.stop();
+        let thread = lock(&self.thread).take();
+        if thread.is_some_and(|thread| thread.join().is_err()) {
+            log::error!("query: the thread panicked");
+        }
+    }
+
+    pub fn status(&self) -> Vec<QueryStatus> {
+        let mut statuses: Vec<_> = self.shared.statuses().into_iter().map(|(_, it)| it).collect();
+        statuses.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        statuses
+    }
+
+    /// Runs one statement with the user's permissions. The future is not `Send`, and needs a stack
+    /// of `schema::STACK_BYTES`. Positions in errors count from `piece.start`.
+    pub async fn execute(
+        &self,
+        piece: Piece<'_>,
+        user: &User,
+        options: Options,
+    ) -> Result<Outcome> {
+        /// Even a statement that fails or is abandoned may have changed the definitions.
+        struct Notify<'q>(&'q Queries);
+        impl Drop for Notify<'_> {
+            fn drop(&mut self) {
+                self.0.shared.signal();
+                let _ = self.0.created.0.try_send(());
+            }
+        }
+        let _notify = Notify(self);
+        Box::pin(statement::execute(&self.shared, piece, user, options)).await
+    }
+
+    /// Starts the thread, and waits until it ends.
+    async fn run_thread(&self) {
+        let (shared, (alive, ended)) = (self.shared.clone(), async_channel::bounded::<()>(1));
+        let builder = std::thread::Builder::new().name("weir-query".into()).stack_size(STACK_BYTES);
+        let started = builder.spawn(move || {
+            smol::block_on(run::run(&shared));
+            drop(alive);
+        });
+        match started {
+            Ok(thread) => *lock(&self.thread) = Some(thread),
+            Err(error) => log::error!("query: cannot start a thread: {error}"),
+        }
+        let _ = ended.recv().await;
+    }
+}

@@ -1,0 +1,369 @@
+//! Checks the names and types in an expression, and turns it into one that can be evaluated.
+
+use super::scope::Scope;
+use super::{ALARM, Grouping, WINDOW_END, WINDOW_START};
+use crate::error::{Error, Position, Result, suggestion};
+use crate::eval::{AGGREGATES, Aggregate, Expr, FUNCTIONS, Function, Operator, Step};
+use crate::format::Origin;
+use crate::limits::{COLUMNS_MAX, TERMS_MAX};
+use crate::sql::ast::{Expression, Term};
+use crate::value::{Type, Value};
+
+/// Functions that are rewritten, instead of being evaluated by name.
+pub const REWRITTEN: [&str; 3] = ["EXTRACTJSONFIELD", "HEADER", "MQTT_TOPIC"];
+
+/// The names that an expression can use, beside the columns of the sources.
+#[derive(Clone, Copy, Default)]
+pub struct Place<'s> {
+    /// Aggregates and window bounds. It is evaluated after grouping.
+    pub is_result: bool,
+    pub has_alarm: bool,
+    /// The columns of the result, by name.
+    pub aliases: &'s [(String, &'s Expression)],
+}
+
+pub struct Binder {
+    pub scope: Scope,
+    pub grouping: Grouping,
+    /// The columns in results that are neither grouped nor aggregated.
+    ungrouped: Vec<(Position, String)>,
+    terms: usize,
+}
+
+type Typed = (Expr, Type);
+
+impl Binder {
+    pub fn new(scope: Scope) -> Binder {
+        Binder { scope, grouping: Grouping::default(), ungrouped: Vec::new(), terms: 0 }
+    }
+
+    /// Checks that results use only columns that exist after grouping.
+    pub fn check_grouped(&self) -> Result<()> {
+        let Some((position, name)) = self.ungrouped.first() else { return Ok(()) };
+        let message = format!("{name} must be in GROUP BY or in an aggregate such as LAST({name})");
+        Err(Error::invalid(*position, message))
+    }
+
+    pub fn condition(&mut self, expression: &Expression, place: Place<'_>) -> Result<Expr> {
+        let typed = self.bind(expression, place)?;
+        require_condition(&typed, expression.position).map(|()| typed.0)
+    }
+
+    pub fn bind(&mut self, expression: &Expression, place: Place<'_>) -> Result<Typed> {
+        let (at, ungrouped_count) = (expression.position, self.ungrouped.len());
+        self.terms += 1;
+        if self.terms > TERMS_MAX || self.scope.slots_count() > 2 * COLUMNS_MAX {
+            return Err(Error::invalid(at, "the query is too large: split it into several"));
+        }
+        let (expr, kind) = match &expression.term {
+            Term::Literal(value) => (Expr::Constant(value.clone()), type_of(value)),
+            Term::Names(names) => self.names(names, at, place)?,
+            Term::Path(base, steps) => path(self.bind(base, place)?, steps.clone(), at)?,
+            Term::Arithmetic(first, rest) => self.arithmetic(first, rest, place)?,
+            Term::Operation(function, operands) => self.operation(*function, operands, place)?,
+            Term::Call(name, arguments) => self.call(name, arguments, at, place)?,
+        };
+        let mut groups = self.grouping.groups.iter().filter(|_| place.is_result);
+        let Some((_, slot)) = groups.find(|(group, _)| is_same(group, &expr, &self.grouping))
+        else {
+            return Ok((expr, kind));
+        };
+        self.ungrouped.truncate(ungrouped_count);
+        Ok((Expr::Slot(*slot), kind))
+    }
+
+    fn names(&mut self, names: &[String], at: Position, place: Place<'_>) -> Result<Typed> {
+        let input = self.scope.input_named(&names[0]).filter(|_| names.len() > 1);
+        let (name, fields) = names[usize::from(input.is_some())..].split_first().expect("a name");
+        let is = |word: &str| input.is_none() && name.eq_ignore_ascii_case(word);
+        let has_window = place.is_result && self.grouping.window.is_some();
+        let base = match place.aliases.iter().find(|(alias, _)| is(alias)) {
+            Some((_, aliased)) => self.bind(aliased, Place { aliases: &[], ..place })?,
+            None if has_window && is("WINDOWSTART") => (Expr::Slot(WINDOW_START), Type::Timestamp),
+            None if has_window && is("WINDOWEND") => (Expr::Slot(WINDOW_END), Type::Timestamp),
+            None if place.has_alarm && is("ALARM") => (Expr::Slot(ALARM), Type::Boolean),
+            None => {
+                let (slot, kind) = self.scope.column(input, name, at)?;
+                self.note_column(place, at, name);
+                (Expr::Slot(slot), kind)
+            }
+        };
+        path(base, fields.iter().cloned().map(Step::Field).collect(), at)
+    }
+
+    pub fn note_column(&mut self, place: Place<'_>, at: Position, name: &str) {
+        if place.is_result {
+            self.ungrouped.push((at, name.into()));
+        }
+    }
+
+    fn arithmetic(
+        &mut self,
+        first: &Expression,
+        rest: &[(Operator, Expression)],
+        place: Place<'_>,
+    ) -> Result<Typed> {
+        let is_text = rest[0].0 == Operator::Concat;
+        let mut operand = |expression: &Expression| {
+            let typed = self.bind(expression, place)?;
+            if is_text {
+                Ok(typed)
+            } else {
+                require_number(&typed, expression.position).map(|()| typed)
+            }
+        };
+        let ((first, mut kind), mut bound) = (operand(first)?, Vec::new());
+        for (operator, expression) in rest {
+            let (expr, other) = operand(expression)?;
+            kind = match (operator, kind, other) {
+                (Operator::Concat, ..) => Type::String,
+                (Operator::Divide, ..) => Type::Double,
+                (_, a, b) if !a.is_number() || !b.is_number() => Type::Any,
+                (_, Type::Double, _) | (_, _, Type::Double) => Type::Double,
+                (Operator::Add | Operator::Subtract, Type::Timestamp, Type::Bigint) => kind,
+                _ => Type::Bigint,
+            };
+            bound.push((*operator, expr));
+        }
+        Ok((Expr::Arithmetic(first.into(), bound), kind))
+    }
+
+    fn operation(
+        &mut self,
+        function: Function,
+        operands: &[Expression],
+        place: Place<'_>,
+    ) -> Result<Typed> {
+        use Function::*;
+        let mut bound = Vec::new();
+        for (index, operand) in operands.iter().enumerate() {
+            let typed = self.bind(operand, place)?;
+            let is_test = function == Case && index % 2 == 0 && index + 1 < operands.len();
+            if is_test || matches!(function, And | Or | Not) {
+                require_condition(&typed, operand.position)?;
+            } else if function.takes_numbers() {
+                require_number(&typed, operand.position)?;
+            }
+            bound.push(typed);
+        }
+        if matches!(function, Compare(..) | Between | In) {
+            let (subject, others) = bound.split_first_mut().expect("a comparison has operands");
+            for (other, operand) in others.iter_mut().zip(&operands[1..]) {
+                make_comparable(other, subject.1, operand.position)?;
+                make_comparable(subject, other.1, operands[0].position)?;
+            }
+        }
+        let is_branch = |index: usize| match function {
+            Case | Switch => {
+                index + 1 == bound.len() || index > 0 && index % 2 == usize::from(function == Case)
+            }
+            Coalesce | Extreme(_) => true,
+            _ => index == 0,
+        };
+        let is_null = |expr: &Expr| *expr == Expr::Constant(Value::Null);
+        let branches =
+            bound.iter().enumerate().filter(|(index, it)| is_branch(*index) && !is_null(&it.0));
+        let common = branches.map(|(_, it)| it.1).reduce(|a, b| if a == b { a } else { Type::Any });
+        let listed = FUNCTIONS.iter().find(|it| it.1 == function).map(|it| it.4);
+        let kind = match (function, listed, common.unwrap_or(Type::Any)) {
+            (And | Or | Not | Compare(..) | IsNull | Between | In | Like, ..) => Type::Boolean,
+            (Cast(kind), ..) => kind,
+            (_, Some(kind), _) if kind != Type::Any => kind,
+            (.., kind) if function.takes_numbers() && !kind.is_number() => Type::Any,
+            (.., kind) => kind,
+        };
+        Ok((Expr::Call(function, bound.into_iter().map(|(expr, _)| expr).collect()), kind))
+    }
+
+    fn call(
+        &mut self,
+        name: &str,
+        arguments: &[Expression],
+        at: Position,
+        place: Place<'_>,
+    ) -> Result<Typed> {
+        let name = name.to_uppercase();
+        let count = |least: usize, most: usize| {
+            let wanted = match most - least {
+                _ if (least..=most).contains(&arguments.len()) => return Ok(()),
+                0 if least == 1 => "1 argument".into(),
+                0 => format!("{least} arguments"),
+                1 => format!("{least} or {most} arguments"),
+                _ => "at least 1 argument".into(),
+            };
+            Err(Error::invalid(at, format!("{name} takes {wanted}")))
+        };
+        if let Some((_, function, least, most, _)) = FUNCTIONS.iter().find(|it| it.0 == name) {
+            count(*least, *most)?;
+            return self.operation(*function, arguments, place);
+        }
+        if let Some((_, aggregate)) = AGGREGATES.iter().find(|it| it.0 == name) {
+            count(1, 1)?;
+            if !place.is_result {
+                let message = format!("{name} is an aggregate: it belongs after SELECT or HAVING");
+                return Err(Error::invalid(at, message));
+            }
+            return self.aggregate(*aggregate, &name, &arguments[0]);
+        }
+        match name.as_str() {
+            "EXTRACTJSONFIELD" => {
+                count(2, 2)?;
+                let steps = json_path(literal(&arguments[1], "a path such as '$.a.b[0]'")?);
+                let steps = steps.ok_or_else(|| {
+                    Error::invalid(arguments[1].position, "expected a path such as '$.a.b[0]'")
+                })?;
+                path(self.bind(&arguments[0], place)?, steps, at)
+            }
+            "HEADER" => {
+                count(1, 1)?;
+                let header = literal(&arguments[0], "the name of a header in quotes")?;
+                let shown = format!("HEADER('{header}')");
+                Ok(self.metadata(Origin::Header(header.into()), &shown, at, place))
+            }
+            "MQTT_TOPIC" => {
+                count(0, 1)?;
+                let (topic, kind) = self.metadata(Origin::MqttTopic, "MQTT_TOPIC()", at, place);
+                let Some(level) = arguments.first() else { return Ok((topic, kind)) };
+                let (slash, level) = (Expr::Constant(Value::text("/")), self.bind(level, place)?.0);
+                Ok((Expr::Call(Function::SplitPart, vec![topic, slash, level]), kind))
+            }
+            _ => {
+                let known = FUNCTIONS.iter().map(|it| it.0).chain(AGGREGATES.map(|it| it.0));
+                let hint = suggestion(&name, known.chain(REWRITTEN).chain(["CAST"]));
+                Err(Error::invalid(at, format!("there is no function {name}{hint}")))
+            }
+        }
+    }
+
+    fn metadata(&mut self, origin: Origin, name: &str, at: Position, place: Place<'_>) -> Typed {
+        self.note_column(place, at, name);
+        (Expr::Slot(self.scope.read(0, origin, Type::String, name).0), Type::String)
+    }
+
+    fn aggregate(
+        &mut self,
+        aggregate: Aggregate,
+        name: &str,
+        argument: &Expression,
+    ) -> Result<Typed> {
+        let typed = self.bind(argument, Place::default())?;
+        if aggregate.takes_numbers() {
+            require_number(&typed, argument.position)?;
+        }
+        let (expr, kind) = typed;
+        let kind = match aggregate {
+            Aggregate::Count => Type::Bigint,
+            Aggregate::Sum if !matches!(kind, Type::Bigint | Type::Double) => Type::Any,
+            Aggregate::Avg | Aggregate::Stddev | Aggregate::StddevPop => Type::Double,
+            _ => kind,
+        };
+        let mut known = self.grouping.aggregates.iter();
+        if let Some((.., slot)) = known.find(|it| it.0 == aggregate && it.1 == expr) {
+            return Ok((Expr::Slot(*slot), kind));
+        }
+        let slot = self.scope.add_slot(name.into());
+        self.grouping.aggregates.push((aggregate, expr, slot));
+        Ok((Expr::Slot(slot), kind))
+    }
+}
+
+/// Compares a group expression with part of a result, in which smaller group expressions have
+/// already been replaced by their slots.
+fn is_same(group: &Expr, part: &Expr, grouping: &Grouping) -> bool {
+    let same = |a: &Expr, b: &Expr| is_same(a, b, grouping);
+    match (group, part) {
+        (_, Expr::Slot(slot)) if group != part => {
+            grouping.groups.iter().any(|(other, its_slot)| its_slot == slot && other == group)
+        }
+        (Expr::Path(a, steps), Expr::Path(b, others)) => steps == others && same(a, b),
+        (Expr::Arithmetic(a, rest), Expr::Arithmetic(b, others)) if rest.len() == others.len() => {
+            same(a, b) && rest.iter().zip(others).all(|(a, b)| a.0 == b.0 && same(&a.1, &b.1))
+        }
+        (Expr::Call(f, arguments), Expr::Call(g, others)) if arguments.len() == others.len() => {
+            f == g && arguments.iter().zip(others).all(|(a, b)| same(a, b))
+        }
+        _ => group == part,
+    }
+}
+
+fn type_of(value: &Value<'_>) -> Type {
+    match value {
+        Value::Bool(_) => Type::Boolean,
+        Value::Int(_) => Type::Bigint,
+        Value::Double(_) => Type::Double,
+        Value::Text(_) => Type::String,
+        _ => Type::Any,
+    }
+}
+
+fn path((base, kind): Typed, steps: Vec<Step>, at: Position) -> Result<Typed> {
+    match kind {
+        _ if steps.is_empty() => Ok((base, kind)),
+        Type::Any | Type::Json | Type::String => Ok((Expr::Path(base.into(), steps), Type::Any)),
+        _ => Err(Error::invalid(at, format!("this is a {}, which has no fields", kind.name()))),
+    }
+}
+
+fn literal<'e>(expression: &'e Expression, wanted: &str) -> Result<&'e str> {
+    match &expression.term {
+        Term::Literal(Value::Text(text)) => Ok(text),
+        _ => Err(Error::invalid(expression.position, format!("expected {wanted}"))),
+    }
+}
+
+/// Parses `$.a.b[0]['c d']`, whose indexes count from 0.
+fn json_path(text: &str) -> Option<Vec<Step>> {
+    let (mut rest, mut steps) = (text.strip_prefix('$')?, Vec::new());
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix('.') {
+            let (name, after) = after.split_at(after.find(['.', '[']).unwrap_or(after.len()));
+            steps.push(Step::Field(Some(name).filter(|name| !name.is_empty())?.into()));
+            rest = after;
+        } else {
+            let (inner, after) = rest.strip_prefix('[')?.split_once(']')?;
+            steps.push(match inner.parse::<u32>() {
+                Ok(index) => Step::Index(i64::from(index) + 1),
+                Err(_) => {
+                    Step::Field(inner.strip_prefix(['\'', '"'])?.strip_suffix(['\'', '"'])?.into())
+                }
+            });
+            rest = after;
+        }
+    }
+    Some(steps)
+}
+
+fn require_condition((_, kind): &Typed, at: Position) -> Result<()> {
+    match kind {
+        Type::Any | Type::Boolean => Ok(()),
+        _ => {
+            Err(Error::invalid(at, format!("expected a condition, but this is a {}", kind.name())))
+        }
+    }
+}
+
+fn require_number((expr, kind): &Typed, at: Position) -> Result<()> {
+    let is_words = matches!(expr, Expr::Constant(text @ Value::Text(_)) if text.number().is_null());
+    if is_words || matches!(kind, Type::Boolean | Type::Json) {
+        return Err(Error::invalid(
+            at,
+            format!("expected a number, but this is a {}", kind.name()),
+        ));
+    }
+    Ok(())
+}
+
+/// Checks one side of a comparison against the type of the other, and parses a time in quotes.
+fn make_comparable(side: &mut Typed, other: Type, at: Position) -> Result<()> {
+    match (&side.0, other) {
+        (Expr::Constant(text @ Value::Text(_)), Type::Timestamp) => {
+            let time = text.as_time();
+            let time = time
+                .ok_or_else(|| Error::invalid(at, "expected a time such as '2026-01-31 12:00'"))?;
+            *side = (Expr::Constant(Value::Int(time)), Type::Timestamp);
+            Ok(())
+        }
+        (_, other) if other.is_number() => require_number(side, at),
+        _ => Ok(()),
+    }
+}

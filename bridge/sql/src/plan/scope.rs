@@ -1,0 +1,180 @@
+//! Resolves column names to slots, and collects the columns to read from each source.
+
+use super::Input;
+use crate::error::{Error, Position, Result, suggestion};
+use crate::format::{Origin, Read};
+use crate::source::{Format, Source, SourceColumn};
+use crate::sql::ast::Aliased;
+use crate::value::Type;
+
+/// The columns that every source has, unless it declares one of the same name.
+const BUILT_IN: [(&str, Origin, Type); 6] = [
+    ("key", Origin::Key, Type::String),
+    ("ROWKEY", Origin::Key, Type::String),
+    ("ROWVALUE", Origin::Whole, Type::Any),
+    ("ROWTIME", Origin::Timestamp, Type::Timestamp),
+    ("ROWPARTITION", Origin::Partition, Type::Bigint),
+    ("ROWOFFSET", Origin::Offset, Type::Bigint),
+];
+
+pub struct Scope {
+    inputs: Vec<Input>,
+    aliases: Vec<String>,
+    slots: Vec<String>,
+}
+
+/// A slot and the type of its values.
+pub type Column = (usize, Type);
+
+impl Scope {
+    /// `sources` has the definition of each of `names`.
+    pub fn new(names: &[Aliased], sources: Vec<Source>) -> Result<Scope> {
+        let slots = ["WINDOWSTART", "WINDOWEND", "ALARM"].map(String::from).into();
+        let mut scope = Scope { inputs: Vec::new(), aliases: Vec::new(), slots };
+        for (Aliased { name, alias }, source) in names.iter().zip(sources) {
+            let alias = alias.as_ref().unwrap_or(name);
+            if scope.input_named(&alias.text).is_some() {
+                let message = format!("two sources are called {}: give one an alias", alias.text);
+                return Err(Error::invalid(alias.position, message));
+            }
+            scope.aliases.push(alias.text.clone());
+            scope.inputs.push(Input {
+                source,
+                reads: vec![],
+                key: 0,
+                time: None,
+                is_lookup: false,
+            });
+        }
+        for index in 0..scope.inputs.len() {
+            scope.inputs[index].key = scope.read(index, Origin::Key, Type::String, "key").0;
+            if let Some(name) = scope.inputs[index].source.timestamp.clone() {
+                scope.inputs[index].time = scope.declared(index, &name).map(|(slot, _)| slot);
+            }
+        }
+        Ok(scope)
+    }
+
+    /// Returns the inputs and the names of the slots.
+    pub fn finish(self) -> (Vec<Input>, Vec<String>) {
+        (self.inputs, self.slots)
+    }
+
+    pub fn inputs(&self) -> &[Input] {
+        &self.inputs
+    }
+
+    pub fn alias(&self, input: usize) -> &str {
+        &self.aliases[input]
+    }
+
+    pub fn input_named(&self, alias: &str) -> Option<usize> {
+        let exact = self.aliases.iter().position(|it| it == alias);
+        exact.or_else(|| self.aliases.iter().position(|it| it.eq_ignore_ascii_case(alias)))
+    }
+
+    pub fn slots_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn add_slot(&mut self, name: String) -> usize {
+        self.slots.push(name);
+        self.slots.len() - 1
+    }
+
+    /// Returns the input that fills a slot, and the place in its records.
+    pub fn origin(&self, slot: usize) -> Option<(usize, &Origin)> {
+        self.inputs.iter().enumerate().find_map(|(index, input)| {
+            input.reads.iter().find(|read| read.slot == slot).map(|read| (index, &read.origin))
+        })
+    }
+
+    pub fn read(&mut self, input: usize, origin: Origin, kind: Type, name: &str) -> Column {
+        let reads = &self.inputs[input].reads;
+        if let Some(read) = reads.iter().find(|read| read.origin == origin && read.kind == kind) {
+            return (read.slot, kind);
+        }
+        let slot = self.add_slot(match self.inputs.len() {
+            1 => name.into(),
+            _ => format!("{}.{name}", self.aliases[input]),
+        });
+        self.inputs[input].reads.push(Read { origin, kind, slot, name: name.into() });
+        (slot, kind)
+    }
+
+    /// Resolves `name`, or `alias.name` if the input is given.
+    pub fn column(&mut self, input: Option<usize>, name: &str, at: Position) -> Result<Column> {
+        let index = match input {
+            Some(index) => index,
+            None => self.input_with(name, at)?,
+        };
+        if let Some(column) = self.declared(index, name) {
+            return Ok(column);
+        }
+        let Input { source, time, .. } = &self.inputs[index];
+        match BUILT_IN.iter().find(|(built_in, ..)| name.eq_ignore_ascii_case(built_in)) {
+            Some((_, Origin::Timestamp, kind)) if time.is_some() => Ok((time.unwrap_or(0), *kind)),
+            Some((name, origin, kind)) => Ok(self.read(index, origin.clone(), *kind, name)),
+            None if !source.is_open => {
+                let known = source.columns.iter().map(|column| column.name.as_str());
+                let hint = suggestion(name, known.chain(BUILT_IN.map(|(name, ..)| name)));
+                Err(Error::invalid(at, format!("{} has no column {name}{hint}", source.name)))
+            }
+            None if name.eq_ignore_ascii_case("value") => {
+                Ok(self.read(index, Origin::Value, Type::Any, "value"))
+            }
+            None => {
+                // A field that is spelt in two ways is still one column, for example in GROUP BY.
+                let mut reads = self.inputs[index].reads.iter();
+                let known = reads.find(|read| read.name.eq_ignore_ascii_case(name));
+                let name = known.map_or(name, |read| &read.name).to_string();
+                Ok(self.read(index, Origin::Field(name.clone()), Type::Any, &name))
+            }
+        }
+    }
+
+    fn declared(&mut self, input: usize, name: &str) -> Option<Column> {
+        let source = &self.inputs[input].source;
+        let SourceColumn { name, kind, is_key } = source.column(name)?.clone();
+        let origin = match source.format {
+            _ if is_key => Origin::Key,
+            Format::Delimited(_) => {
+                Origin::Position(source.value_columns().position(|column| column.name == name)?)
+            }
+            _ => Origin::Field(name.clone()),
+        };
+        Some(self.read(input, origin, kind, &name))
+    }
+
+    /// Finds the input that a name without an alias belongs to.
+    fn input_with(&self, name: &str, at: Position) -> Result<usize> {
+        if BUILT_IN.iter().any(|(built_in, ..)| name.eq_ignore_ascii_case(built_in)) {
+            return Ok(0);
+        }
+        let having = |has: &dyn Fn(&Source) -> bool| -> Vec<usize> {
+            (0..self.inputs.len()).filter(|index| has(&self.inputs[*index].source)).collect()
+        };
+        let is_value = name.eq_ignore_ascii_case("value");
+        let mut found =
+            having(&|source| source.column(name).is_some() || is_value && source.is_open);
+        if found.is_empty() {
+            found = having(&|source| source.is_open);
+        }
+        match found[..] {
+            [first, second, ..] => {
+                let (a, b) = (&self.aliases[first], &self.aliases[second]);
+                Err(Error::invalid(
+                    at,
+                    format!("{name} is ambiguous: write {a}.{name} or {b}.{name}"),
+                ))
+            }
+            [] if self.inputs.len() > 1 => {
+                let columns = self.inputs.iter().flat_map(|input| &input.source.columns);
+                let known = columns.map(|column| &column.name).chain(&self.aliases);
+                let hint = suggestion(name, known.map(String::as_str));
+                Err(Error::invalid(at, format!("no source has a column {name}{hint}")))
+            }
+            _ => Ok(found.first().copied().unwrap_or(0)),
+        }
+    }
+}

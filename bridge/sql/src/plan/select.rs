@@ -1,0 +1,252 @@
+//! Plans a `SELECT` clause by clause, and rejects the combinations that have no meaning.
+
+use super::bind::{Binder, Place};
+use super::scope::Scope;
+use super::{
+    ALARM, Alarm, GRACE_MS, Mode, Output, Pairing, Plan, Role, WINDOW_END, WINDOW_START, Window,
+    columns, joins,
+};
+use crate::error::{Error, Position, Result};
+use crate::eval::{Expr, Function};
+use crate::format::Origin;
+use crate::limits::GROUPS_MAX;
+use crate::source::{Format, Kind, Source};
+use crate::sql::ast::{Emit, Expression, Item, Select, Shape, Term, Trigger};
+use crate::value::{Type, Value};
+
+type Aliases<'s> = &'s [(String, &'s Expression)];
+
+/// `sources` defines the statement's inputs, in order. `format` is the output's format.
+pub fn plan(select: &Select, sources: Vec<Source>, mode: Mode, format: Format) -> Result<Plan> {
+    check_clauses(select, mode)?;
+    let mut binder = Binder::new(Scope::new(&select.sources, sources)?);
+    let (pairing, lookups) = joins::plan(&mut binder, &select.joins)?;
+    let filter = condition(&mut binder, select.filter.as_ref(), Place::default())?;
+    let aliases = columns::aliases(&select.items);
+    let delay = pairing.as_ref().map_or(0, |pairing| pairing.within + pairing.grace + 1);
+    plan_groups(&mut binder, select, &aliases, delay)?;
+
+    let has_alarm = select.when.as_ref().is_some_and(|when| when.emits_clear);
+    let place = Place { is_result: true, has_alarm, aliases: &[] };
+    let mut outputs = columns::plan(&mut binder, &select.items, place)?;
+    let place = Place { has_alarm: false, aliases: &aliases, ..place };
+    binder.grouping.having = condition(&mut binder, select.having.as_ref(), place)?;
+    let alarm = plan_alarm(&mut binder, select, place, delay)?;
+    let mut order = Vec::new();
+    for (expression, is_descending) in &select.order {
+        order.push((binder.bind(by_number(expression, select)?, place)?.0, *is_descending));
+    }
+    let is_grouped = check_grouping(&binder, select, mode)?;
+    let key = plan_key(&mut binder, select, &mut outputs, (is_grouped, pairing.as_ref()))?;
+    if format != Format::Text {
+        add_implied_columns(&binder, &mut outputs, has_alarm);
+    }
+    let mut stored = outputs.iter().filter(|output| output.role != Role::Key);
+    let is_whole = stored.all(|output| output.role == Role::Spread)
+        && outputs.iter().any(|output| output.role == Role::Spread);
+    let is_unchanged = is_whole && format == Format::Auto && binder.scope.inputs().len() == 1;
+    let unchanged =
+        is_unchanged.then(|| binder.scope.read(0, Origin::Stored, Type::Any, "value").0);
+
+    let Binder { scope, mut grouping, .. } = binder;
+    let (mut inputs, slots) = scope.finish();
+    lookups.iter().for_each(|lookup| inputs[lookup.input].is_lookup = true);
+    let is_from_table = inputs[0].source.kind == Kind::Table && pairing.is_none();
+    let mut key_reads = inputs[0].reads.iter().filter(|read| read.origin == Origin::Key);
+    let keeps_key = key_reads.any(|read| key == [Expr::Slot(read.slot)]);
+    grouping.emits_changes = match select.emit {
+        Some((_, Emit::Changes)) => true,
+        _ => grouping.window.is_none() && mode != Mode::Bounded,
+    };
+    let can_delete =
+        if is_grouped { grouping.window.is_none() } else { is_from_table && keeps_key };
+    Ok(Plan {
+        emits_deletes: mode == Mode::Table && can_delete && alarm.is_none(),
+        reads_latest: is_from_table && mode == Mode::Bounded,
+        sets_grace: select.window.is_some_and(|(_, window)| window.grace.is_some())
+            || select.joins.iter().any(|join| join.grace.is_some()),
+        grouping: is_grouped.then_some(grouping),
+        dead_band: if let Some((_, Emit::OnChange(band))) = select.emit {
+            Some(band)
+        } else {
+            None
+        },
+        mode,
+        slots,
+        inputs,
+        pairing,
+        lookups,
+        filter,
+        alarm,
+        key,
+        outputs,
+        unchanged,
+        order,
+    })
+}
+
+fn condition(
+    binder: &mut Binder,
+    clause: Option<&Expression>,
+    place: Place<'_>,
+) -> Result<Option<Expr>> {
+    clause.map(|expression| binder.condition(expression, place)).transpose()
+}
+
+/// Rejects the clauses that do not fit the kind of statement.
+fn check_clauses(select: &Select, mode: Mode) -> Result<()> {
+    let is_persistent = matches!(mode, Mode::Stream | Mode::Table);
+    let order = select.order.first().map(|(expression, _)| expression.position);
+    let too_many_groups = format!("GROUP BY takes at most {GROUPS_MAX} expressions");
+    let wrong = [
+        (
+            order.filter(|_| mode != Mode::Bounded),
+            "ORDER BY needs all rows, so it works only in a SELECT that does not follow",
+        ),
+        (select.groups.get(GROUPS_MAX).map(|group| group.position), &too_many_groups),
+        (
+            select.limit.filter(|_| is_persistent).map(|(position, _)| position),
+            "a persistent query never ends, so it takes no LIMIT",
+        ),
+        (
+            select.late_into.as_ref().filter(|_| !is_persistent).map(|name| name.position),
+            "LATE INTO works only in CREATE ... AS SELECT",
+        ),
+    ];
+    reject_first(&wrong)
+}
+
+fn reject_first(wrong: &[(Option<Position>, &str)]) -> Result<()> {
+    let found =
+        wrong.iter().find_map(|(position, message)| Some(Error::invalid((*position)?, *message)));
+    found.map_or(Ok(()), Err)
+}
+
+/// Returns whether the query groups its rows.
+fn check_grouping(binder: &Binder, select: &Select, mode: Mode) -> Result<bool> {
+    let grouping = &binder.grouping;
+    let is_grouped = !grouping.groups.is_empty() || !grouping.aggregates.is_empty();
+    if !is_grouped {
+        let having = select.having.as_ref().map(|having| having.position);
+        reject_first(&[
+            (
+                select.window.map(|(at, _)| at),
+                "a window needs GROUP BY or an aggregate such as AVG",
+            ),
+            (having, "HAVING needs GROUP BY or an aggregate: use WHERE to filter records"),
+        ])?;
+        return Ok(false);
+    }
+    binder.check_grouped()?;
+    let never_ends = mode != Mode::Bounded;
+    let is_from_table = binder.scope.inputs()[0].source.kind == Kind::Table;
+    let is_endless = |(_, emit): &(_, Emit)| *emit == Emit::Final && select.window.is_none();
+    reject_first(&[
+        (
+            select.partition_by.as_ref().map(|it| it.position),
+            "GROUP BY sets the key, so the query takes no PARTITION BY",
+        ),
+        (
+            select.emit.filter(|emit| never_ends && is_endless(emit)).map(|(at, _)| at),
+            "without a window, no result is ever final: add a WINDOW, or use EMIT CHANGES",
+        ),
+        (
+            (never_ends && is_from_table).then(|| select.sources[0].name.position),
+            "the changes of a table cannot be aggregated: aggregate the stream behind it",
+        ),
+    ])?;
+    Ok(true)
+}
+
+/// `delay` is the time for which a join can hold rows back.
+fn plan_groups(
+    binder: &mut Binder,
+    select: &Select,
+    aliases: Aliases<'_>,
+    delay: i64,
+) -> Result<()> {
+    binder.grouping.window = select.window.map(|(_, window)| Window {
+        shape: window.shape,
+        grace: window.grace.unwrap_or(GRACE_MS) + delay,
+    });
+    for expression in &select.groups {
+        let expression = by_number(expression, select)?;
+        // In `SELECT MAX(x) AS x ... GROUP BY x`, the name can only mean the column.
+        let by_alias = binder.bind(expression, Place { aliases, ..Place::default() });
+        let (expr, _) = by_alias.or_else(|_| binder.bind(expression, Place::default()))?;
+        let slot = binder.scope.add_slot("group".into());
+        binder.grouping.groups.push((expr, slot));
+    }
+    Ok(())
+}
+
+/// Replaces the number in `GROUP BY 1` or `ORDER BY 2` with that column.
+fn by_number<'s>(expression: &'s Expression, select: &'s Select) -> Result<&'s Expression> {
+    let Term::Literal(Value::Int(number)) = expression.term else { return Ok(expression) };
+    let items = usize::try_from(number).ok().and_then(|count| select.items.get(..count));
+    match items.filter(|items| items.iter().all(|item| matches!(item, Item::One(..)))) {
+        Some([.., Item::One(column, _)]) => Ok(column),
+        _ => Err(Error::invalid(expression.position, format!("SELECT lists no column {number}"))),
+    }
+}
+
+fn plan_alarm(
+    binder: &mut Binder,
+    select: &Select,
+    place: Place<'_>,
+    delay: i64,
+) -> Result<Option<Alarm>> {
+    let Some(when) = &select.when else { return Ok(None) };
+    let trigger = match &when.trigger {
+        Trigger::Silence(duration) => Trigger::Silence(*duration),
+        Trigger::Alarm { raise, clear } => Trigger::Alarm {
+            raise: binder.condition(raise, place)?,
+            clear: condition(binder, clear.as_ref(), place)?,
+        },
+    };
+    let delay = binder.grouping.window.map_or(delay, |window| match window.shape {
+        Shape::Hopping { size, .. } => size + window.grace,
+        Shape::Session { gap } => gap + window.grace + 1,
+    });
+    Ok(Some(Alarm { trigger, emits_clear: when.emits_clear, delay }))
+}
+
+/// Returns the key of the results, and marks the column that holds it.
+fn plan_key(
+    binder: &mut Binder,
+    select: &Select,
+    outputs: &mut [Output],
+    (is_grouped, pairing): (bool, Option<&Pairing>),
+) -> Result<Vec<Expr>> {
+    let column = outputs.iter_mut().find(|output| output.name.eq_ignore_ascii_case("key"));
+    let of_input = |input: usize| Expr::Slot(binder.scope.inputs()[input].key);
+    let key = match (&select.partition_by, &column) {
+        _ if is_grouped => {
+            binder.grouping.groups.iter().map(|(_, slot)| Expr::Slot(*slot)).collect()
+        }
+        (Some(expression), _) => vec![binder.bind(expression, Place::default())?.0],
+        (None, Some(column)) => vec![column.expr.clone()],
+        (None, None) if pairing.is_some() => {
+            vec![Expr::Call(Function::Coalesce, vec![of_input(0), of_input(1)])]
+        }
+        (None, None) => vec![of_input(0)],
+    };
+    if let Some(column) = column.filter(|column| key == std::slice::from_ref(&column.expr)) {
+        (column.role, column.is_compared) = (Role::Key, false);
+    }
+    Ok(key)
+}
+
+fn add_implied_columns(binder: &Binder, outputs: &mut Vec<Output>, has_alarm: bool) {
+    let has_window = binder.grouping.window.is_some();
+    let shows_alarm = outputs.iter().any(|output| !output.expr.reads_only(&|slot| slot != ALARM));
+    for (is_wanted, name, slot, kind) in [
+        (has_window, "WINDOWSTART", WINDOW_START, Type::Timestamp),
+        (has_window, "WINDOWEND", WINDOW_END, Type::Timestamp),
+        (has_alarm && !shows_alarm, "ALARM", ALARM, Type::Boolean),
+    ] {
+        if is_wanted && (slot == ALARM || !columns::is_taken(outputs, name)) {
+            columns::add(binder, outputs, name.into(), (Expr::Slot(slot), kind));
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The position in one input partition, and the records that have been fetched but not yet read.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use weir_protocol::batch::{self, Header};
+use weir_protocol::bytes::SliceReader;
+
+use crate::catalog::Position;
+use crate::format::Record;
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{Batch, Batches, Fetched, open_section, record_timestamp};
+
+/// The most open windows whose first offsets are remembered. Later ones share the last.
+const OPEN_MAX: usize = 64;
+
+pub struct Cursor {
+    input: usize,
+    partition: i32,
+    position: Position,
+    /// The offset at which a bounded query ends.
+    stop: i64,
+    /// The last stable offset and the high watermark, unless the last fetch failed.
+    ends: Option<(i64, i64)>,
+    /// The last stable offset of the last fetch that succeeded.
+    known_end: i64,
+    batches: Option<Batches>,
+    fetched_bytes: usize,
+    /// The batch that is being read, with its decompressed records.
+    open: Option<(Header, Bytes)>,
+    head: Option<Head>,
+    /// The timestamp of the next record, or else of the last one.
+    timestamp: i64,
+}
+
+/// The next record.
+struct Head {
+    /// Its bytes in the open batch. They are empty if the rest of the batch is malformed.
+    bytes: Range<usize>,
+    next_offset: i64,
+}
+
+impl Cursor {
+    pub fn new((input, partition): (usize, i32), position: Position, is_bounded: bool) -> Cursor {
+        Cursor {
+            input,
+            partition,
+            stop: if is_bounded { position.history_end } else { i64::MAX },
+            ends: None,
+            known_end: position.history_end,
+            batches: None,
+            fetched_bytes: 0,
+            open: None,
+            head: None,
+            timestamp: i64::MIN,
+            position,
+        }
+    }
+
+    pub fn input(&self) -> usize {
+        self.input
+    }
+
+    pub fn partition(&self) -> i32 {
+        self.partition
+    }
+
+    pub fn position(&self) -> &Position {
+        &self.position
+    }
+
+    pub fn timestamp(&self) -> i64 {
+        self.timestamp
+    }
+
+    pub fn has_record(&self) -> bool {
+        self.head.is_some()
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.ends.is_none()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.position.offset >= self.stop
+    }
+
+    /// Whether it has read everything that was committed at the last fetch.
+    pub fn is_at_end(&self) -> bool {
+        self.is_finished() || self.ends.is_some_and(|(stable, _)| self.position.offset >= stable)
+    }
+
+    /// Whether, in addition, no open transaction holds records back.
+    pub fn is_idle(&self) -> bool {
+        self.is_finished() || self.ends.is_some_and(|(_, high)| self.position.offset >= high)
+    }
+
+    pub fn lag(&self) -> u64 {
+        (self.known_end.min(self.stop) - self.position.offset).max(0) as u64
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.open.as_ref().map_or(0, |(_, section)| self.fetched_bytes + section.len())
+    }
+
+    /// Takes a response, or `None` if the fetch failed.
+    pub fn fill(&mut self, fetched: Option<&Fetched>) {
+        self.ends = fetched.map(|fetched| (fetched.last_stable_offset, fetched.high_watermark));
+        if let Some(fetched) = fetched {
+            (self.known_end, self.fetched_bytes) =
+                (fetched.last_stable_offset, fetched.records.len());
+            self.batches = Some(Batches::new(fetched));
+            self.find_head(0);
+        }
+    }
+
+    /// Continues at another offset, because the log no longer has the one that was next.
+    pub fn jump(&mut self, offset: i64) {
+        let position = &mut self.position;
+        if offset > position.offset {
+            position.first = offset;
+        } else {
+            position.first = position.first.min(offset);
+            position.history_end = position.history_end.min(offset);
+            self.stop = if self.stop == i64::MAX { i64::MAX } else { offset };
+        }
+        (position.offset, position.epoch) = (offset, None);
+    }
+
+    /// Returns the next record, or the number of records that are skipped because their batch is
+    /// malformed.
+    pub fn record(&self) -> Result<Record<'_>, u64> {
+        let (Some(head), Some((header, section))) = (&self.head, &self.open) else { return Err(0) };
+        let Some(Ok(record)) = batch::records(&section[head.bytes.clone()], 1).next() else {
+            return Err(
+                (head.next_offset - self.position.offset.max(header.base_offset.0)).max(1) as u64
+            );
+        };
+        let batch::Record { key, value, headers, .. } = record;
+        let (partition, offset) = (self.partition, head.next_offset - 1);
+        Ok(Record { partition, offset, timestamp: self.timestamp, key, value, headers })
+    }
+
+    pub fn advance(&mut self) {
+        if let Some(Head { bytes, next_offset }) = self.head.take() {
+            self.position.offset = next_offset;
+            self.position.epoch =
+                self.open.as_ref().map(|(header, _)| header.partition_leader_epoch);
+            self.find_head(if bytes.is_empty() { usize::MAX } else { bytes.end });
+        }
+    }
+
+    pub fn set_time(&mut self, time: i64) {
+        self.position.time = time;
+    }
+
+    /// Notes that the next record is in a window that closes at `due`.
+    pub fn open_window(&mut self, due: i64) {
+        let Position { open, offset, .. } = &mut self.position;
+        let is_full = open.len() >= OPEN_MAX;
+        match open.last_mut() {
+            Some((last, _)) if *last >= due || is_full => *last = due.max(*last),
+            _ => open.push((due, *offset)),
+        }
+    }
+
+    /// Notes that all windows up to a time have been emitted.
+    pub fn close_windows(&mut self, time: i64) {
+        self.position.open.retain(|(due, _)| *due > time);
+    }
+
+    /// Finds the first unread record from a byte of the open batch on.
+    fn find_head(&mut self, mut at: usize) {
+        while self.position.offset < self.stop {
+            let Some((header, section)) = &self.open else {
+                if !self.open_next() {
+                    break;
+                }
+                at = 0;
+                continue;
+            };
+            let batch_end = header.last_offset().0 + 1;
+            if at >= section.len() {
+                // Compaction may have removed the last records of the batch.
+                self.position.offset = self.position.offset.max(batch_end);
+                self.open = None;
+                continue;
+            }
+            let peeked = peek(&section[at..])
+                .filter(|(.., delta)| (0..=header.last_offset_delta).contains(delta));
+            let Some((len, timestamp_delta, offset_delta)) = peeked else {
+                self.head = Some(Head { bytes: 0..0, next_offset: batch_end });
+                return;
+            };
+            let offset = header.base_offset.0 + i64::from(offset_delta);
+            if offset >= self.position.offset {
+                self.timestamp = record_timestamp(header, timestamp_delta);
+                self.head = Some(Head { bytes: at..at + len, next_offset: offset + 1 });
+                return;
+            }
+            at += len;
+        }
+        (self.batches, self.open) = (None, None);
+    }
+
+    /// Opens the next batch of records, and returns false if the response has no more.
+    fn open_next(&mut self) -> bool {
+        match self.batches.as_mut().and_then(Iterator::next) {
+            Some(Ok(Batch::Data(header, _) | Batch::Skipped(header)))
+                if header.last_offset().0 < self.position.offset => {}
+            Some(Ok(Batch::Data(header, batch))) => {
+                // A section that cannot be decompressed is treated like one that is malformed.
+                let section = open_section(&header, &batch, SECTION_BYTES_MAX);
+                self.open = Some((header, section.unwrap_or(Bytes::from_static(&[0xff]))));
+            }
+            Some(Ok(Batch::Skipped(header))) => self.position.offset = header.last_offset().0 + 1,
+            Some(Err(_)) | None => return false,
+        }
+        true
+    }
+}
+
+/// Returns the length, the timestamp delta and the offset delta of the first record.
+fn peek(records: &[u8]) -> Option<(usize, i64, i32)> {
+    let mut outer = SliceReader::new(records);
+    let mut record = SliceReader::new(outer.nullable_bytes().ok()??.get(1..)?);
+    Some((records.len() - outer.rest().len(), record.varlong().ok()?, record.varint().ok()?))
+}

@@ -1,0 +1,313 @@
+//! Fetches the partitions of a query's inputs, and decides which one is read next.
+//!
+//! Tables come first, so that no row is joined with a table that is only partly loaded. Of the
+//! streams, the partition that is furthest behind in time comes first. Otherwise a backlog would
+//! keep the windows of one partition open until all others had caught up.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::cursor::Cursor;
+use crate::catalog::{InputPositions, Position, Start};
+use crate::plan::{Mode, Plan};
+use crate::sql::ast::Since;
+use weir_client::{Client, EARLIEST, FetchFrom, FetchLimits, LATEST};
+use weir_net::runtime::{sleep, wall_ms};
+
+/// The interval at which a query checks for new partitions.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The bytes that are fetched for all partitions of an input together, and for each at least.
+const FETCH_BYTES: usize = 512 << 10;
+const PARTITION_BYTES_MIN: usize = 16 << 10;
+
+/// Large batches in many partitions can exceed this. They are then read without regard to order.
+const BUFFERED_BYTES_MAX: usize = 8 << 20;
+
+pub struct Inputs {
+    topics: Vec<InputTopic>,
+    cursors: Vec<Cursor>,
+    is_bounded: bool,
+    is_timed: bool,
+    is_crowded: bool,
+    refreshed: Option<Instant>,
+    /// Whether the saved positions have been compared with the history of the logs.
+    is_verified: bool,
+    /// The inputs whose topics were created again, until [`Inputs::take_replaced`] is called.
+    replaced: Vec<usize>,
+    /// Whether the last fetch brought a record, or at least markers and aborted batches.
+    has_moved: bool,
+}
+
+struct InputTopic {
+    name: String,
+    id: TopicId,
+    is_lookup: bool,
+}
+
+/// Finds the offsets at which a query starts. With `tail`, it starts that many records before the
+/// end of each partition.
+pub async fn locate(
+    client: &Client,
+    plan: &Plan,
+    since: Option<Since>,
+    tail: Option<i64>,
+) -> weir_client::Result<Start> {
+    let since = since.or((plan.mode == Mode::Following).then_some(Since::Now));
+    let since_ms = match since {
+        Some(Since::Ago(duration)) => Some(wall_ms() - duration),
+        Some(Since::Time(time)) => Some(time),
+        Some(Since::Now) | None => None,
+    };
+    let mut inputs = Vec::new();
+    for input in &plan.inputs {
+        let (topic, mut partitions) = (client.topic(&input.source.topic).await?, Vec::new());
+        for partition in &topic.partitions {
+            let from = match (since, since_ms) {
+                _ if input.is_lookup => EARLIEST,
+                (_, Some(time)) => time.max(0),
+                (Some(_), None) => LATEST,
+                (None, None) => EARLIEST,
+            };
+            let wanted = [LATEST, from].map(|time| (topic.name.clone(), partition.index, time));
+            let found = client.list_offsets(&wanted).await?;
+            let (history_end, offset) = (found[0].offset, found[1].offset);
+            let offset = if offset < 0 { history_end } else { offset.min(history_end) };
+            let offset = tail.map_or(offset, |tail| offset.max(history_end - tail));
+            partitions.push(Position { offset, first: offset, history_end, ..Position::default() });
+        }
+        inputs.push(InputPositions { topic_id: topic.id, partitions });
+    }
+    Ok(Start { inputs, since_ms })
+}
+
+/// Waits until one of the partitions has a record at its offset, for at most `limit`.
+pub async fn wait_for_records(client: &Client, mut from: Vec<FetchFrom>, limit: Duration) {
+    let mut seen = std::collections::BTreeSet::new();
+    from.retain(|it| seen.insert((it.topic.clone(), it.partition)));
+    let limits =
+        FetchLimits { max_wait: limit, min_bytes: 1, max_bytes: 1, partition_max_bytes: 1 };
+    let is_fine = |all: Vec<weir_client::Fetched>| all.iter().all(|it| !it.error_code.is_error());
+    if from.is_empty() || !client.fetch(&from, limits).await.is_ok_and(is_fine) {
+        sleep(limit.min(Duration::from_millis(250))).await;
+    }
+}
+
+impl Inputs {
+    pub fn new(plan: &Plan, positions: &[InputPositions]) -> Inputs {
+        let (is_bounded, mut topics, mut cursors) = (plan.mode == Mode::Bounded, vec![], vec![]);
+        for (index, input) in plan.inputs.iter().enumerate() {
+            let InputPositions { topic_id, partitions } =
+                positions.get(index).cloned().unwrap_or_default();
+            topics.push(InputTopic {
+                name: input.source.topic.clone(),
+                id: topic_id,
+                is_lookup: input.is_lookup,
+            });
+            let partitions = partitions.into_iter().zip(0..);
+            cursors.extend(
+                partitions.map(|(at, partition)| Cursor::new((index, partition), at, is_bounded)),
+            );
+        }
+        let is_timed = plan.is_timed();
+        Inputs {
+            topics,
+            cursors,
+            is_bounded,
+            is_timed,
+            is_crowded: false,
+            refreshed: None,
+            is_verified: false,
+            replaced: Vec::new(),
+            has_moved: false,
+        }
+    }
+
+    pub fn positions(&self) -> Vec<InputPositions> {
+        let of_input = |(index, topic): (usize, &InputTopic)| {
+            let own = self.cursors.iter().filter(|cursor| cursor.input() == index);
+            InputPositions {
+                topic_id: topic.id,
+                partitions: own.map(|it| it.position().clone()).collect(),
+            }
+        };
+        self.topics.iter().enumerate().map(of_input).collect()
+    }
+
+    pub fn has_moved(&self) -> bool {
+        self.has_moved
+    }
+
+    pub fn take_replaced(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.replaced)
+    }
+
+    pub fn cursors(&self) -> &[Cursor] {
+        &self.cursors
+    }
+
+    pub fn cursor(&mut self, index: usize) -> &mut Cursor {
+        &mut self.cursors[index]
+    }
+
+    /// The partitions that have a time, which are all but those of tables that are looked up.
+    pub fn streams(&mut self) -> impl Iterator<Item = &mut Cursor> {
+        self.cursors.iter_mut().filter(|cursor| !self.topics[cursor.input()].is_lookup)
+    }
+
+    /// The time that all partitions have reached.
+    pub fn watermark(&mut self) -> i64 {
+        let running = self.streams().filter(|cursor| !cursor.is_finished());
+        running.map(|cursor| cursor.position().time).min().unwrap_or(0)
+    }
+
+    /// The time that any partition has reached.
+    pub fn latest(&mut self) -> i64 {
+        self.streams().map(|cursor| cursor.position().time).max().unwrap_or(0)
+    }
+
+    /// The offsets at which a new record would let the query continue.
+    pub fn awaited(&self) -> impl Iterator<Item = FetchFrom> {
+        self.cursors
+            .iter()
+            .filter(|it| !it.has_record() && !it.is_finished())
+            .map(|it| self.from(it))
+    }
+
+    /// Returns the cursor with the record that is next, unless a fetch is needed first.
+    pub fn next(&self) -> Option<usize> {
+        let (mut best, mut best_rank) = (None, (true, i64::MAX));
+        for (index, cursor) in self.cursors.iter().enumerate() {
+            let is_stream = !self.topics[cursor.input()].is_lookup;
+            let can_pass = is_stream && (self.is_crowded || cursor.has_failed() && !self.is_timed);
+            if !cursor.has_record() && (can_pass || cursor.is_at_end()) {
+                continue;
+            }
+            let rank = (
+                is_stream,
+                if self.is_timed { cursor.position().time } else { cursor.timestamp() },
+            );
+            if best.is_none() || rank < best_rank {
+                (best, best_rank) = (Some(index), rank);
+            }
+        }
+        best.filter(|index| self.cursors[*index].has_record())
+    }
+
+    /// Fetches for the partitions that have no record left, and counts the offsets that are gone.
+    /// After an error, the partitions that it does not concern can still be read.
+    pub async fn fill(&mut self, client: &Client, missed: &mut u64) -> weir_client::Result<()> {
+        let mut outcome = self.refresh(client).await;
+        self.has_moved = false;
+        self.is_crowded =
+            self.cursors.iter().map(Cursor::buffered_bytes).sum::<usize>() > BUFFERED_BYTES_MAX;
+        // Tables follow the streams in this order, so they are at least as new.
+        for input in 0..self.topics.len() {
+            if self.is_verified && (!self.is_crowded || self.topics[input].is_lookup) {
+                outcome = outcome.and(self.fetch(client, input, missed).await);
+            }
+        }
+        if outcome.is_err() {
+            self.refreshed = None;
+        }
+        outcome
+    }
+
+    async fn fetch(
+        &mut self,
+        client: &Client,
+        input: usize,
+        missed: &mut u64,
+    ) -> weir_client::Result<()> {
+        let is_wanted = |it: &Cursor| it.input() == input && !it.has_record() && !it.is_finished();
+        let wanted: Vec<usize> =
+            (0..self.cursors.len()).filter(|it| is_wanted(&self.cursors[*it])).collect();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let from: Vec<FetchFrom> =
+            wanted.iter().map(|index| self.from(&self.cursors[*index])).collect();
+        wanted.iter().for_each(|index| self.cursors[*index].fill(None));
+        let limits = FetchLimits {
+            max_wait: Duration::ZERO,
+            min_bytes: 0,
+            max_bytes: BUFFERED_BYTES_MAX as i32 / 4,
+            partition_max_bytes: (FETCH_BYTES / self.cursors.len()).max(PARTITION_BYTES_MIN) as i32,
+        };
+        let InputTopic { name, id, .. } = &self.topics[input];
+        let mut outcome = Ok(());
+        for fetched in
+            client.fetch_by_id(&BTreeMap::from([(name.clone(), *id)]), &from, limits).await?
+        {
+            let found =
+                wanted.iter().find(|index| self.cursors[**index].partition() == fetched.partition);
+            let Some(cursor) = found.map(|index| &mut self.cursors[*index]) else { continue };
+            let offset = cursor.position().offset;
+            match fetched.error_code {
+                ErrorCode::NONE => cursor.fill(Some(&fetched)),
+                ErrorCode::OFFSET_OUT_OF_RANGE => {
+                    let (start, end) = (
+                        client.log_start(name, fetched.partition).await?,
+                        client.log_end(name, fetched.partition).await?,
+                    );
+                    if !(start..=end).contains(&offset) {
+                        *missed += (start - offset).max(0) as u64;
+                        cursor.jump(offset.min(end).max(start));
+                    }
+                }
+                code => {
+                    outcome = weir_client::Error::check(code, || {
+                        format!("reading {name}-{}", fetched.partition)
+                    })
+                }
+            }
+            self.has_moved |= cursor.has_record() || cursor.position().offset != offset;
+        }
+        outcome
+    }
+
+    /// Notices new partitions, and topics that were created again.
+    async fn refresh(&mut self, client: &Client) -> weir_client::Result<()> {
+        if self.is_bounded || self.refreshed.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL) {
+            self.is_verified |= self.is_bounded;
+            return Ok(());
+        }
+        let time = self.watermark();
+        for (input, known) in self.topics.iter_mut().enumerate() {
+            let topic = client.topic(&known.name).await?;
+            if std::mem::replace(&mut known.id, topic.id) != topic.id {
+                self.cursors.retain(|cursor| cursor.input() != input);
+                self.replaced.push(input);
+            }
+            let count = self.cursors.iter().filter(|cursor| cursor.input() == input).count();
+            for partition in count as i32..topic.partitions.len() as i32 {
+                self.cursors.push(Cursor::new(
+                    (input, partition),
+                    Position { time, ..Position::default() },
+                    false,
+                ));
+            }
+        }
+        // A restore can take back records that were read, and new ones then reuse their offsets.
+        for cursor in self.cursors.iter_mut().filter(|_| !self.is_verified) {
+            let (name, Position { offset, epoch, .. }) =
+                (&self.topics[cursor.input()].name, cursor.position());
+            if let Some(epoch) = *epoch
+                && let Some(end) = client.epoch_end(name, cursor.partition(), epoch).await?
+                && end.offset < *offset
+            {
+                cursor.jump(end.offset);
+            }
+        }
+        (self.is_verified, self.refreshed) = (true, Some(Instant::now()));
+        Ok(())
+    }
+
+    fn from(&self, cursor: &Cursor) -> FetchFrom {
+        let (topic, partition) = (self.topics[cursor.input()].name.clone(), cursor.partition());
+        FetchFrom { topic, partition, offset: cursor.position().offset }
+    }
+}

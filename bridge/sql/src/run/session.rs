@@ -1,0 +1,371 @@
+//! Runs all persistent queries under one producer epoch, from fencing to the first error.
+//!
+//! A session starts by fencing its predecessor, which aborts or completes what that left open, and
+//! then reads everything back. Every error ends the session, so it never matters whether a commit
+//! whose response was lost has happened.
+//!
+//! Why one transaction for all queries, at most once a second: each costs several flushes whatever
+//! its size, and a card allows about 20 a second.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_lite::FutureExt;
+
+use super::entry::{Entry, Halt};
+use super::inputs::wait_for_records;
+use super::outbox::{Failure, Outbox, Sender};
+use super::runner::{is_first, lag};
+use crate::catalog::{self, Definition, Entries, PROGRESS, Progress, RESULTS_WRITER, STATE, TOPIC};
+use crate::limits::QUERY_SHARES;
+use crate::shared::Shared;
+use crate::status::QueryState;
+use crate::store::{self, Reach};
+use weir_client::{Client, ErrorKind, OwnedRecord, Transaction, TransactionalId};
+use weir_net::runtime::{sleep_until, wall_ms};
+
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval at which a query without results saves its position.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The least time between two rounds that have both reached the end of their inputs.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The interval between checks of the definitions, the site and the lag of stopped queries.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time that a transaction blocks consumers if no other gateway takes over.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct Session<'s> {
+    shared: &'s Shared,
+    client: Client,
+    /// A fetch that waits holds up the requests behind it, so it has connections of its own.
+    waiter: Client,
+    sender: Sender,
+    /// The outbox of `__queries`.
+    own: Outbox,
+    entries: Vec<Entry>,
+    definitions: Entries<Definition>,
+    progress: Entries<Progress>,
+    rights_version: Option<u64>,
+    checked_at: Instant,
+    committed_at: Option<Instant>,
+}
+
+/// The reason why a session ends.
+pub enum End {
+    /// The gateway stops, another one has taken over, or a query was dropped.
+    Over,
+    /// A query has stopped with records in the open transaction.
+    Abort,
+    Failed(Failure),
+}
+
+impl<'s> Session<'s> {
+    /// `halts` has the queries that an earlier session has stopped, by id.
+    pub async fn start(
+        shared: &'s Shared,
+        halts: &[(u64, Halt)],
+    ) -> weir_client::Result<Session<'s>> {
+        let client = shared.client();
+        let id = TransactionalId { id: RESULTS_WRITER.into(), timeout: TRANSACTION_TIMEOUT };
+        let sender = Sender::new(Transaction::start(client.clone(), &id).await?);
+        store::prepare(&client).await?;
+        let own = Outbox::open(&client, TOPIC).await?;
+        if client.topic(TOPIC).await?.partitions.len() <= STATE as usize {
+            let context = format!("the topic {TOPIC} was not created by Weir: delete it");
+            return Err(weir_client::Error::new(ErrorKind::Login, context));
+        }
+        let mut session = Session {
+            definitions: shared.definitions().read(&client, Reach::Complete).await?,
+            progress: shared.progress().read(&client, Reach::Complete).await?,
+            waiter: shared.client(),
+            entries: Vec::new(),
+            rights_version: None,
+            checked_at: Instant::now(),
+            committed_at: None,
+            shared,
+            client,
+            sender,
+            own,
+        };
+        session.add_entries(halts);
+        session.remove_orphans().await?;
+        Ok(session)
+    }
+
+    pub fn halts(&self) -> Vec<(u64, Halt)> {
+        self.entries.iter().filter_map(|it| Some((it.query().id, it.halt()?.clone()))).collect()
+    }
+
+    /// Lets the queries that write to a topic wait.
+    pub fn suspend_writers(&mut self, topic: &str, error: &weir_client::Error) {
+        for entry in &mut self.entries {
+            let definition = entry.definition();
+            if definition.source.topic == topic || definition.aside(entry.query()) == topic {
+                entry.stop(QueryState::Waiting, Some(error.to_string()));
+            }
+        }
+    }
+
+    pub async fn run(&mut self) -> End {
+        let mut is_woken = true;
+        loop {
+            if let Err(end) = self.round(&mut is_woken).await {
+                return end;
+            }
+        }
+    }
+
+    async fn round(&mut self, is_woken: &mut bool) -> Result<(), End> {
+        let start = Instant::now();
+        if std::mem::take(is_woken) || self.checked_at.elapsed() >= CHECK_INTERVAL {
+            self.follow_catalog().await?;
+            self.check_permissions()?;
+            self.start_queries().await?;
+        }
+        let mut has_more = false;
+        for index in 0..self.entries.len() {
+            self.entries[index].fill(&self.client).await;
+            // Permissions are checked after the fetch, so that nothing is used that arrived later.
+            self.check_permissions()?;
+            has_more |= self.work(index)?;
+            if self.entries[index].is_full() {
+                self.send(index..index + 1).await?;
+            }
+        }
+        if self.committed_at.is_none_or(|at| at.elapsed() >= COMMIT_INTERVAL) {
+            self.commit(false).await?;
+        }
+        self.publish();
+        if has_more {
+            *is_woken = self.shared.take_signal();
+        } else {
+            *is_woken = self
+                .wait(start)
+                .or(async {
+                    self.shared.signalled().await;
+                    true
+                })
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next commit if one is needed, and otherwise for records. Returns false.
+    async fn wait(&self, round_start: Instant) -> bool {
+        let next_commit = self.committed_at.map_or(round_start, |at| at + COMMIT_INTERVAL);
+        sleep_until(next_commit.max(round_start + ROUND_INTERVAL)).await;
+        if !self.entries.iter().any(Entry::is_urgent) {
+            // In a site, the request returns only when all leaders have responded.
+            let limit = if self.shared.is_standalone() { CHECK_INTERVAL } else { ROUND_INTERVAL };
+            wait_for_records(
+                &self.waiter,
+                self.entries.iter().flat_map(Entry::awaited).collect(),
+                limit,
+            )
+            .await;
+        }
+        false
+    }
+
+    fn work(&mut self, index: usize) -> Result<bool, End> {
+        let (limit, own) = (self.shared.state_bytes_max(), self.entries[index].state_bytes());
+        let others = self.entries.iter().map(Entry::state_bytes).sum::<usize>() - own;
+        match self.entries[index]
+            .work(limit, limit.saturating_mul(QUERY_SHARES).saturating_sub(others).max(own))
+        {
+            Ok(has_more) => Ok(has_more),
+            Err(error) => self.stop(index, QueryState::Failed, Some(error)).map(|()| false),
+        }
+    }
+
+    fn stop(&mut self, index: usize, state: QueryState, error: Option<String>) -> Result<(), End> {
+        let has_sent = self.entries[index].has_sent();
+        self.entries[index].stop(state, error);
+        if has_sent { Err(End::Abort) } else { Ok(()) }
+    }
+
+    /// Applies new definitions, and ends the session if it should not continue.
+    async fn follow_catalog(&mut self) -> Result<(), End> {
+        self.checked_at = Instant::now();
+        let definitions = self.shared.definitions().read(&self.client, Reach::Visible).await?;
+        let current = |entry: &Entry| {
+            catalog::queries(&definitions).find(|(_, it)| it.id == entry.query().id)
+        };
+        if self.entries.iter().any(|entry| current(entry).is_none()) {
+            return Err(End::Over);
+        }
+        let has_queries = catalog::queries(&definitions).next().is_some();
+        let is_over = self.shared.is_stopping() || !has_queries || !is_first(&self.client).await?;
+        if is_over
+            || self
+                .entries
+                .iter()
+                .any(|it| it.is_running() && current(it).is_some_and(|it| it.1.is_paused))
+        {
+            self.check_permissions()?;
+            self.commit(true).await?;
+        }
+        if is_over {
+            return Err(End::Over);
+        }
+        if !Arc::ptr_eq(&definitions, &self.definitions) {
+            for entry in &mut self.entries {
+                current(entry)
+                    .into_iter()
+                    .for_each(|(definition, _)| entry.set_definition(definition.clone()));
+            }
+            (self.definitions, self.rights_version) = (definitions, None);
+            self.add_entries(&[]);
+        }
+        for entry in self.entries.iter_mut().filter(|entry| !entry.is_running()) {
+            lag(&self.client, entry.query(), entry.committed())
+                .await
+                .into_iter()
+                .for_each(|lag| entry.set_lag(lag));
+        }
+        Ok(())
+    }
+
+    /// Adds the queries that are new. One whose progress is of a newer release is left alone.
+    fn add_entries(&mut self, halts: &[(u64, Halt)]) {
+        for (definition, query) in catalog::queries(&self.definitions) {
+            if self.entries.iter().all(|entry| entry.query().id != query.id)
+                && let Some(progress) = query.progress(&self.progress)
+            {
+                let halt =
+                    halts.iter().find(|(id, _)| *id == query.id).map(|(_, halt)| halt.clone());
+                self.entries.push(Entry::new(definition.clone(), progress, halt));
+            }
+        }
+    }
+
+    fn check_permissions(&mut self) -> Result<(), End> {
+        let version = self.shared.rights_version();
+        if self.rights_version.replace(version) == Some(version) {
+            return Ok(());
+        }
+        for index in 0..self.entries.len() {
+            let access = self.shared.access(&self.entries[index].definition().owner);
+            if let Some((state, error)) = self.entries[index].check(access) {
+                self.stop(index, state, error)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn start_queries(&mut self) -> Result<(), End> {
+        let mut loading = Vec::new();
+        for (index, entry) in self.entries.iter_mut().enumerate() {
+            if entry.start(&self.client, self.shared).await && entry.committed().state_bytes > 0 {
+                loading.push((entry.query().id.to_be_bytes(), index));
+            }
+        }
+        if loading.is_empty() {
+            return Ok(());
+        }
+        // State is written only right before a commit, so the open transaction has none.
+        let mut load = |record: OwnedRecord| {
+            if let Some((id, key)) = record.key.as_deref().and_then(<[u8]>::split_first_chunk)
+                && let Some((_, index)) = loading.iter().find(|(wanted, _)| wanted == id)
+            {
+                self.entries[*index].load(key, record.value.as_deref());
+            }
+        };
+        store::read(&self.client, (STATE, 0), Reach::Complete, &mut load).await?;
+        Ok(())
+    }
+
+    /// Adds tombstones for the state and the progress of dropped queries to the next commit.
+    async fn remove_orphans(&mut self) -> weir_client::Result<()> {
+        // A definition of a newer release may be that of any id.
+        let may_be_used = |key: &String| {
+            self.definitions.values().any(Option::is_none)
+                || catalog::queries(&self.definitions)
+                    .any(|(_, query)| query.progress_key() == *key)
+        };
+        let orphans: Vec<&String> = self.progress.keys().filter(|key| !may_be_used(key)).collect();
+        let ids: Vec<_> =
+            orphans.iter().filter_map(|key| u64::from_str_radix(key, 16).ok()).collect();
+        let mut keys = BTreeSet::new();
+        let mut collect = |record: OwnedRecord| {
+            let key = record.key.unwrap_or_default();
+            if ids.iter().any(|id| key.starts_with(&id.to_be_bytes())) {
+                let _ = if record.value.is_some() {
+                    keys.insert(key.to_vec())
+                } else {
+                    keys.remove(&*key)
+                };
+            }
+        };
+        if !ids.is_empty() {
+            store::read(&self.client, (STATE, 0), Reach::Complete, &mut collect).await?;
+        }
+        let state = keys.iter().map(|key| (STATE, &key[..]));
+        for (partition, key) in state.chain(orphans.iter().map(|key| (PROGRESS, key.as_bytes()))) {
+            self.own.push_to(partition as usize, wall_ms(), (Some(key), None), &[]);
+        }
+        Ok(())
+    }
+
+    /// Produces the results of some queries, without committing them.
+    async fn send(&mut self, entries: std::ops::Range<usize>) -> Result<(), End> {
+        self.prepare(entries.clone()).await?;
+        let mut outboxes: Vec<_> =
+            self.entries[entries].iter_mut().flat_map(Entry::outboxes).collect();
+        self.sender.send(&mut outboxes).await.map_err(End::Failed)
+    }
+
+    async fn prepare(&mut self, entries: std::ops::Range<usize>) -> Result<(), End> {
+        for index in entries {
+            if let Err(error) = self.entries[index].prepare(&self.client).await {
+                self.stop(index, QueryState::Waiting, Some(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits if any query needs it. The others join in when their own turn is near.
+    async fn commit(&mut self, saves_all: bool) -> Result<(), End> {
+        let start = Instant::now();
+        self.prepare(0..self.entries.len()).await?;
+        let has_waited =
+            |entry: &Entry, time: Duration| entry.unsaved_for().is_some_and(|it| it >= time);
+        let saves_all =
+            saves_all || self.entries.iter().any(|entry| has_waited(entry, SAVE_INTERVAL));
+        let is_urgent = self.own.bytes() > 0 || self.entries.iter().any(Entry::is_urgent);
+        let age_min = if saves_all { Duration::ZERO } else { SAVE_INTERVAL * 2 / 3 };
+        for entry in self.entries.iter_mut().filter(|_| is_urgent || saves_all) {
+            if (entry.is_urgent() || has_waited(entry, age_min)) && !entry.save(&mut self.own) {
+                let error = format!("its state or its positions do not fit into {TOPIC}");
+                entry.stop(QueryState::Failed, Some(error));
+                return Err(End::Abort);
+            }
+        }
+        let mut outboxes: Vec<_> = self.entries.iter_mut().flat_map(Entry::outboxes).collect();
+        outboxes.push(&mut self.own);
+        self.sender.send(&mut outboxes).await.map_err(End::Failed)?;
+        if self.sender.is_open() {
+            self.sender.commit().await?;
+            self.entries.iter_mut().for_each(Entry::note_commit);
+            self.committed_at = Some(start);
+        }
+        Ok(())
+    }
+
+    fn publish(&self) {
+        self.shared.set_status(
+            self.entries.iter().map(|it| (it.query().id, it.status(self.shared))).collect(),
+        );
+    }
+}
+
+impl From<weir_client::Error> for End {
+    fn from(error: weir_client::Error) -> End {
+        End::Failed(error.into())
+    }
+}

@@ -1,0 +1,241 @@
+//! Turns the results of a persistent query, and the records that it sets aside, into records.
+//!
+//! The node trusts the `mqtt.*` and `weir.*` headers in batches from the in-memory connection. So
+//! results have no headers, and those of a record that is set aside are renamed.
+
+use std::rc::Rc;
+
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::outbox::{Header, Outbox};
+use super::task::Output;
+use crate::access::Access;
+use crate::catalog::{self, Definition, Query};
+use crate::engine::Emitted;
+use crate::format::{Record, encode};
+use crate::limits::BURST_BYTES_MAX;
+use crate::plan::Plan;
+use crate::shared::Shared;
+use crate::source::{Format, Kind};
+use crate::store::{self, Reach};
+use crate::value::Value;
+use weir_client::{Client, ErrorKind, NewTopic};
+use weir_net::runtime::wall_ms;
+
+/// Results are produced early once there are this many bytes, but committed no sooner.
+const PENDING_BYTES: usize = 512 << 10;
+
+/// The headers that the gateway adds to a record that is set aside.
+const OWN_HEADERS: [&str; 4] =
+    ["weir.query.reason", "weir.query.topic", "weir.query.partition", "weir.query.offset"];
+
+pub struct Writer {
+    plan: Rc<Plan>,
+    format: Format,
+    results: Outbox,
+    value: Vec<u8>,
+    access: Access,
+    /// Whether the topic was named with `LATE INTO`.
+    keeps_all: bool,
+    aside_topic: NewTopic,
+    /// It is opened when the first record is set aside. Until then, records wait in `waiting`.
+    aside: Option<Outbox>,
+    waiting: Vec<Aside>,
+    waiting_bytes: usize,
+    has_overflowed: bool,
+}
+
+#[derive(Default)]
+struct Aside {
+    timestamp: i64,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    /// The gateway's own come first.
+    headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
+/// Returns the topics for a query's results and for the records that it sets aside.
+pub fn new_topics(definition: &Definition, query: &Query) -> [NewTopic; 2] {
+    let topic = |name, partitions, policy: &str| NewTopic {
+        name,
+        partitions,
+        replication_factor: query.replicas,
+        configs: vec![("cleanup.policy".into(), policy.into())],
+    };
+    let policy = if definition.source.kind == Kind::Table { "compact" } else { "delete" };
+    [
+        topic(definition.source.topic.clone(), query.partitions, policy),
+        topic(definition.aside(query), 1, "delete"),
+    ]
+}
+
+impl Writer {
+    pub async fn open(
+        (client, shared): (&Client, &Shared),
+        (definition, query): (&Definition, &Query),
+        plan: Rc<Plan>,
+        access: Access,
+    ) -> weir_client::Result<Writer> {
+        let [results, aside_topic] = new_topics(definition, query);
+        let results = match Outbox::open(client, &results.name).await {
+            Err(error) if is_missing(&error) => {
+                // DROP commits before it deletes the topic, so this read shows whether it did.
+                let definitions = shared.definitions().read(client, Reach::Complete).await?;
+                if catalog::queries(&definitions).all(|(_, other)| other.id != query.id) {
+                    return Err(error);
+                }
+                open(client, &results, &access).await?
+            }
+            opened => opened?,
+        };
+        Ok(Writer {
+            plan,
+            format: query.format,
+            results,
+            value: Vec::new(),
+            access,
+            keeps_all: query.late_into.is_some(),
+            aside_topic,
+            aside: None,
+            waiting: Vec::new(),
+            waiting_bytes: 0,
+            has_overflowed: false,
+        })
+    }
+
+    pub fn set_access(&mut self, access: Access) {
+        self.access = access;
+    }
+
+    pub fn topic_id(&self) -> TopicId {
+        self.results.topic_id()
+    }
+
+    pub fn has_pending(&self) -> bool {
+        self.pending_bytes() > 0
+    }
+
+    /// Whether results were dropped, because one record caused too many. The query must then stop.
+    pub fn has_overflowed(&self) -> bool {
+        self.has_overflowed
+    }
+
+    /// Moves the records that were set aside to their outbox. Unless the query names that topic,
+    /// they are dropped if it cannot be used.
+    pub async fn prepare(&mut self, client: &Client) -> weir_client::Result<()> {
+        if self.aside.is_none() && !self.waiting.is_empty() {
+            match open(client, &self.aside_topic, &self.access).await {
+                Ok(outbox) => self.aside = Some(outbox),
+                Err(error) if self.keeps_all || error.is_retriable() => return Err(error),
+                Err(error) => log::debug!("query: records are not set aside: {error}"),
+            }
+        }
+        let waiting = std::mem::take(&mut self.waiting);
+        self.waiting_bytes = 0;
+        let Some(outbox) = &mut self.aside else { return Ok(()) };
+        for Aside { timestamp, key, value, headers } in waiting {
+            let headers: Vec<Header<'_>> =
+                headers.iter().map(|(name, it)| (&**name, it.as_deref())).collect();
+            if !outbox.push(timestamp, (key.as_deref(), value.as_deref()), &headers) {
+                outbox.push(
+                    timestamp,
+                    (None, None),
+                    &headers[..headers.len().min(OWN_HEADERS.len())],
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub fn outboxes(&mut self) -> impl Iterator<Item = &mut Outbox> {
+        self.value = Vec::new();
+        [&mut self.results].into_iter().chain(&mut self.aside)
+    }
+
+    fn pending_bytes(&self) -> usize {
+        self.results.bytes() + self.aside.as_ref().map_or(0, Outbox::bytes) + self.waiting_bytes
+    }
+
+    fn add_aside(&mut self, aside: Aside) {
+        if self.access.may(Operation::Write, &self.aside_topic.name) {
+            let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+            let headers = aside.headers.iter().map(|(name, value)| 48 + name.len() + len(value));
+            self.waiting_bytes += len(&aside.key) + len(&aside.value) + headers.sum::<usize>();
+            self.waiting.push(aside);
+        }
+    }
+}
+
+impl Output for Writer {
+    fn result(&mut self, emitted: &Emitted<'_>) -> bool {
+        self.has_overflowed |= self.pending_bytes() > BURST_BYTES_MAX;
+        if self.has_overflowed {
+            return true;
+        }
+        let value = match (emitted.columns, emitted.unchanged) {
+            (_, Some(Value::Bytes(stored))) => Some(&**stored),
+            (Some(columns), _) => {
+                let bytes_max = self.results.record_bytes_max();
+                encode(&mut self.value, self.format, (&self.plan.outputs, columns), bytes_max);
+                Some(&*self.value)
+            }
+            (None, _) => None,
+        };
+        let is_taken =
+            self.results.push(emitted.time, (emitted.key.key_bytes().as_deref(), value), &[]);
+        if !is_taken {
+            let reason = b"a result is larger than the max.message.bytes of its topic";
+            let headers = vec![(OWN_HEADERS[0].into(), Some(reason.into()))];
+            self.add_aside(Aside { timestamp: wall_ms(), headers, ..Aside::default() });
+        }
+        is_taken
+    }
+
+    fn set_aside(&mut self, topic: &str, record: &Record<'_>, reason: Option<&str>) {
+        if reason.is_none() && !self.keeps_all {
+            return;
+        }
+        let (partition, offset) = (record.partition.to_string(), record.offset.to_string());
+        // Even the reason can name a column of the input.
+        let is_copied = self.keeps_all || self.access.is_public(topic);
+        let reason = if is_copied { reason } else { Some("unreadable") };
+        let own =
+            OWN_HEADERS.into_iter().zip([reason.unwrap_or("late"), topic, &partition, &offset]);
+        let headers = own.map(|(name, value)| (name.into(), Some(value.into()))).collect();
+        let mut aside = Aside { timestamp: wall_ms(), headers, ..Aside::default() };
+        if is_copied {
+            (aside.key, aside.value) = (record.key.map(Vec::from), record.value.map(Vec::from));
+            aside.timestamp = record.timestamp.max(0);
+            aside.headers.extend(record.headers.iter().map(|(name, value)| {
+                (weir_client::headers::of_copy(name).into(), value.map(Vec::from))
+            }));
+        }
+        self.add_aside(aside);
+    }
+
+    fn is_full(&self) -> bool {
+        self.pending_bytes() >= PENDING_BYTES
+    }
+}
+
+/// Opens a topic, and creates it if there is none and the user may.
+async fn open(client: &Client, topic: &NewTopic, access: &Access) -> weir_client::Result<Outbox> {
+    match client.topic(&topic.name).await {
+        Err(error) if is_missing(&error) => {
+            if !access.may(Operation::Create, &topic.name) {
+                let context = format!("creating the topic {}", topic.name);
+                let kind = ErrorKind::Code(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+                return Err(weir_client::Error::new(kind, context));
+            }
+            store::create(client, topic).await?;
+        }
+        found => drop(found?),
+    }
+    Outbox::open(client, &topic.name).await
+}
+
+fn is_missing(error: &weir_client::Error) -> bool {
+    error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+}

@@ -1,0 +1,235 @@
+//! Parses expressions, from the operator that binds least to the one that binds most.
+
+use std::cmp::Ordering;
+
+use super::ast::{Expression, Term};
+use super::lexer::Kind;
+use super::parser::Parser;
+use crate::error::{Error, Position, Result};
+use crate::eval::{Function, Operator, Step};
+use crate::value::Value;
+
+/// Each comparison holds if the operands are in this order, or if they are not.
+const COMPARISONS: [(&str, Function); 8] = [
+    ("=", Function::Compare(Ordering::Equal, true)),
+    ("==", Function::Compare(Ordering::Equal, true)),
+    ("<>", Function::Compare(Ordering::Equal, false)),
+    ("!=", Function::Compare(Ordering::Equal, false)),
+    ("<", Function::Compare(Ordering::Less, true)),
+    (">=", Function::Compare(Ordering::Less, false)),
+    (">", Function::Compare(Ordering::Greater, true)),
+    ("<=", Function::Compare(Ordering::Greater, false)),
+];
+
+const ARITHMETIC: [&[(&str, Operator)]; 3] = [
+    &[("||", Operator::Concat)],
+    &[("+", Operator::Add), ("-", Operator::Subtract)],
+    &[("*", Operator::Multiply), ("/", Operator::Divide), ("%", Operator::Remainder)],
+];
+
+impl Parser<'_> {
+    pub fn expression(&mut self) -> Result<Expression> {
+        self.enter()?;
+        let expression = self.logical(Function::Or);
+        self.leave();
+        expression
+    }
+
+    pub fn expressions(&mut self) -> Result<Vec<Expression>> {
+        let mut list = vec![self.expression()?];
+        while self.eat(",") {
+            list.push(self.expression()?);
+        }
+        Ok(list)
+    }
+
+    fn logical(&mut self, function: Function) -> Result<Expression> {
+        let (position, is_or, mut operands) = (self.position(), function == Function::Or, vec![]);
+        loop {
+            let operand = if is_or { self.logical(Function::And)? } else { self.negation()? };
+            if self.eat(if is_or { "OR" } else { "AND" }) {
+                operands.push(operand);
+            } else if operands.is_empty() {
+                return Ok(operand);
+            } else {
+                operands.push(operand);
+                return Ok(operation(position, function, operands));
+            }
+        }
+    }
+
+    fn negation(&mut self) -> Result<Expression> {
+        let position = self.position();
+        if !self.eat("NOT") {
+            return self.comparison();
+        }
+        self.enter()?;
+        let operand = self.negation()?;
+        self.leave();
+        Ok(operation(position, Function::Not, vec![operand]))
+    }
+
+    fn comparison(&mut self) -> Result<Expression> {
+        let left = self.arithmetic(0)?;
+        let position = left.position;
+        if let Some(function) = self.eat_one(&COMPARISONS) {
+            return Ok(operation(position, function, vec![left, self.arithmetic(0)?]));
+        }
+        let is_null_test = self.eat("IS");
+        let is_negated = self.eat("NOT");
+        let (function, mut operands) = if is_null_test {
+            self.expect("NULL")?;
+            (Function::IsNull, Vec::new())
+        } else if self.eat("BETWEEN") {
+            let low = self.arithmetic(0)?;
+            self.expect("AND")?;
+            (Function::Between, vec![low, self.arithmetic(0)?])
+        } else if self.eat_phrase("IN (")? {
+            let list = self.expressions()?;
+            self.expect(")")?;
+            (Function::In, list)
+        } else if self.eat("LIKE") {
+            (Function::Like, vec![self.arithmetic(0)?])
+        } else if is_negated {
+            return Err(self.unexpected("BETWEEN, IN or LIKE"));
+        } else {
+            return Ok(left);
+        };
+        operands.insert(0, left);
+        let test = operation(position, function, operands);
+        Ok(if is_negated { operation(position, Function::Not, vec![test]) } else { test })
+    }
+
+    fn arithmetic(&mut self, level: usize) -> Result<Expression> {
+        let Some(operators) = ARITHMETIC.get(level) else { return self.signed() };
+        let (first, mut rest) = (self.arithmetic(level + 1)?, Vec::new());
+        while let Some(operator) = self.eat_one(operators) {
+            rest.push((operator, self.arithmetic(level + 1)?));
+        }
+        if rest.is_empty() {
+            return Ok(first);
+        }
+        Ok(Expression { position: first.position, term: Term::Arithmetic(first.into(), rest) })
+    }
+
+    fn signed(&mut self) -> Result<Expression> {
+        let (position, mut is_negative) = (self.position(), false);
+        while let Some(is_minus) = self.eat_one(&[("-", true), ("+", false)]) {
+            is_negative ^= is_minus;
+        }
+        let operand = self.path()?;
+        Ok(if is_negative { operation(position, Function::Negate, vec![operand]) } else { operand })
+    }
+
+    fn path(&mut self) -> Result<Expression> {
+        let (base, mut steps) = (self.primary()?, Vec::new());
+        loop {
+            if self.eat("->") || self.eat(".") {
+                steps.push(self.field()?);
+            } else if self.eat("[") {
+                steps.push(self.subscript()?);
+                self.expect("]")?;
+            } else if steps.is_empty() {
+                return Ok(base);
+            } else {
+                let position = base.position;
+                return Ok(Expression { position, term: Term::Path(base.into(), steps) });
+            }
+        }
+    }
+
+    fn field(&mut self) -> Result<Step> {
+        Ok(Step::Field(match self.token().kind {
+            Kind::Text => self.advance().unquoted(),
+            _ => self.any_name("the name of a field")?.text,
+        }))
+    }
+
+    fn subscript(&mut self) -> Result<Step> {
+        if self.token().kind == Kind::Text {
+            return self.field();
+        }
+        let (position, sign) = (self.position(), if self.eat("-") { -1 } else { 1 });
+        match self.number("an index, or a field name in quotes")? as i64 {
+            0 => Err(Error::invalid(position, "the first element of an array has the index 1")),
+            index => Ok(Step::Index(sign * index)),
+        }
+    }
+
+    fn primary(&mut self) -> Result<Expression> {
+        let (token, position) = (self.token(), self.position());
+        let term = if token.kind == Kind::Number {
+            self.number("a number within the range of DOUBLE")?;
+            Term::Literal(Value::parse_number(token.text))
+        } else if token.kind == Kind::Text {
+            Term::Literal(Value::text(self.advance().unquoted()))
+        } else if let Some(truth) = self.eat_one(&[("TRUE", true), ("FALSE", false)]) {
+            Term::Literal(Value::Bool(truth))
+        } else if self.eat("NULL") {
+            Term::Literal(Value::Null)
+        } else if self.eat("(") {
+            let inner = self.expression()?;
+            self.expect(")")?;
+            inner.term
+        } else if self.eat("CASE") {
+            self.case()?
+        } else if token.is("SELECT") {
+            let message = "subqueries are not supported: create a stream and select from that";
+            return Err(Error::invalid(position, message));
+        } else if token.is("DISTINCT") {
+            return Err(Error::invalid(position, "DISTINCT is not supported: use GROUP BY"));
+        } else if token.kind == Kind::Word && self.following().is("(") && self.is_at_name() {
+            self.call()?
+        } else {
+            let mut names = vec![self.name("an expression")?.text];
+            while self.eat(".") {
+                names.push(self.any_name("the name of a column")?.text);
+            }
+            Term::Names(names)
+        };
+        Ok(Expression { position, term })
+    }
+
+    fn call(&mut self) -> Result<Term> {
+        let name = self.advance();
+        self.expect("(")?;
+        let position = self.position();
+        let term = if name.is("CAST") {
+            let operand = self.expression()?;
+            self.expect("AS")?;
+            Term::Operation(Function::Cast(self.type_name()?), vec![operand])
+        } else if name.is("COUNT") && (self.eat("*") || self.token().is(")")) {
+            let one = Expression { position, term: Term::Literal(Value::Int(1)) };
+            Term::Call(name.text.into(), vec![one])
+        } else if self.token().is(")") {
+            Term::Call(name.text.into(), Vec::new())
+        } else {
+            Term::Call(name.text.into(), self.expressions()?)
+        };
+        self.expect(")")?;
+        Ok(term)
+    }
+
+    /// The operands are the subject if there is one, the pairs, and the value after `ELSE`.
+    fn case(&mut self) -> Result<Term> {
+        let has_subject = !self.token().is("WHEN");
+        let mut operands = if has_subject { vec![self.expression()?] } else { Vec::new() };
+        self.expect("WHEN")?;
+        loop {
+            operands.push(self.expression()?);
+            self.expect("THEN")?;
+            operands.push(self.expression()?);
+            if !self.eat("WHEN") {
+                break;
+            }
+        }
+        let null = Expression { position: self.position(), term: Term::Literal(Value::Null) };
+        operands.push(if self.eat("ELSE") { self.expression()? } else { null });
+        self.expect("END")?;
+        Ok(Term::Operation(if has_subject { Function::Switch } else { Function::Case }, operands))
+    }
+}
+
+fn operation(position: Position, function: Function, operands: Vec<Expression>) -> Expression {
+    Expression { position, term: Term::Operation(function, operands) }
+}

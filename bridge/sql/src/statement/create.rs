@@ -1,0 +1,295 @@
+//! `CREATE`: declares a source, or starts a persistent query.
+
+use ring::rand::{SystemRandom, generate};
+use weir_protocol::auth::Operation;
+
+use super::properties::{self, Properties, check_name};
+use super::{Context, conflict, definition, denied};
+use crate::catalog::{self, Definition, Entries, Query, VERSION};
+use crate::error::{Error, ErrorKind, Result, suggestion};
+use crate::limits::{DEFINITIONS_MAX, QUERIES_MAX};
+use crate::plan::{self, Mode, Plan, Role};
+use crate::run::{locate, new_topics};
+use crate::source::{Format, Kind, Source, SourceColumn};
+use crate::sql::ast::{Create, Declared, Name, Select};
+use crate::store::{self, Changes};
+use crate::value::Type;
+use weir_client::NewTopic;
+
+impl Context {
+    pub(super) async fn create(&self, create: &Create, sql: &str) -> Result<String> {
+        let (name, properties) = (&create.name, properties::read(create)?);
+        if !self.access.may(Operation::Create, &name.text) {
+            return Err(denied(name, format!("you may not create {}", name.text)));
+        }
+        if create.if_not_exists && definition(&self.definitions, name)?.is_some() {
+            return Ok(format!("{} already exists, and was left as it is.", name.text));
+        }
+        // Otherwise the name would hide that topic from everyone's queries.
+        if name.text != properties.topic.text && self.topic(&name.text).await?.is_some() {
+            return Err(conflict(
+                name,
+                format!("{} is the name of a topic: choose another", name.text),
+            ));
+        }
+        let (source, query) = match &create.select {
+            Some(select) => self.define_query(create, select, &properties).await?,
+            None => (self.declare(create, &properties)?, None),
+        };
+        let new = Definition {
+            version: VERSION,
+            source,
+            sql: sql.into(),
+            owner: self.owner.clone(),
+            query,
+        };
+        let missing =
+            new.query.as_ref().and_then(|query| new.missing_permission(query, &self.access));
+        if let Some(permission) = missing {
+            return Err(denied(name, format!("you may not {permission}")));
+        }
+        let decide = |definitions: &Entries<Definition>| admit(definitions, &new, name);
+        decide(&self.definitions)?;
+        let was_there = self.create_topics(&new, &properties).await?;
+        self.shared.definitions().change(&self.client, &decide).await?;
+        Ok(describe_creation(&new, was_there))
+    }
+
+    /// Plans the query of a `CREATE ... AS SELECT`.
+    pub(super) async fn plan_query(
+        &self,
+        create: &Create,
+        select: &Select,
+        properties: &Properties,
+    ) -> Result<Plan> {
+        let mode = if create.kind == Kind::Table { Mode::Table } else { Mode::Stream };
+        let sources = self.sources(select).await?;
+        for (source, aliased) in sources.iter().zip(&select.sources) {
+            check_name(&Name { text: source.topic.clone(), position: aliased.name.position }, 0)?;
+        }
+        select.late_into.iter().try_for_each(|topic| check_name(topic, 0))?;
+        let plan = plan::plan(select, sources, mode, properties.format)?;
+        let count = plan.outputs.iter().filter(|output| output.role != Role::Key).count();
+        if properties.format == Format::Text && count != 1 {
+            let message =
+                format!("this format holds one column beside the key, but the query has {count}");
+            return Err(Error::invalid(create.name.position, message));
+        }
+        Ok(plan)
+    }
+
+    async fn define_query(
+        &self,
+        create: &Create,
+        select: &Select,
+        properties: &Properties,
+    ) -> Result<(Source, Option<Query>)> {
+        let plan = self.plan_query(create, select, properties).await?;
+        let start = locate(&self.client, &plan, select.since, None).await?;
+        let random = generate(&SystemRandom::new());
+        let random =
+            random.map_err(|_| Error::new(ErrorKind::Unavailable, "cannot read random numbers"))?;
+        let query = Query {
+            id: u64::from_be_bytes(random.expose()),
+            inputs: plan.inputs.iter().map(|input| input.source.clone()).collect(),
+            format: properties.format,
+            late_into: select.late_into.as_ref().map(|topic| topic.text.clone()),
+            partitions: properties.partitions.unwrap_or(start.inputs[0].partitions.len() as i32),
+            replicas: properties.replicas,
+            clock_runs: properties.clock_runs,
+            is_paused: false,
+            attempt: 0,
+            start,
+        };
+        Ok((output_of(create, properties, &plan), Some(query)))
+    }
+
+    fn declare(&self, create: &Create, properties: &Properties) -> Result<Source> {
+        let Properties { topic, format, timestamp, .. } = properties;
+        if !self.access.may(Operation::Read, &topic.text) {
+            return Err(denied(topic, format!("you may not read {}", topic.text)));
+        }
+        let mut source = Source {
+            name: create.name.text.clone(),
+            kind: create.kind,
+            format: *format,
+            ..Source::of_topic(&topic.text)
+        };
+        for Declared { name, kind, is_key } in &create.columns {
+            if source.column(&name.text).is_some() {
+                return Err(Error::invalid(
+                    name.position,
+                    format!("two columns are called {}", name.text),
+                ));
+            }
+            if *is_key && source.columns.iter().any(|column| column.is_key) {
+                return Err(Error::invalid(name.position, "a source has only one key column"));
+            }
+            source.columns.push(SourceColumn {
+                name: name.text.clone(),
+                kind: *kind,
+                is_key: *is_key,
+            });
+        }
+        let count = source.value_columns().count();
+        source.is_open = count == 0;
+        let problem = match format {
+            Format::Delimited(_) if count == 0 => Some("CSV has no names, so declare its columns"),
+            Format::Number | Format::Text if count > 1 => {
+                Some("this format has one column beside the key")
+            }
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            return Err(Error::invalid(create.name.position, problem));
+        }
+        if let Some(Name { text, position }) = timestamp {
+            if source.is_open && source.column(text).is_none() {
+                source.columns.push(SourceColumn {
+                    name: text.clone(),
+                    kind: Type::Timestamp,
+                    is_key: false,
+                });
+            }
+            let hint = suggestion(text, source.columns.iter().map(|column| column.name.as_str()));
+            let column = source.column(text).ok_or_else(|| {
+                Error::invalid(*position, format!("there is no column {text}{hint}"))
+            })?;
+            source.timestamp = Some(column.name.clone());
+        }
+        Ok(source)
+    }
+
+    /// Creates the topics that are missing, and returns whether the main one was there.
+    async fn create_topics(&self, new: &Definition, properties: &Properties) -> Result<bool> {
+        let topics = match &new.query {
+            Some(query) => {
+                new_topics(new, query)[..1 + usize::from(query.late_into.is_some())].to_vec()
+            }
+            None => {
+                let compact =
+                    new.source.kind.is_table().then(|| ("cleanup.policy".into(), "compact".into()));
+                let (partitions, replication_factor) =
+                    (properties.partitions.unwrap_or(-1), properties.replicas);
+                vec![NewTopic {
+                    name: new.source.topic.clone(),
+                    partitions,
+                    replication_factor,
+                    configs: compact.into_iter().collect(),
+                }]
+            }
+        };
+        let mut missing = Vec::new();
+        for topic in &topics {
+            if self.topic(&topic.name).await?.is_none() {
+                if !self.access.may(Operation::Create, &topic.name) {
+                    return Err(denied(
+                        &properties.topic,
+                        format!("you may not create the topic {}", topic.name),
+                    ));
+                }
+                missing.push(topic);
+            }
+        }
+        for topic in &missing {
+            store::create(&self.client, topic).await.map_err(|error: weir_client::Error| {
+                match error.is_retriable() {
+                    true => error.into(),
+                    false => Error::invalid(properties.topic.position, error.to_string()),
+                }
+            })?;
+        }
+        Ok(missing.iter().all(|topic| topic.name != new.source.topic))
+    }
+}
+
+/// Describes how the results of a query are read.
+fn output_of(create: &Create, properties: &Properties, plan: &Plan) -> Source {
+    let is_json = matches!(properties.format, Format::Auto | Format::Json);
+    let is_spread = |role: Role| role == Role::Spread && is_json;
+    let columns = plan.outputs.iter().filter(|output| !is_spread(output.role)).map(|output| {
+        let is_key = output.role == Role::Key;
+        SourceColumn {
+            name: output.name.clone(),
+            kind: if is_key { Type::String } else { output.kind },
+            is_key,
+        }
+    });
+    Source {
+        name: create.name.text.clone(),
+        topic: properties.topic.text.clone(),
+        kind: if create.kind == Kind::Table && plan.window().is_some() {
+            Kind::WindowedTable
+        } else {
+            create.kind
+        },
+        format: match properties.format {
+            Format::Auto if plan.unchanged.is_none() => Format::Json,
+            Format::Text => Format::Auto,
+            format => format,
+        },
+        columns: columns.collect(),
+        is_open: plan.outputs.iter().any(|output| is_spread(output.role)),
+        timestamp: None,
+    }
+}
+
+/// Decides whether a definition can be added to the current ones.
+fn admit(definitions: &Entries<Definition>, new: &Definition, name: &Name) -> Result<Changes> {
+    if definitions.contains_key(&name.text) {
+        return Err(conflict(
+            name,
+            format!("{} already exists: DROP it first, or choose another name", name.text),
+        ));
+    }
+    let is_full = new.query.is_some() && catalog::queries(definitions).count() >= QUERIES_MAX;
+    if is_full || definitions.len() >= DEFINITIONS_MAX {
+        let message = format!(
+            "a site can have {QUERIES_MAX} queries, and {DEFINITIONS_MAX} streams and tables in all"
+        );
+        return Err(Error::new(ErrorKind::Limit, message).at(name.position));
+    }
+    if let Some(query) = &new.query {
+        if query.late_into.as_ref() == Some(&new.source.topic) {
+            return Err(conflict(name, "LATE INTO needs a topic of its own".into()));
+        }
+        // Follows the results through all other queries.
+        let (mut reached, mut next) = (vec![new.source.topic.clone(), new.aside(query)], 0);
+        while let Some(topic) = reached.get(next).cloned() {
+            let reads = |query: &Query| query.inputs.iter().any(|input| input.topic == topic);
+            if reads(query) {
+                return Err(conflict(
+                    name,
+                    format!("the query would read its own results, through the topic {topic}"),
+                ));
+            }
+            for (other, query) in catalog::queries(definitions).filter(|(_, query)| reads(query)) {
+                let written = [other.source.topic.clone(), other.aside(query)];
+                let written: Vec<_> =
+                    written.into_iter().filter(|it| !reached.contains(it)).collect();
+                reached.extend(written);
+            }
+            next += 1;
+        }
+    }
+    Ok(vec![(name.text.clone(), Some(new.clone()))])
+}
+
+fn describe_creation(new: &Definition, was_there: bool) -> String {
+    let Source { name, topic, kind, .. } = &new.source;
+    let (kind, which) = (kind.name(), if was_there { "existing" } else { "new" });
+    let Some(query) = &new.query else {
+        return format!("Declared the {kind} {name} on the {which} topic {topic}.");
+    };
+    let partitions = query.start.inputs.iter().take(1).flat_map(|input| &input.partitions);
+    let start = match partitions.map(|it| it.history_end - it.offset).sum::<i64>() {
+        0 => "the next record".into(),
+        1 => "1 stored record".into(),
+        // Offsets also count the markers of transactions, and records that were compacted.
+        count => format!("up to {count} stored records"),
+    };
+    format!(
+        "Created the {kind} {name}. It starts with {start}, and writes to the {which} topic \
+         {topic}."
+    )
+}

@@ -1,0 +1,185 @@
+//! `DROP`, `PAUSE`, `RESUME` and `ALTER`.
+
+use std::time::{Duration, Instant};
+
+use weir_protocol::auth::{Operation, Principal};
+use weir_protocol::error::ErrorCode;
+
+use super::{Context, conflict, definition, denied};
+use crate::access::Owner;
+use crate::catalog::{self, Definition, Entries, Query, RESULTS_WRITER};
+use crate::error::{Error, Result};
+use crate::source::Kind;
+use crate::sql::ast::Name;
+use crate::status::QueryState;
+use crate::store::{Changes, Reach};
+use weir_client::TransactionalId;
+use weir_net::auth::User;
+use weir_net::runtime::sleep;
+
+/// The time that `PAUSE` waits for the last commit of its queries before it fences them.
+const PAUSE_WITHIN: Duration = Duration::from_secs(5);
+
+impl Context {
+    pub(super) async fn drop(
+        &self,
+        kind: Option<Kind>,
+        name: &Name,
+        (if_exists, deletes_topic): (bool, bool),
+    ) -> Result<String> {
+        if if_exists
+            && definition(&self.definitions, name)?.is_none_or(|it| !it.is_visible_to(&self.access))
+        {
+            return Ok(format!("There is no stream or table {}.", name.text));
+        }
+        let dropped = self.managed(&self.definitions, name)?;
+        let (topic, its_kind) = (&dropped.source.topic, dropped.source.kind.name());
+        if kind.is_some_and(|kind| kind.name() != its_kind) {
+            let message =
+                format!("{} is a {its_kind}: use DROP {}", name.text, its_kind.to_uppercase());
+            return Err(Error::invalid(name.position, message));
+        }
+        if deletes_topic && !self.access.may(Operation::Delete, topic) {
+            return Err(denied(name, format!("you may not delete the topic {topic}")));
+        }
+        let decide = |definitions: &Entries<Definition>| {
+            self.managed(definitions, name)?;
+            let uses = |other: &Definition, query: &Query| {
+                let mut topics =
+                    query.inputs.iter().map(|input| &input.topic).chain([&other.source.topic]);
+                query
+                    .inputs
+                    .iter()
+                    .any(|input| input.name == name.text && input.kind != Kind::Topic)
+                    || deletes_topic && topics.any(|used| used == topic)
+            };
+            let mut others =
+                catalog::queries(definitions).filter(|(other, _)| other.source.name != name.text);
+            let Some((other, _)) = others.find(|(other, query)| uses(other, query)) else {
+                return Ok(vec![(name.text.clone(), None)]);
+            };
+            let other = if other.is_visible_to(&self.access) {
+                &other.source.name
+            } else {
+                "another query"
+            };
+            Err(conflict(name, format!("{} is in use: drop {other} first", name.text)))
+        };
+        self.shared.definitions().change(&self.client, &decide).await?;
+        if dropped.query.is_some() {
+            self.fence().await?;
+        }
+        if !deletes_topic {
+            return Ok(format!("Dropped the {its_kind} {}. Its topic {topic} remains.", name.text));
+        }
+        match self.client.delete_topic(topic).await {
+            Err(error) if error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+                Err(error.into())
+            }
+            _ => Ok(format!("Dropped the {its_kind} {} and deleted its topic {topic}.", name.text)),
+        }
+    }
+
+    /// Without a name, it applies to all queries that the user may manage.
+    pub(super) async fn set_paused(&self, name: Option<&Name>, is_paused: bool) -> Result<String> {
+        let chosen = |definitions: &Entries<Definition>| -> Result<Vec<Definition>> {
+            let all = catalog::queries(definitions)
+                .map(|(it, _)| &**it)
+                .filter(|it| it.is_managed_by(&self.access));
+            match name {
+                Some(name) => Ok(vec![self.managed_query(definitions, name)?.clone()]),
+                None => Ok(all.cloned().collect()),
+            }
+        };
+        let decide = |definitions: &Entries<Definition>| -> Result<Changes> {
+            let changed = chosen(definitions)?.into_iter().filter_map(|mut definition| {
+                let query =
+                    definition.query.as_mut().filter(|query| !(is_paused && query.is_paused))?;
+                (query.is_paused, query.attempt) =
+                    (is_paused, query.attempt.wrapping_add(u32::from(!is_paused)));
+                Some((definition.source.name.clone(), Some(definition)))
+            });
+            Ok(changed.collect())
+        };
+        let queries = chosen(&self.definitions)?;
+        self.shared.definitions().change(&self.client, &decide).await?;
+        self.shared.signal();
+        if is_paused && !self.have_paused(&queries).await? {
+            self.fence().await?;
+        }
+        let what = match (name, queries.len()) {
+            (Some(name), _) => name.text.clone(),
+            (None, 1) => "1 query".into(),
+            (None, count) => format!("{count} queries"),
+        };
+        Ok(format!("{} {what}.", if is_paused { "Paused" } else { "Resumed" }))
+    }
+
+    pub(super) async fn set_owner(&self, name: &Name, owner: &Name) -> Result<String> {
+        if !self.access.is_administrator() {
+            return Err(denied(name, "only an administrator can change the owner".into()));
+        }
+        let rights = self.shared.rights();
+        if !rights.has_user(&owner.text) {
+            return Err(Error::invalid(owner.position, format!("there is no user {}", owner.text)));
+        }
+        // The new owner's address is unknown, so ACLs for a host do not apply.
+        let user =
+            User { principal: Principal::User(owner.text.as_str().into()), host: String::new() };
+        let decide = |definitions: &Entries<Definition>| {
+            let changed = Definition {
+                owner: Owner::of(&user, &rights),
+                ..self.managed(definitions, name)?.clone()
+            };
+            Ok(vec![(name.text.clone(), Some(changed))])
+        };
+        self.shared.definitions().change(&self.client, &decide).await?;
+        Ok(format!("{} now belongs to {}.", name.text, owner.text))
+    }
+
+    fn managed<'d>(
+        &self,
+        definitions: &'d Entries<Definition>,
+        name: &Name,
+    ) -> Result<&'d Definition> {
+        let found = Some(self.find(definitions, name)?).filter(|it| it.is_managed_by(&self.access));
+        found.ok_or_else(|| {
+            denied(name, format!("only its owner or an administrator can change {}", name.text))
+        })
+    }
+
+    fn managed_query<'d>(
+        &self,
+        definitions: &'d Entries<Definition>,
+        name: &Name,
+    ) -> Result<&'d Definition> {
+        let found = Some(self.managed(definitions, name)?).filter(|it| it.query.is_some());
+        found.ok_or_else(|| {
+            Error::invalid(name.position, format!("{} is a declaration, not a query", name.text))
+        })
+    }
+
+    /// Waits until the running gateway has committed that the queries are paused.
+    async fn have_paused(&self, definitions: &[Definition]) -> Result<bool> {
+        let start = Instant::now();
+        while start.elapsed() < PAUSE_WITHIN {
+            let all = self.shared.progress().read(&self.client, Reach::Visible).await?;
+            let mut queries = definitions.iter().filter_map(|definition| definition.query.as_ref());
+            if queries
+                .all(|query| query.progress(&all).is_some_and(|it| it.state == QueryState::Paused))
+            {
+                return Ok(true);
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(false)
+    }
+
+    /// Aborts the open transaction of the queries, and keeps the running gateway from committing
+    /// another until it has read the definitions again.
+    async fn fence(&self) -> Result<()> {
+        let id = TransactionalId { id: RESULTS_WRITER.into(), timeout: PAUSE_WITHIN };
+        self.client.init_producer_id(Some(&id)).await?;
+        Ok(())
+    }
+}

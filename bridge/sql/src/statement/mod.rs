@@ -1,0 +1,208 @@
+//! Executes statements on behalf of a user.
+//!
+//! Permissions are checked before anything is looked up, and suggestions come only from what the
+//! user may see, so that an error reveals no names.
+
+mod create;
+mod manage;
+mod properties;
+mod rows;
+mod select;
+mod show;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_protocol::auth::Operation;
+use weir_protocol::error::ErrorCode;
+
+pub use rows::{Column, Rows};
+
+use super::access::{Access, Owner};
+use super::catalog::{Definition, Entries};
+use super::error::{Error, ErrorKind, Result, suggestion};
+use super::plan::Mode;
+use super::shared::Shared;
+use super::source::Source;
+use super::sql::ast::{Emit, Name, Select, Statement};
+use super::sql::{self, Piece};
+use super::store::Reach;
+use weir_client::{Client, Topic};
+use weir_net::auth::User;
+use weir_net::runtime::sleep;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Whether a `SELECT` follows new records, as with `EMIT CHANGES`.
+    pub follow: bool,
+    /// Rejects statements that change anything, but runs the `SELECT` of a `CREATE ... AS SELECT`.
+    pub preview: bool,
+}
+
+pub enum Outcome {
+    /// A sentence that says what was done.
+    Done(String),
+    /// The result of `SELECT`, `SHOW`, `DESCRIBE` or `EXPLAIN`.
+    Rows(Box<Rows>),
+}
+
+/// Everything that a statement needs.
+struct Context {
+    shared: Arc<Shared>,
+    client: Client,
+    owner: Owner,
+    access: Access,
+    /// The definitions when the statement started.
+    definitions: Entries<Definition>,
+}
+
+pub async fn execute(
+    shared: &Arc<Shared>,
+    piece: Piece<'_>,
+    user: &User,
+    options: Options,
+) -> Result<Outcome> {
+    let statement = sql::parse(piece)?;
+    let (client, owner) = (shared.client(), Owner::of(user, &shared.rights()));
+    let definitions = shared.definitions().read(&client, Reach::Complete).await?;
+    let context = Context {
+        shared: shared.clone(),
+        client,
+        access: shared.access(&owner),
+        owner,
+        definitions,
+    };
+    let rows = match statement {
+        Statement::Select(select) => context.select(&select, mode_of(&select, options), None).await,
+        Statement::Create(create) if options.preview && create.select.is_some() => {
+            let select = Select { late_into: None, ..create.select.unwrap_or_default() };
+            context.select(&select, mode_of(&select, options), None).await
+        }
+        Statement::Show(listing) => context.show(listing).await,
+        Statement::Describe(name) => context.describe(&name).await,
+        Statement::Explain(name) => context.explain_query(&name),
+        Statement::ExplainNew(statement) => context.explain(&statement, options).await,
+        _ if options.preview => Err(Error::invalid(piece.start, "this statement has no preview")),
+        Statement::Create(create) => {
+            return context.create(&create, piece.text).await.map(Outcome::Done);
+        }
+        Statement::Drop { kind, name, if_exists, deletes_topic } => {
+            return context.drop(kind, &name, (if_exists, deletes_topic)).await.map(Outcome::Done);
+        }
+        Statement::SetPaused(name, is_paused) => {
+            return context.set_paused(name.as_ref(), is_paused).await.map(Outcome::Done);
+        }
+        Statement::SetOwner { name, owner } => {
+            return context.set_owner(&name, &owner).await.map(Outcome::Done);
+        }
+    };
+    Ok(Outcome::Rows(rows?.into()))
+}
+
+fn mode_of(select: &Select, options: Options) -> Mode {
+    let follows = options.follow || matches!(select.emit, Some((_, Emit::Changes)));
+    if follows { Mode::Following } else { Mode::Bounded }
+}
+
+impl Context {
+    /// Returns the definitions of a query's sources, all of which the user may read.
+    async fn sources(&self, select: &Select) -> Result<Vec<Source>> {
+        let mut sources = Vec::new();
+        for aliased in &select.sources {
+            sources.push(self.source(&aliased.name).await?);
+        }
+        Ok(sources)
+    }
+
+    async fn source(&self, name: &Name) -> Result<Source> {
+        let definition = definition(&self.definitions, name)?;
+        let source =
+            definition.map_or_else(|| Source::of_topic(&name.text), |it| it.source.clone());
+        if !self.access.may(Operation::Read, &source.topic) {
+            return Err(denied(name, format!("you may not read {}", name.text)));
+        }
+        // A script that runs at the first boot may get here before MQTT has created its topics.
+        while self.shared.has_just_started() && self.topic(&source.topic).await?.is_none() {
+            sleep(Duration::from_millis(20)).await;
+        }
+        if self.topic(&source.topic).await?.is_some() {
+            return Ok(source);
+        }
+        let message = match definition {
+            Some(_) => format!("the topic {} of {} does not exist", source.topic, name.text),
+            None => {
+                let topics = self.visible_topics().await?;
+                let known = topics.iter().map(|topic| topic.name.as_str());
+                let hint = suggestion(
+                    &name.text,
+                    known.chain(self.visible().map(|it| it.source.name.as_str())),
+                );
+                format!("there is no topic, stream or table {}{hint}", name.text)
+            }
+        };
+        Err(Error::new(ErrorKind::NotFound, message).at(name.position))
+    }
+
+    async fn topic(&self, name: &str) -> Result<Option<Topic>> {
+        if name.is_empty() || name.len() > properties::TOPIC_BYTES_MAX {
+            return Ok(None);
+        }
+        let absent = [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::INVALID_TOPIC_EXCEPTION];
+        match self.client.topic(name).await {
+            Err(error) if error.code().is_some_and(|code| absent.contains(&code)) => Ok(None),
+            topic => Ok(Some(topic?)),
+        }
+    }
+
+    async fn visible_topics(&self) -> Result<Vec<Topic>> {
+        let mut topics = self.client.cluster(None).await?.topics;
+        topics.retain(|it| {
+            !weir_client::reserved::is_reserved(&it.name)
+                && self.access.may(Operation::Describe, &it.name)
+        });
+        Ok(topics)
+    }
+
+    fn visible(&self) -> impl Iterator<Item = &Definition> {
+        self.definitions
+            .values()
+            .flatten()
+            .map(|it| &**it)
+            .filter(|it| it.is_visible_to(&self.access))
+    }
+
+    /// Finds a definition that the user may see.
+    fn find<'d>(
+        &self,
+        definitions: &'d Entries<Definition>,
+        name: &Name,
+    ) -> Result<&'d Definition> {
+        definition(definitions, name)?.filter(|it| it.is_visible_to(&self.access)).ok_or_else(
+            || {
+                let hint = suggestion(&name.text, self.visible().map(|it| it.source.name.as_str()));
+                let message = format!("there is no stream or table {}{hint}", name.text);
+                Error::new(ErrorKind::NotFound, message).at(name.position)
+            },
+        )
+    }
+}
+
+fn definition<'d>(
+    definitions: &'d Entries<Definition>,
+    name: &Name,
+) -> Result<Option<&'d Definition>> {
+    match definitions.get(&name.text) {
+        Some(None) => {
+            Err(conflict(name, format!("{} was created by a newer release of Weir", name.text)))
+        }
+        found => Ok(found.and_then(Option::as_deref)),
+    }
+}
+
+fn denied(name: &Name, message: String) -> Error {
+    Error::new(ErrorKind::Denied, message).at(name.position)
+}
+
+fn conflict(name: &Name, message: String) -> Error {
+    Error::new(ErrorKind::Conflict, message).at(name.position)
+}

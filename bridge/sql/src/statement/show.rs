@@ -1,0 +1,227 @@
+//! `SHOW`, `DESCRIBE` and `EXPLAIN`.
+
+use super::rows::Rows;
+use super::{Context, Options, definition, mode_of, properties};
+use crate::catalog::{Definition, Progress};
+use crate::error::{Error, ErrorKind, Result};
+use crate::eval::{AGGREGATES, FUNCTIONS};
+use crate::format::json;
+use crate::limits::COLUMNS_MAX;
+use crate::plan::{self, Mode, Plan, REWRITTEN};
+use crate::source::{Format, Source};
+use crate::sql::ast::{Aliased, Expression, Item, Listing, Name, Select, Statement, Term};
+use crate::status::{QueryState, QueryStatus};
+use crate::value::{Type, Value};
+
+/// The number of records that `DESCRIBE` samples in each partition.
+const SAMPLE: i64 = 50;
+
+const TEXT: Type = Type::String;
+
+impl Context {
+    pub(super) async fn show(&self, listing: Listing) -> Result<Rows> {
+        let mut rows;
+        match listing {
+            Listing::Queries => return Ok(self.show_queries()),
+            Listing::Streams | Listing::Tables => {
+                rows = Rows::listing(&[
+                    ("name", TEXT),
+                    ("topic", TEXT),
+                    ("format", TEXT),
+                    ("is_query", Type::Boolean),
+                ]);
+                for it in self
+                    .visible()
+                    .filter(|it| it.source.kind.is_table() == (listing == Listing::Tables))
+                {
+                    let Source { name, topic, format, .. } = &it.source;
+                    rows.push(&[
+                        Value::text(name),
+                        Value::text(topic),
+                        Value::text(format.name()),
+                        Value::Bool(it.query.is_some()),
+                    ]);
+                }
+            }
+            Listing::Topics => {
+                rows = Rows::listing(&[("name", TEXT), ("partitions", Type::Bigint)]);
+                for topic in self.visible_topics().await? {
+                    rows.push(&[
+                        Value::text(&topic.name),
+                        Value::Int(topic.partitions.len() as i64),
+                    ]);
+                }
+            }
+            Listing::Functions => {
+                rows = Rows::listing(&[("name", TEXT), ("kind", TEXT)]);
+                let scalars =
+                    FUNCTIONS.iter().map(|it| it.0).chain(REWRITTEN).map(|name| (name, "scalar"));
+                for (name, kind) in scalars.chain(AGGREGATES.map(|(name, _)| (name, "aggregate"))) {
+                    rows.push(&[Value::text(name), Value::text(kind)]);
+                }
+            }
+        }
+        Ok(rows)
+    }
+
+    fn show_queries(&self) -> Rows {
+        let numbers =
+            ["lag", "records_in", "records_out", "late", "unreadable", "missed", "state_bytes"];
+        let texts = [("name", TEXT), ("state", TEXT)].into_iter();
+        let columns: Vec<_> =
+            texts.chain(numbers.map(|it| (it, Type::Bigint))).chain([("error", TEXT)]).collect();
+        let (mut rows, statuses) = (Rows::listing(&columns), self.shared.statuses());
+        for (definition, query) in self.visible().filter_map(|it| Some((it, it.query.as_ref()?))) {
+            let status =
+                statuses.iter().find(|(id, _)| *id == query.id).map(|(_, status)| status.clone());
+            let status =
+                status.unwrap_or_else(|| self.shared.status_of(definition, &Progress::default()));
+            let QueryStatus { name, state, lag, counters: it, state_bytes, error, .. } = status;
+            // The status may be a moment behind the definition.
+            let state = match state {
+                _ if query.is_paused => QueryState::Paused,
+                QueryState::Paused => QueryState::Starting,
+                state => state,
+            };
+            let numbers = [
+                lag,
+                it.records_in,
+                it.records_out,
+                it.late,
+                it.unreadable,
+                it.missed,
+                state_bytes,
+            ];
+            let mut row = vec![Value::text(name), Value::text(state.to_string())];
+            row.extend(numbers.map(|number| Value::Int(number as i64)));
+            row.push(error.map_or(Value::Null, Value::text));
+            rows.push(&row);
+        }
+        rows
+    }
+
+    pub(super) async fn describe(&self, name: &Name) -> Result<Rows> {
+        let definition =
+            definition(&self.definitions, name)?.filter(|it| it.is_visible_to(&self.access));
+        let source = match definition {
+            Some(definition) => definition.source.clone(),
+            None => self.source(name).await?,
+        };
+        let mut columns = Vec::new();
+        if source.columns.iter().all(|column| !column.is_key) && source.column("key").is_none() {
+            columns.push(("key".to_string(), TEXT, true));
+        }
+        columns.extend(source.columns.iter().map(|it| (it.name.clone(), it.kind, it.is_key)));
+        if source.is_open {
+            let sampled = match self.sample(name).await {
+                Err(error) if error.kind == ErrorKind::Denied => Vec::new(),
+                sampled => sampled?,
+            };
+            let sampled = sampled.into_iter().filter(|(name, _)| source.column(name).is_none());
+            columns.extend(sampled.map(|(name, kind)| (name, kind, false)));
+        }
+        let mut rows =
+            Rows::listing(&[("column", TEXT), ("type", TEXT), ("is_key", Type::Boolean)]);
+        for (name, kind, is_key) in columns {
+            rows.push(&[Value::text(name), Value::text(kind.name()), Value::Bool(is_key)]);
+        }
+        rows.add_note(match definition {
+            Some(definition) => self.origin(definition),
+            None => {
+                format!("{} is a topic. The columns are those of its newest records", name.text)
+            }
+        });
+        Ok(rows)
+    }
+
+    pub(super) fn explain_query(&self, name: &Name) -> Result<Rows> {
+        let definition = self.find(&self.definitions, name)?;
+        let query = definition.query.as_ref();
+        let query = query.ok_or_else(|| {
+            Error::invalid(name.position, format!("{} is not a query: use DESCRIBE", name.text))
+        })?;
+        let mut rows = steps(&definition.plan(query)?);
+        rows.add_note(self.origin(definition));
+        Ok(rows)
+    }
+
+    pub(super) async fn explain(&self, statement: &Statement, options: Options) -> Result<Rows> {
+        let plan = match statement {
+            Statement::Select(select) => plan::plan(
+                select,
+                self.sources(select).await?,
+                mode_of(select, options),
+                Format::Json,
+            )?,
+            Statement::Create(create) if create.select.is_some() => {
+                let select = create.select.clone().unwrap_or_default();
+                self.plan_query(create, &select, &properties::read(create)?).await?
+            }
+            _ => {
+                return Err(Error::new(
+                    ErrorKind::Invalid,
+                    "a declaration has no steps to explain",
+                ));
+            }
+        };
+        Ok(steps(&plan))
+    }
+
+    /// Only users who may manage a definition see the name of its owner.
+    fn origin(&self, definition: &Definition) -> String {
+        let sql = definition.sql.lines().map(str::trim).collect::<Vec<_>>().join(" ");
+        match definition.is_managed_by(&self.access) {
+            true => format!("Owned by {}: {sql}", definition.owner.name()),
+            false => sql,
+        }
+    }
+
+    /// Returns the fields of a source's newest records, and their types.
+    async fn sample(&self, name: &Name) -> Result<Vec<(String, Type)>> {
+        let value =
+            Expression { position: name.position, term: Term::Names(vec!["ROWVALUE".into()]) };
+        let sources = vec![Aliased { name: name.clone(), alias: None }];
+        let select = Select { items: vec![Item::One(value, None)], sources, ..Select::default() };
+        let (mut rows, mut found) = (
+            self.select(&select, Mode::Bounded, Some(SAMPLE)).await?,
+            Vec::<(String, Type)>::new(),
+        );
+        let mut note = |name: &str, json: &str| {
+            let kind = match json::value(json) {
+                Value::Null => return,
+                Value::Bool(_) => Type::Boolean,
+                Value::Int(_) => Type::Bigint,
+                Value::Double(_) => Type::Double,
+                Value::Json(_) => Type::Json,
+                Value::Text(_) | Value::Bytes(_) => TEXT,
+            };
+            let has_room = found.len() < COLUMNS_MAX;
+            match found.iter_mut().find(|(known, _)| known == name) {
+                Some((_, known)) if *known == kind => {}
+                Some((_, known)) => {
+                    *known =
+                        if known.is_number() && kind.is_number() { Type::Double } else { Type::Any }
+                }
+                None if has_room => found.push((name.into(), kind)),
+                None => {}
+            }
+        };
+        while let Some(page) = rows.next().await? {
+            for value in page.iter().filter_map(|row| json::element(row, 1)) {
+                if !json::members(value, &mut note) {
+                    note("value", value);
+                }
+            }
+        }
+        if found.is_empty() {
+            found.push(("value".into(), Type::Any));
+        }
+        Ok(found)
+    }
+}
+
+fn steps(plan: &Plan) -> Rows {
+    let mut rows = Rows::listing(&[("step", TEXT), ("detail", TEXT), ("state", TEXT)]);
+    plan::explain(plan).into_iter().for_each(|step| rows.push(&step.map(Value::text)));
+    rows
+}

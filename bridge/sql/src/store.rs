@@ -1,0 +1,243 @@
+//! Reads the partitions of `__queries`, and changes the definitions in it.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use super::catalog::{CATALOG_WRITER, DEFINITIONS, Definition, Entries, TOPIC, VERSION};
+use super::error::Result;
+use weir_client::read::walk;
+use weir_client::{
+    Broker, Client, ErrorKind, FetchFrom, FetchLimits, NewTopic, OwnedRecord, ProduceTimes,
+    ToPartition, Transaction, TransactionalId,
+};
+use weir_net::runtime::{lock, sleep, wall_ms};
+
+/// The timeout of a change's transaction, after which readers no longer wait for it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that a read waits for a transaction to end, or for followers.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Entries of the state can be larger than ordinary records.
+const CONFIGS: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    ("max.message.bytes", "4177920"),
+    ("message.timestamp.after.max.ms", "9223372036854775807"),
+    ("message.timestamp.before.max.ms", "9223372036854775807"),
+];
+
+/// How far a read goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// To the last stable offset. It never waits.
+    Visible,
+    /// To the end of the log, so that it includes every commit that has been acknowledged.
+    Complete,
+}
+
+/// A copy of one partition that catches up on request. A slow read holds up no other.
+pub struct Followed<T> {
+    partition: i32,
+    copy: Mutex<(TopicId, i64, Entries<T>)>,
+}
+
+/// New definitions by name. `None` removes one.
+pub type Changes = Vec<(String, Option<Definition>)>;
+
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
+impl<T: DeserializeOwned> Followed<T> {
+    pub fn new(partition: i32) -> Followed<T> {
+        Followed { partition, copy: Mutex::default() }
+    }
+
+    pub async fn read(&self, client: &Client, reach: Reach) -> weir_client::Result<Entries<T>> {
+        let id = topic_id(client).await?;
+        let (mut offset, mut entries) = match lock(&self.copy).clone() {
+            (known, offset, entries) if known == id => (offset, entries),
+            _ => Default::default(),
+        };
+        let mut apply = |record: OwnedRecord| {
+            let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
+            let entries = Arc::make_mut(&mut entries);
+            let Some(value) = record.value else { return drop(entries.remove(&key)) };
+            let is_known =
+                serde_json::from_slice(&value).is_ok_and(|it: Versioned| it.version == VERSION);
+            entries.insert(
+                key,
+                serde_json::from_slice(&value).ok().filter(|_| is_known).map(Arc::new),
+            );
+        };
+        if id != TopicId::NONE {
+            let read = read(client, (self.partition, offset), reach, &mut apply).await;
+            // The log was truncated, so the next read starts over.
+            let is_beyond =
+                |error: &weir_client::Error| error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE);
+            if read.as_ref().is_err_and(is_beyond) {
+                *lock(&self.copy) = Default::default();
+            }
+            offset = read?;
+        }
+        let mut copy = lock(&self.copy);
+        if copy.0 != id || copy.1 < offset {
+            *copy = (id, offset, entries);
+        }
+        Ok(copy.2.clone())
+    }
+}
+
+impl Followed<Definition> {
+    /// Commits the changes that `decide` returns for the current definitions. It is called again
+    /// if another gateway writes in between.
+    pub async fn change(
+        &self,
+        client: &Client,
+        decide: &dyn Fn(&Entries<Definition>) -> Result<Changes>,
+    ) -> Result<()> {
+        // A statement that fails or changes nothing writes nothing.
+        if decide(&self.read(client, Reach::Complete).await?)?.is_empty() {
+            return Ok(());
+        }
+        prepare(client).await?;
+        let (start, id) = (
+            Instant::now(),
+            TransactionalId { id: CATALOG_WRITER.into(), timeout: CHANGE_TIMEOUT },
+        );
+        loop {
+            let transaction = Transaction::start(client.clone(), &id).await?;
+            let changes = decide(&self.read(client, Reach::Complete).await?)?;
+            match commit(transaction, &changes).await {
+                Err(error) if is_fenced(&error) && start.elapsed() < CHANGE_TIMEOUT => {
+                    sleep(Duration::from_millis(20 + wall_ms() as u64 % 200)).await;
+                }
+                outcome => break outcome?,
+            }
+        }
+        self.read(client, Reach::Complete).await?;
+        Ok(())
+    }
+}
+
+/// Whether another producer has taken the transactional id.
+pub fn is_fenced(error: &weir_client::Error) -> bool {
+    matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH))
+}
+
+/// Passes on the committed records of a partition from an offset on, and returns the next offset.
+/// Unlike [`Client::read_to_end`], it fails rather than skip any.
+pub async fn read(
+    client: &Client,
+    (partition, mut offset): (i32, i64),
+    reach: Reach,
+    mut each: &mut dyn FnMut(OwnedRecord),
+) -> weir_client::Result<i64> {
+    let mut end =
+        if reach == Reach::Complete { client.log_end(TOPIC, partition).await? } else { 0 };
+    let (mut moved_at, context) = (Instant::now(), || format!("reading {TOPIC}-{partition}"));
+    loop {
+        let from = [FetchFrom { topic: TOPIC.into(), partition, offset }];
+        let limits = FetchLimits { max_wait: Duration::ZERO, min_bytes: 0, ..Default::default() };
+        let fetch = client.retry(Broker::Leader(TOPIC, partition), async || {
+            let fetched = client.fetch(&from, limits).await?.pop();
+            let fetched =
+                fetched.ok_or_else(|| weir_client::Error::new(ErrorKind::Malformed, context()))?;
+            if fetched.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
+                weir_client::Error::check(fetched.error_code, context)?;
+            }
+            Ok(fetched)
+        });
+        let fetched = fetch.await?;
+        if fetched.error_code.is_error() {
+            let start = client.log_start(TOPIC, partition).await?;
+            if start <= offset {
+                weir_client::Error::check(fetched.error_code, context)?;
+            }
+            offset = start;
+            continue;
+        }
+        let next = walk(&fetched, offset, &mut each);
+        if next >= end.max(fetched.last_stable_offset) {
+            return Ok(next);
+        }
+        if next > offset {
+            (offset, moved_at) = (next, Instant::now());
+        } else if moved_at.elapsed() < READ_TIMEOUT {
+            sleep(Duration::from_millis(10)).await;
+            end = end.min(client.log_end(TOPIC, partition).await?);
+        } else {
+            return Err(weir_client::Error::new(ErrorKind::TimedOut, context()));
+        }
+    }
+}
+
+async fn topic_id(client: &Client) -> weir_client::Result<TopicId> {
+    match client.topic(TOPIC).await {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            Ok(TopicId::NONE)
+        }
+        topic => Ok(topic?.id),
+    }
+}
+
+/// Creates the topic, or corrects the configs that an administrator has changed.
+pub async fn prepare(client: &Client) -> weir_client::Result<()> {
+    if topic_id(client).await? == TopicId::NONE {
+        let configs = CONFIGS.map(|(name, value)| (name.into(), value.into())).into();
+        create(
+            client,
+            &NewTopic { name: TOPIC.into(), partitions: 3, replication_factor: -1, configs },
+        )
+        .await?;
+    }
+    for (name, wanted) in CONFIGS {
+        if client.topic_config(TOPIC, name).await?.as_deref() != Some(wanted) {
+            client.set_config(TOPIC, name, wanted.into()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates a topic unless it exists, and waits until this gateway knows it.
+pub async fn create(client: &Client, topic: &NewTopic) -> weir_client::Result<()> {
+    match client.create_topic(topic).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+        created => created?,
+    }
+    client.retry(Broker::Any, async || client.topic(&topic.name).await).await.map(drop)
+}
+
+async fn commit(mut transaction: Transaction, changes: &Changes) -> weir_client::Result<()> {
+    let times = ProduceTimes { repeat_for: CHANGE_TIMEOUT / 2, carry: Duration::ZERO };
+    if changes.is_empty() {
+        return Ok(());
+    }
+    if let Some(refused) = transaction.add_partitions(&[(TOPIC.into(), DEFINITIONS)]).await?.pop() {
+        return Err(refused.error);
+    }
+    // A hundred definitions of the largest size do not fit into one batch.
+    for changes in changes.chunks(8) {
+        let mut batch = Builder::new();
+        for (name, definition) in changes {
+            let value =
+                definition.as_ref().map(|it| serde_json::to_vec(it).expect("it is plain data"));
+            batch.push(wall_ms(), Some(name.as_bytes()), value.as_deref(), &[]);
+        }
+        let stamp = transaction.stamp(TOPIC, DEFINITIONS, batch.records_count());
+        let batch = ToPartition {
+            topic: TOPIC.into(),
+            partition: DEFINITIONS,
+            batch: batch.build(Some(stamp)).into(),
+        };
+        transaction.produce(&[batch], times).await.pop().transpose()?;
+    }
+    transaction.end(true).await
+}

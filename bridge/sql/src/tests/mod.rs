@@ -1,0 +1,157 @@
+//! Tests of the language and the engine, without a gateway. The system tests compare random queries
+//! with DuckDB.
+
+#![allow(clippy::unwrap_used)]
+
+mod expressions;
+mod formats;
+mod fuzz;
+mod statements;
+mod steps;
+
+use weir_protocol::batch::Headers;
+
+use super::engine::{Arrival, END, Emitted, State, Steps};
+use super::error::Result;
+use super::format::{Record, decode, encode};
+use super::plan::{self, Mode, Plan};
+use super::source::{Format, Kind, Source, SourceColumn};
+use super::sql::ast::Statement;
+use super::sql::{parse, split};
+use super::value::{Type, Value};
+
+type Change = (Vec<u8>, Option<(i64, Vec<u8>)>);
+
+/// A query over one partition of each source, whose state is saved and loaded after every record.
+struct Query {
+    plan: Plan,
+    state: State,
+    saved: Vec<Change>,
+    time: i64,
+    offset: i64,
+    /// Each result as "key value", and "late" or the reason for each record that was set aside.
+    results: Vec<String>,
+}
+
+/// The sources: `devices` is a table, `pumps` is CSV, and any other name is a topic.
+fn source(name: &str) -> Source {
+    let column = |name: &str, kind, is_key| SourceColumn { name: name.into(), kind, is_key };
+    let id = column("id", Type::String, true);
+    let (kind, format, columns) = match name {
+        "devices" => (Kind::Table, Format::Json, vec![id, column("site", Type::String, false)]),
+        "pumps" => {
+            let (bar, on) =
+                (column("bar", Type::Double, false), column("is_on", Type::Boolean, false));
+            (Kind::Stream, Format::Delimited(';'), vec![id, bar, on])
+        }
+        _ => return Source::of_topic(name),
+    };
+    Source { kind, format, columns, is_open: false, ..Source::of_topic(name) }
+}
+
+fn planned(sql: &str, mode: Mode) -> Result<Plan> {
+    let select = match parse(split(sql)[0])? {
+        Statement::Select(select) => *select,
+        other => panic!("{other:?} is not a SELECT"),
+    };
+    let sources = select.sources.iter().map(|it| source(&it.name.text)).collect();
+    plan::plan(&select, sources, mode, Format::Json)
+}
+
+impl Query {
+    fn new(sql: &str) -> Query {
+        Query::of(planned(sql, Mode::Table).unwrap_or_else(|error| panic!("{sql}: {error}")))
+    }
+
+    fn of(plan: Plan) -> Query {
+        let (state, saved, results) = Default::default();
+        Query { plan, state, saved, time: 0, offset: 0, results }
+    }
+
+    /// Adds a record to the first source, at a time in seconds.
+    fn add(&mut self, seconds: i64, key: &str, value: &str) -> &mut Query {
+        self.add_to(0, seconds, key, Some(value.as_bytes()))
+    }
+
+    fn add_to(
+        &mut self,
+        input: usize,
+        seconds: i64,
+        key: &str,
+        value: Option<&[u8]>,
+    ) -> &mut Query {
+        let (time, offset, key) = (seconds * 1_000, self.offset, Some(key.as_bytes()));
+        let record = Record {
+            partition: 0,
+            offset,
+            timestamp: time,
+            key,
+            value,
+            headers: Headers::default(),
+        };
+        let (source, mut row) =
+            (&self.plan.inputs[input], vec![Value::Null; self.plan.slots.len()]);
+        let arrival = Arrival { input, time, seen: self.time, partition: 0, offset };
+        let mut emit = collect(&self.plan, &mut self.results);
+        let steps = Steps::new(&self.plan, &mut self.state, &mut emit);
+        let set_aside =
+            match decode((&source.source, &source.reads), &record, &[None, None], &mut row) {
+                Err(reason) => Some(reason),
+                Ok(()) if value.is_some() => steps.take(arrival, &mut row).then(|| "late".into()),
+                Ok(()) => {
+                    steps.delete(arrival, &row);
+                    None
+                }
+            };
+        drop((emit, row));
+        self.results.extend(set_aside);
+        self.offset += 1;
+        self.until(if self.plan.inputs[input].is_lookup { 0 } else { time })
+    }
+
+    fn finish(&mut self) -> &mut Query {
+        self.until(END)
+    }
+
+    fn until(&mut self, time: i64) -> &mut Query {
+        self.time = self.time.max(time);
+        let mut emit = collect(&self.plan, &mut self.results);
+        let may_fire = time == END || !self.plan.reads_latest;
+        while may_fire
+            && Steps::new(&self.plan, &mut self.state, &mut emit).fire(self.time, self.time)
+        {
+        }
+        drop(emit);
+        let bytes = self.state.bytes();
+        self.state.save(&mut |key, entry| {
+            self.saved.push((key.into(), entry.map(|(due, value)| (due, value.into()))));
+        });
+        self.state = State::default();
+        for (key, entry) in &self.saved {
+            self.state.load(key, entry.as_ref().map(|(due, value)| (*due, &value[..])));
+        }
+        assert_eq!(self.state.bytes(), bytes, "the saved state differs");
+        self
+    }
+
+    #[track_caller]
+    fn check(&mut self, expected: &[&str]) -> &mut Query {
+        assert_eq!(std::mem::take(&mut self.results), expected);
+        self
+    }
+}
+
+fn collect(plan: &Plan, results: &mut Vec<String>) -> impl FnMut(Emitted<'_>) {
+    move |emitted| {
+        let mut value = b"deleted".to_vec();
+        if let Some(columns) = emitted.columns {
+            encode(&mut value, Format::Json, (&plan.outputs, columns), 1 << 20);
+        }
+        let key = emitted.key.key_bytes().unwrap_or_default();
+        results.push(format!(
+            "{} {}",
+            String::from_utf8_lossy(&key),
+            String::from_utf8(value).unwrap()
+        ));
+    }
+}

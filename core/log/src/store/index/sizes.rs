@@ -1,0 +1,79 @@
+//! Tracks which run sizes `retention.bytes` can rely on.
+//!
+//! The index does not record how bytes are distributed within a run, so the sizes of a split run's
+//! parts are not known. Retention must never expire records early, so it only counts *reliable*
+//! runs: those from which the size up to the log end is never overestimated.
+//!
+//! - Moves and truncations keep runs reliable. When records are moved from the middle of a run, all
+//!   remaining bytes are counted before them; after a truncation, bytes that may have been removed
+//!   are not counted.
+//! - Compaction, repairs and recovery from footers divide bytes in proportion to offsets. That is
+//!   good enough to choose slots for cleaning, but can be far too high. The affected runs and all
+//!   earlier ones are *estimated* until they have been read and measured, from the last backwards.
+
+use core::ops::Range;
+use weir_protocol::types::Offset;
+
+#[derive(Clone, Debug, Default)]
+pub struct Sizes {
+    /// Runs that begin below this offset are estimated.
+    estimated_end: Offset,
+    measurement: Option<Measurement>,
+}
+
+/// The last estimated run, as it was when reading began. Batches may be appended to it meanwhile.
+#[derive(Clone, Debug)]
+struct Measurement {
+    offsets: Range<Offset>,
+    estimate: u32,
+}
+
+impl Sizes {
+    pub fn estimated_end(&self) -> Offset {
+        self.estimated_end
+    }
+
+    /// Marks the runs that begin below `end` as estimated.
+    pub fn mark_estimated(&mut self, end: Offset) {
+        self.estimated_end = self.estimated_end.max(end);
+        self.cancel_measurement();
+    }
+
+    /// Notes that records of the runs that cover `offsets` were rewritten, or only `moved`.
+    pub fn note_replaced(&mut self, offsets: Range<Offset>, moved: bool) {
+        if !moved {
+            return self.mark_estimated(offsets.end);
+        }
+        if offsets.start < self.estimated_end {
+            self.estimated_end = self.estimated_end.max(offsets.end);
+        }
+        // Adjacent runs may have been joined.
+        self.measurement
+            .take_if(|it| it.offsets.start <= offsets.end && offsets.start <= it.offsets.end);
+    }
+
+    pub fn truncate(&mut self, from: Offset) {
+        self.estimated_end = self.estimated_end.min(from).max(Offset::ZERO);
+        self.cancel_measurement();
+    }
+
+    pub fn cancel_measurement(&mut self) {
+        self.measurement = None;
+    }
+
+    pub fn is_measuring(&self) -> bool {
+        self.measurement.is_some()
+    }
+
+    pub fn begin_measurement(&mut self, offsets: Range<Offset>, estimate: u32) {
+        self.measurement = Some(Measurement { offsets, estimate });
+    }
+
+    /// Makes the measured run reliable, unless the measurement was cancelled. Returns its offsets
+    /// and the estimate that the caller must replace.
+    pub fn finish_measurement(&mut self) -> Option<(Range<Offset>, u32)> {
+        let Measurement { offsets, estimate } = self.measurement.take()?;
+        self.estimated_end = offsets.start;
+        Some((offsets, estimate))
+    }
+}

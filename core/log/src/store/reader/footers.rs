@@ -1,0 +1,94 @@
+//! A cache of footers with a memory limit.
+
+use crate::api::Ticket;
+use crate::store::layout::footer::SlotIndex;
+use crate::store::reader::slot::SlotReader;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cell::Cell;
+
+#[derive(Debug)]
+struct Kept {
+    index: SlotIndex,
+    bytes: usize,
+    used: Cell<u64>,
+}
+
+#[derive(Debug)]
+pub struct Load {
+    pub seg_seq: u64,
+    pub reader: SlotReader,
+    /// The index rebuilt from the groups, if the footer is invalid.
+    pub found: SlotIndex,
+    pub waiting: Vec<Ticket>,
+    /// Some of the groups could not be read. A card may succeed later, so the index is not cached.
+    pub unread: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Footers {
+    pub bytes_max: usize,
+    pub bytes: usize,
+    clock: Cell<u64>,
+    kept: BTreeMap<u32, Kept>,
+    /// Slots without a footer on flash. Their indexes are never evicted.
+    only_here: Vec<u32>,
+    pub loads: BTreeMap<u32, Load>,
+}
+
+impl Footers {
+    pub fn new(bytes_max: usize) -> Footers {
+        Footers { bytes_max, ..Footers::default() }
+    }
+
+    pub fn get(&self, slot: u32) -> Option<&SlotIndex> {
+        let now = self.tick();
+        let kept = self.kept.get(&slot)?;
+        kept.used.set(now);
+        Some(&kept.index)
+    }
+
+    fn tick(&self) -> u64 {
+        self.clock.set(self.clock.get() + 1);
+        self.clock.get()
+    }
+
+    pub fn extents(&self) -> usize {
+        self.kept.values().map(|kept| kept.index.extents()).sum()
+    }
+
+    pub fn insert(&mut self, slot: u32, mut index: SlotIndex) {
+        let used = Cell::new(self.tick());
+        index.shrink();
+        let bytes = index.memory_bytes();
+        self.bytes += bytes;
+        if let Some(old) = self.kept.insert(slot, Kept { index, bytes, used }) {
+            self.bytes -= old.bytes;
+        }
+        // Never evict the new entry, or a footer larger than the cache could not be used.
+        while self.bytes > self.bytes_max {
+            let idlest = self
+                .kept
+                .iter()
+                .filter(|&(other, _)| *other != slot && !self.only_here.contains(other));
+            let Some((&idlest, _)) = idlest.min_by_key(|(_, kept)| kept.used.get()) else { break };
+            if let Some(kept) = self.kept.remove(&idlest) {
+                self.bytes -= kept.bytes;
+            }
+        }
+    }
+
+    /// Pins the index of a slot that will never have a footer.
+    pub fn keep(&mut self, slot: u32, index: SlotIndex) {
+        self.only_here.push(slot);
+        self.insert(slot, index);
+    }
+
+    /// Drops the index of a slot that was freed or reused.
+    pub fn forget(&mut self, slot: u32) {
+        self.only_here.retain(|&kept| kept != slot);
+        if let Some(kept) = self.kept.remove(&slot) {
+            self.bytes -= kept.bytes;
+        }
+    }
+}

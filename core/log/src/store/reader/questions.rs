@@ -1,0 +1,197 @@
+//! Fetches and timestamp searches that are waiting for the disk.
+
+use crate::api::{Batches, FetchSpec, Ticket, TimestampHit};
+use crate::store::layout::extent::Extent;
+use crate::store::layout::footer::Part;
+use crate::store::reader::span::Span;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use weir_protocol::batch::Header as BatchHeader;
+use weir_protocol::limits::SEARCHES_READING_MAX;
+use weir_protocol::types::{Offset, PartitionNumber};
+
+/// The maximum size of one read, unless a single batch is larger.
+pub const READ_BYTES_MAX: u32 = 1 << 20;
+
+/// The reserved id that [`Store::load_index`](crate::store::Store::load_index) waits under.
+pub const INDEX: Ticket = Ticket(0);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Question {
+    Fetch(FetchSpec),
+    /// A timestamp search. `from` advances past extents that turn out to have no match.
+    Find {
+        partition: PartitionNumber,
+        timestamp: i64,
+        from: Offset,
+    },
+}
+
+impl Question {
+    pub fn partition(&self) -> PartitionNumber {
+        match self {
+            Question::Fetch(spec) => spec.partition,
+            Question::Find { partition, .. } => *partition,
+        }
+    }
+
+    pub fn nothing(&self) -> Found {
+        match self {
+            Question::Fetch(_) => Found::Batches(Vec::new()),
+            Question::Find { .. } => Found::Hit(None),
+        }
+    }
+
+    pub fn move_on(&mut self, next: Offset) {
+        match self {
+            Question::Fetch(spec) => spec.from = next,
+            Question::Find { from, .. } => *from = next,
+        }
+    }
+
+    /// Chooses the extents to read, starting at `from`, and returns them with the offset up to
+    /// which they are current. If there are none, `Err` holds the offset to continue at.
+    pub fn choose(
+        &self,
+        part: &Part,
+        from: Offset,
+        end: Offset,
+        flushed_end: u32,
+    ) -> Result<(Vec<Extent>, Offset), Offset> {
+        let behind = |offset| part.next_base(offset).unwrap_or(end).min(end);
+        match self {
+            Question::Fetch(spec) => {
+                let found = part.extent_at(from, flushed_end);
+                let (first, mut until) = found.ok_or_else(|| behind(from))?;
+                let begin = part.extents.at(first);
+                let mut chosen = alloc::vec![begin];
+                let mut bytes = begin.bytes as usize;
+                for number in first + 1..part.extents.len() {
+                    let extent = part.extents.at(number);
+                    let fits = bytes < spec.bytes_max
+                        && extent.base_offset == until
+                        && until < end
+                        && chosen.last().is_some_and(|last| extent.at >= last.end())
+                        && extent.end() - begin.at <= READ_BYTES_MAX;
+                    let found = part.extent_at(until, flushed_end).filter(|_| fits);
+                    let Some((_, next)) = found.filter(|&(at, _)| at == number) else { break };
+                    bytes += extent.bytes as usize;
+                    chosen.push(extent);
+                    until = next;
+                }
+                Ok((chosen, until))
+            }
+            Question::Find { timestamp, .. } => {
+                let mut at = from;
+                while at < end {
+                    let found = part.extent_at(at, flushed_end);
+                    let until = found.map_or_else(|| behind(at), |(_, until)| until);
+                    let extent = found.map(|(found, _)| part.extents.at(found));
+                    if let Some(extent) = extent.filter(|e| e.max_timestamp >= *timestamp) {
+                        // The extent may hold superseded records below `at`, so restart from there.
+                        let chosen = (alloc::vec![extent], until);
+                        return if at > from { Err(at) } else { Ok(chosen) };
+                    }
+                    at = until;
+                }
+                Err(end)
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Waiting {
+    pub question: Question,
+    pub span: Option<Span>,
+    pub unpacking: Option<BatchHeader>,
+}
+
+impl Waiting {
+    pub fn new(question: Question) -> Waiting {
+        Waiting { question, span: None, unpacking: None }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Questions {
+    last: u64,
+    /// Fetches and searches that are waiting.
+    pub open: BTreeMap<Ticket, Waiting>,
+    pub searches: Searches,
+}
+
+impl Questions {
+    pub fn next_ticket(&mut self) -> Ticket {
+        self.last += 1;
+        Ticket(self.last)
+    }
+
+    /// Invalidates the reads in flight for a truncated partition, so that they are re-evaluated.
+    pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
+        for job in self.open.values_mut().filter(|job| job.question.partition() == number) {
+            if let Some(span) = &mut job.span {
+                // Pretend that the slot has been reused.
+                span.seg_seq = u64::MAX;
+            }
+            job.unpacking = None;
+            if let Question::Find { from: next, .. } = &mut job.question {
+                *next = from.min(*next);
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub enum Found {
+    Batches(Batches),
+    Hit(Option<TimestampHit>),
+}
+
+impl Found {
+    pub fn into_batches(self) -> Batches {
+        match self {
+            Found::Batches(batches) => batches,
+            Found::Hit(_) => unreachable!("a fetch is answered with batches"),
+        }
+    }
+
+    pub fn into_hit(self) -> Option<TimestampHit> {
+        match self {
+            Found::Hit(hit) => hit,
+            Found::Batches(_) => unreachable!("a search is answered with a hit"),
+        }
+    }
+}
+
+/// Limits the number of searches that hold a read buffer at the same time.
+#[derive(Debug, Default)]
+pub struct Searches {
+    reading: BTreeSet<Ticket>,
+    waiting: VecDeque<Ticket>,
+}
+
+impl Searches {
+    /// Returns whether the search may start. If not, it is queued for [`Searches::next`].
+    pub fn begin(&mut self, ticket: Ticket) -> bool {
+        let begins = self.reading.len() < SEARCHES_READING_MAX;
+        match begins {
+            true => drop(self.reading.insert(ticket)),
+            false => self.waiting.push_back(ticket),
+        }
+        begins
+    }
+
+    pub fn end(&mut self, ticket: Ticket) {
+        self.reading.remove(&ticket);
+    }
+
+    pub fn next(&mut self) -> Option<Ticket> {
+        if self.reading.len() >= SEARCHES_READING_MAX {
+            return None;
+        }
+        let next = self.waiting.pop_front()?;
+        self.reading.insert(next);
+        Some(next)
+    }
+}

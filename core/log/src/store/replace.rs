@@ -1,0 +1,322 @@
+//! Replaces records on flash. Used by the cleaner, by key compaction, by recovery when it copies a
+//! nearly empty slot, and to restore lost records from another gateway.
+//!
+//! A replace frame covers a range of offsets and supersedes everything in that range. A frame with
+//! an empty body is a *hole*: its offsets no longer have records. Readers get the old records until
+//! the frame is durable, even if the commit fails and the frame is rewritten.
+//!
+//! Frames wait until a commit has space for them. A commit includes at most [`MOVE_BYTES_MAX`] of
+//! them, and none if it takes a checkpoint, which needs the whole commit to be reflected in memory.
+//! They may use reserved slots: see `room`.
+//!
+//! # Rewriting a partition (key compaction)
+//!
+//! Read with [`Log::fetch`], from `log_start` up to at most `durable_end`. These reads bypass the
+//! tail cache and skip holes. Then pass the replacements to [`Log::replace`] in parts of about
+//! [`MOVE_BYTES_MAX`], one part per partition at a time; a part stays in memory until it is
+//! durable. A replica's lost records are restored in the same way. The rules:
+//!
+//! - Each [`Replacement`] covers whole batches that were read. A batch keeps the base offset and
+//!   last offset delta in its header; offsets between batches become holes.
+//! - Offsets must ascend, must not overlap, and must be below `durable_end`. The last batch of a
+//!   partition never becomes a hole (Kafka keeps an empty batch there), so that a reader at the end
+//!   finds a batch.
+//! - Offsets that no replacement covers are unchanged.
+//!
+//! The cleaner may be copying the same batches. Copies that have not been written yet are dropped;
+//! written copies precede the replacement, which supersedes them.
+
+use crate::api::{ReplaceError, Replacement, Ticket};
+use crate::faults::Fault;
+use crate::policy::RetentionClass;
+use crate::store::index::runs::Run;
+use crate::store::index::sizes::Sizes;
+use crate::store::layout::footer::FrameEntry;
+use crate::store::layout::frame::Kind;
+use crate::store::layout::group::SlotPosition;
+use crate::store::writer::commit::Commit;
+use crate::store::writer::moves::{MOVE_BYTES_MAX, Rewrite, RewriteReason};
+use crate::store::writer::pending::Pending;
+use crate::store::{Notice, Phase, Store};
+use alloc::vec::Vec;
+use core::ops::Range;
+use weir_protocol::batch::Header as BatchHeader;
+use weir_protocol::types::{Offset, PartitionNumber, Time};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copies {
+    Waiting,
+    Durable,
+    Dropped,
+}
+
+/// The retention clock and the partition's count of appended bytes when a compaction began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Began {
+    pub date_ms: Option<i64>,
+    pub appended_bytes: u64,
+}
+
+impl Store {
+    /// Replaces the records at some offsets, or restores lost ones, with batches and holes.
+    /// [`Notice::Replaced`] reports when they are durable. See the module docs for the rules.
+    pub fn replace(
+        &mut self,
+        now: Time,
+        number: PartitionNumber,
+        replacements: Vec<Replacement>,
+        reason: RewriteReason,
+    ) -> Result<Ticket, ReplaceError> {
+        if !matches!(self.phase, Phase::Running) {
+            return Err(ReplaceError::Fenced);
+        }
+        let partition = self.partitions.get(&number).ok_or(ReplaceError::UnknownPartition)?;
+        if self.moves.is_rewriting(number) || replacements.is_empty() {
+            return Err(ReplaceError::Busy);
+        }
+        let mut end = Offset(i64::MIN);
+        let mut frames = Vec::with_capacity(replacements.len());
+        for replacement in replacements {
+            let offsets = match replacement {
+                Replacement::Hole(offsets) => {
+                    let holes = Pending::holes(number, partition, offsets.start, offsets.end);
+                    frames.extend(holes.into_iter().map(Pending::rewritten));
+                    offsets
+                }
+                Replacement::Batch(batch) => {
+                    let frame = Pending::replacement(number, batch);
+                    let offsets = frame.header.base_offset..frame.end_offset();
+                    frames.push(frame);
+                    offsets
+                }
+            };
+            assert!(offsets.start >= end, "replacements ascend");
+            end = offsets.end;
+        }
+        assert!(end <= partition.durable_end, "only what is durable is replaced");
+        let bytes: usize = frames.iter().map(|frame| frame.header.frame_bytes()).sum();
+        let has_room = match reason {
+            RewriteReason::Compaction => bytes <= self.move_room_bytes(),
+            RewriteReason::Repair => self.space.free() > self.space.meta_reserve(),
+        };
+        if !has_room || self.is_index_full() {
+            return Err(ReplaceError::Full);
+        }
+        // Copies that the cleaner has not written yet would supersede the replacement.
+        self.moves
+            .queue
+            .retain(|(_, frame)| !frame.header.copied || frame.header.partition != number);
+        if reason == RewriteReason::Compaction {
+            // Consumers must not wait for a marker that is being removed.
+            self.forget_markers(number, &frames);
+        }
+        let ticket = self.questions.next_ticket();
+        self.moves.rewrites.insert(number, Rewrite { ticket, reason, left: frames.len() });
+        self.moves.queue.extend(frames.into_iter().map(|frame| (RetentionClass::Compacted, frame)));
+        self.writer.wake(now);
+        Ok(ticket)
+    }
+
+    /// Queues copies of frames, which supersede the originals once they are durable.
+    pub fn copy(&mut self, frames: Vec<Pending>) {
+        frames.into_iter().for_each(|frame| self.moves.push(RetentionClass::Compacted, frame));
+    }
+
+    /// Returns the progress of the copies. Drops queued copies if there is no space left for them.
+    pub fn poll_copies(&mut self) -> Copies {
+        if self.moves.is_copying() && !self.has_room_to_move() {
+            self.moves.queue.retain(|(_, frame)| !frame.header.copied);
+            return Copies::Dropped;
+        }
+        let waiting = self.moves.is_copying() || self.is_moving();
+        if waiting { Copies::Waiting } else { Copies::Durable }
+    }
+
+    pub fn copy_bytes(&self) -> usize {
+        self.moves.copy_bytes()
+    }
+
+    pub fn is_copying(&self) -> bool {
+        self.moves.is_copying() || self.is_moving()
+    }
+
+    pub fn is_rewriting(&self, number: PartitionNumber) -> bool {
+        self.moves.is_rewriting(number)
+    }
+
+    /// Records when each compacted partition first had uncompacted records.
+    pub fn note_dirty(&mut self) {
+        let clock = self.clock.date_ms();
+        for partition in self.partitions.values_mut() {
+            let dirty = partition.policy.cleanup.compact.is_some()
+                && partition.cleaned < partition.final_end();
+            let since = partition.dirty_since.or(clock).filter(|_| dirty);
+            partition.dirty_since = since.map(|since| since.min(clock.unwrap_or(since)));
+        }
+    }
+
+    /// Records that a partition is compacted up to `end`. Data appended since `began` is still
+    /// dirty.
+    pub fn note_compacted(&mut self, number: PartitionNumber, end: Offset, began: Began) {
+        if let Some(partition) = self.partitions.get_mut(&number) {
+            partition.cleaned = partition.cleaned.max(end);
+            partition.dirty_since = began.date_ms;
+            partition.appended_bytes =
+                partition.appended_bytes.saturating_sub(began.appended_bytes);
+        }
+    }
+
+    /// Caps the estimated size of each run below `end` at the total that compaction counted. Split
+    /// runs are sized in proportion to their offsets, so one that starts with a long hole is far
+    /// too large, and its slot would never seem worth cleaning.
+    pub fn correct_runs(&mut self, number: PartitionNumber, end: Offset, bytes_total: u64) {
+        let Some(partition) = self.partitions.get_mut(&number) else { return };
+        for index in partition.runs.below(partition.log_start)..partition.runs.below(end) {
+            let run = partition.runs.at(index);
+            let excess = u64::from(run.bytes).saturating_sub(bytes_total);
+            if excess > 0 && partition.run_end(index) <= end {
+                partition.runs.set(index, Run { bytes: bytes_total as u32, ..run });
+                partition.bytes -= excess;
+            }
+        }
+    }
+
+    /// Starts to measure a partition's last estimated run, and returns the offsets to read.
+    pub fn begin_measurement(&mut self, number: PartitionNumber) -> Option<Range<Offset>> {
+        self.partitions.get_mut(&number)?.begin_measurement()
+    }
+
+    /// Records that the run being measured holds `bytes`, starting at offset `from`.
+    pub fn finish_measurement(&mut self, number: PartitionNumber, from: Offset, bytes: u32) {
+        if let Some(partition) = self.partitions.get_mut(&number) {
+            partition.finish_measurement(from, bytes);
+        }
+    }
+
+    /// Only for [`Fault::FreeBeforeReplace`](crate::faults::Fault::FreeBeforeReplace).
+    pub fn free_early(&mut self, slot: u32) {
+        self.space.free_early(slot);
+    }
+
+    /// Whether there is space for the next queued frame, or for a small one if none is queued.
+    pub fn has_room_to_move(&self) -> bool {
+        match self.moves.queue.front() {
+            Some((lane, frame)) => self.lane_for_move(*lane, frame.body.len()).is_some(),
+            None => self.move_room_bytes() > 0,
+        }
+    }
+
+    /// The maximum bytes that one commit relocates, unless a single frame is larger or no slot is
+    /// left.
+    pub fn move_bytes_max(&self) -> usize {
+        MOVE_BYTES_MAX.min(self.geometry.slot_bytes as usize / 4)
+    }
+
+    /// Whether relocated frames have entered a lane but were left for the next commit.
+    pub(super) fn has_moves_pending(&self) -> bool {
+        let pending = self.writer.lanes.iter().flat_map(|lane| &lane.pending);
+        pending.into_iter().any(|frame| frame.header.kind == Kind::Replace)
+    }
+
+    pub(super) fn is_moving(&self) -> bool {
+        self.commit.as_ref().is_some_and(|commit| commit.moves()) || self.has_moves_pending()
+    }
+
+    /// Adds relocated frames to the commit that is being closed.
+    pub(super) fn take_moves(&mut self, now: Time) {
+        // Wait while relocated frames of an earlier commit are pending: their lane may be written
+        // later, and the newer copy must come last.
+        if !self.moves.is_waiting() || self.has_moves_pending() {
+            return;
+        }
+        // A restart needs a slot without live records. If none is left, empty one in a single
+        // commit, so that a power cut cannot leave its records split between two slots.
+        let is_bounded = self.unpromised_slots(None) > 0 && !self.faults.has(Fault::UnboundedMoves);
+        let (mut bytes, mut previous) = (0, None);
+        while let Some(&(wanted, ref frame)) = self.moves.queue.front() {
+            bytes += frame.header.frame_bytes();
+            let full = is_bounded && bytes > self.move_bytes_max();
+            let Some(lane) = self.lane_for_move(wanted, frame.body.len()) else { break };
+            // Frames keep their order only within one lane of a commit.
+            let changes_lane = previous.is_some_and(|(same, used)| same == wanted && used != lane);
+            if full && previous.is_some() || changes_lane {
+                break;
+            }
+            previous = Some((wanted, lane));
+            let Some((_, frame)) = self.moves.queue.pop_front() else { break };
+            self.writer.push(now, lane, frame);
+        }
+    }
+
+    /// Updates the index for a replace frame that is now durable. Offsets from `until` onwards were
+    /// truncated in the meantime and are ignored.
+    pub(super) fn moved(
+        &mut self,
+        place: SlotPosition,
+        group_seq: u64,
+        frame: &Pending,
+        until: Offset,
+    ) {
+        let number = frame.header.partition;
+        let bytes = frame.header.frame_bytes() as u64;
+        match frame.header.copied {
+            false if self.is_compacting(number) => self.stats.rewritten_bytes += bytes,
+            false => self.stats.repaired_bytes += bytes,
+            true => self.stats.cleaned_bytes += bytes,
+        }
+        if let Some(partition) = self.partitions.get_mut(&number) {
+            let end_offset = until.min(frame.end_offset());
+            let entry = FrameEntry { end_offset, ..frame.entry(place.at) };
+            let moved = frame.header.copied && !self.faults.has(Fault::GuessMoved);
+            if !frame.header.copied {
+                partition.learn(&entry, BatchHeader::parse(&frame.body).ok().as_ref());
+                self.transactions_unread = true;
+            }
+            let changes = partition.replace_runs(place.slot, &entry, moved);
+            if self.faults.has(Fault::GuessMoved) {
+                partition.sizes = Sizes::default();
+            }
+            self.space.note_moved(&changes, group_seq);
+            // The rest of a run may now lie entirely below the log start.
+            for slot in partition.drop_dead_runs() {
+                self.space.note_moved(&[(slot, -1)], group_seq);
+            }
+        }
+        if frame.header.copied {
+            return;
+        }
+        let Some(rewrite) = self.moves.rewrites.get_mut(&number) else { return };
+        rewrite.left -= 1;
+        self.end_rewrite(number);
+    }
+
+    /// Completes a rewrite if all of its frames are durable.
+    fn end_rewrite(&mut self, number: PartitionNumber) {
+        let Some(rewrite) = self.moves.rewrites.get(&number) else { return };
+        if rewrite.left > 0 {
+            return;
+        }
+        let ticket = rewrite.ticket;
+        self.moves.rewrites.remove(&number);
+        self.notices.push_back(Notice::Replaced { ticket, partition: number });
+    }
+
+    fn is_compacting(&self, number: PartitionNumber) -> bool {
+        let rewrite = self.moves.rewrites.get(&number);
+        rewrite.is_some_and(|rewrite| rewrite.reason == RewriteReason::Compaction)
+    }
+
+    /// Recounts a rewrite's outstanding frames after some were dropped.
+    pub(super) fn recount_rewrite(&mut self, number: PartitionNumber) {
+        let queued = self.moves.queue.iter().map(|(_, frame)| frame);
+        let pending = self.writer.lanes.iter().flat_map(|lane| &lane.pending);
+        let in_flight = self.commit.iter().flat_map(Commit::frames);
+        let left = queued.chain(pending).chain(in_flight);
+        let left =
+            left.filter(|frame| frame.is_rewrite() && frame.header.partition == number).count();
+        if let Some(rewrite) = self.moves.rewrites.get_mut(&number) {
+            rewrite.left = left;
+        }
+        self.end_rewrite(number);
+    }
+}

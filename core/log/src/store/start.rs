@@ -1,0 +1,134 @@
+//! Starts the log once recovery has finished.
+
+use crate::api::{Event, IoResult};
+use crate::faults::Fault;
+use crate::policy::RetentionClass;
+use crate::store::index::clock::RetentionClock;
+use crate::store::index::partition::Partition;
+use crate::store::recovery::Recovery;
+use crate::store::recovery::resume::{space_of, writer_of};
+use crate::store::recovery::steps::Carry;
+use crate::store::writer::checkpoint::Checkpointer;
+use crate::store::writer::pending::Pending;
+use crate::store::{Phase, Store};
+use weir_protocol::types::Time;
+
+/// A checkpoint is requested if recovery visited more slots than this: one for each of four lanes,
+/// before and after a power cut.
+const VISITED_MAX: usize = 8;
+
+impl Store {
+    pub(super) fn start_done(&mut self, now: Time, tag: u32, result: IoResult, unread: bool) {
+        match core::mem::replace(&mut self.phase, Phase::Running) {
+            Phase::Starting(mut recovery) => {
+                match recovery.done(&mut self.disk, tag, result, unread) {
+                    None => self.phase = Phase::Starting(recovery),
+                    Some(Err(error)) => {
+                        self.phase = Phase::Refused;
+                        self.emit(Event::Refused(error));
+                    }
+                    Some(Ok(())) => {
+                        self.adopt(now, *recovery);
+                        self.emit(Event::Ready);
+                    }
+                }
+            }
+            // Late completions of operations that were requested before recovery failed.
+            ended => self.phase = ended,
+        }
+    }
+
+    fn adopt(&mut self, now: Time, mut recovery: Recovery) {
+        self.geometry = recovery.geometry;
+        let disk_full = self.space.disk_full;
+        self.space = space_of(&recovery, self.settings.medium_bytes);
+        self.space.disk_full = disk_full;
+        self.writer = writer_of(&recovery);
+        let covered = recovery.replay.covered;
+        let since = recovery.verdict.accepted.iter().map(|group| &group.header);
+        let since = since.filter(|group| group.group_seq > covered);
+        let bytes: u64 = since.map(|group| group.padded_bytes() as u64).sum();
+        // The next recovery must visit each of these slots, however little it holds.
+        let slots = recovery.indexes.iter().filter(|(_, index)| index.last_seq > covered).count();
+        let written = bytes.max(slots as u64 * u64::from(recovery.geometry.slot_bytes) / 2);
+        let durable = recovery.checkpoint.take();
+        self.space.pinned = durable.as_ref().map_or_else(Default::default, |d| d.slots.clone());
+        self.checkpointer = Checkpointer::new(self.settings.checkpoint_bytes, durable, written);
+        self.stats.torn_groups_dropped = recovery.verdict.torn;
+        self.stats.damaged_groups = recovery.verdict.missing;
+        self.stats.quarantined_ranges = recovery.replay.known_ranges;
+        // Each interrupted restart leaves more partly used slots. A checkpoint frees them and keeps
+        // the next recovery short. It is written first, so that a crash loop cannot exhaust the
+        // slots.
+        let is_short = self.space.free() <= self.space.reserve()
+            && !recovery.faults.has(Fault::NoFirstCheckpoint);
+        self.checkpointer.wanted = is_short || recovery.visited.len() > VISITED_MAX;
+        self.stats.start_bytes_read = recovery.bytes_read;
+        if recovery.verdict.missing > 0 {
+            log::error!(
+                "{} acknowledged commit groups are damaged: their records are lost on this gateway",
+                recovery.verdict.missing
+            );
+        }
+        self.partitions = core::mem::take(&mut recovery.replay.partitions);
+        self.transactions_unread = true;
+        if self.faults.has(Fault::ForgetTransactions) {
+            let forget = |it: &mut Partition| it.producers.transactions = Default::default();
+            self.partitions.values_mut().for_each(forget);
+        }
+        let newest = self.partitions.values().map(|partition| partition.max_timestamp).max();
+        self.clock = RetentionClock::start(recovery.replay.clock, now, newest.unwrap_or(-1));
+        self.arrivals_logged_ms = self.clock.open_ms;
+        for (slot, index) in recovery.indexes {
+            self.footers.insert(slot, index);
+        }
+        self.sweep();
+        // The slot that the meta lane is about to open comes from the reserve.
+        self.rejected.internal = (self.space.free() <= self.space.meta_reserve()).then_some(0);
+        // Taken before the owner can append, so that the first commit already frees slots.
+        if self.checkpointer.wanted && !self.faults.has(Fault::NoFirstCheckpoint) {
+            self.close_commit(now);
+        }
+        // The meta lane opens a slot anyway, so its copies come first. Each other lane needs a
+        // spare slot for its copies.
+        let spare = self.space.free().saturating_sub(self.space.pressure() + 1);
+        let carried = core::mem::take(&mut recovery.carried);
+        for (index, carry) in (0..).zip(carried.into_iter().rev()) {
+            let lane = RetentionClass::checked(self.space.slot(carry.slot).lane);
+            let is_small = carry.bytes <= self.geometry.slot_bytes as usize / 4;
+            let is_worth = is_small || self.space.available() <= 1;
+            if is_worth && (lane == RetentionClass::Meta || index < spare) {
+                self.carry(now, lane, carry);
+            }
+        }
+    }
+
+    /// Copies the live batches of a nearly empty slot.
+    fn carry(&mut self, now: Time, lane: RetentionClass, carry: Carry) {
+        let Carry { slot, frames: Some(frames), .. } = carry else { return };
+        for (at, frame) in frames {
+            let header = &frame.header;
+            let (number, base, end) = (header.partition, header.base_offset, header.end_offset());
+            let part = self.index_of(slot).and_then(|index| index.parts.get(&number));
+            let newest_until = part.and_then(|part| part.newest_until(base, at));
+            let Some(partition) = self.partitions.get(&number) else { continue };
+            // A batch is live from its base offset or the log start, whichever is later. After a
+            // truncation, this slot's run may refer to a later frame with the same offsets.
+            let begin = base.max(partition.log_start_durable);
+            let mut runs = partition.runs_in(slot);
+            let counts = runs.find(|&(from, until)| from <= begin && begin < until.min(end));
+            let until = counts.zip(newest_until).map(|((_, until), newest)| until.min(newest));
+            let frame = match until {
+                Some(until) if end > until => {
+                    Pending::hole(number, base, until, header.leader_epoch)
+                }
+                Some(_) => Some(frame),
+                None => None,
+            };
+            if let Some(frame) = frame {
+                self.moves.push(lane, frame);
+                self.writer.wake(now);
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Frames waiting to be moved or replaced.
+
+use crate::api::Ticket;
+use crate::policy::RetentionClass;
+use crate::store::writer::pending::Pending;
+use alloc::collections::{BTreeMap, VecDeque};
+use weir_protocol::types::PartitionNumber;
+
+/// The maximum bytes of relocated frames in one commit, because they delay its other records. It is
+/// also limited to a quarter of a slot, but a single frame may be larger.
+pub const MOVE_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub struct Moves {
+    pub queue: VecDeque<(RetentionClass, Pending)>,
+    pub rewrites: BTreeMap<PartitionNumber, Rewrite>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RewriteReason {
+    Compaction,
+    /// Lost records are restored from another gateway.
+    Repair,
+}
+
+#[derive(Debug)]
+pub struct Rewrite {
+    pub ticket: Ticket,
+    pub reason: RewriteReason,
+    /// Frames that are not durable yet.
+    pub left: usize,
+}
+
+impl Moves {
+    pub fn is_waiting(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub fn push(&mut self, lane: RetentionClass, frame: Pending) {
+        self.queue.push_back((lane, frame));
+    }
+
+    pub fn is_rewriting(&self, number: PartitionNumber) -> bool {
+        self.rewrites.contains_key(&number)
+    }
+
+    /// Whether copies are queued.
+    pub fn is_copying(&self) -> bool {
+        self.queue.iter().any(|(_, frame)| frame.header.copied)
+    }
+
+    /// The size of the queued copies.
+    pub fn copy_bytes(&self) -> usize {
+        let copies = self.queue.iter().filter(|(_, frame)| frame.header.copied);
+        copies.map(|(_, frame)| frame.header.frame_bytes()).sum()
+    }
+
+    pub fn forget(&mut self, known: impl Fn(PartitionNumber) -> bool) {
+        self.queue.retain(|(_, frame)| known(frame.header.partition));
+        self.rewrites.retain(|&number, _| known(number));
+    }
+}

@@ -1,0 +1,356 @@
+//! Background maintenance: jobs that keep the store intact and within its limits.
+//!
+//! The store does not depend on the jobs, and the jobs do not depend on each other. This module
+//! schedules them and decides which must wait for which.
+//!
+//! | job | purpose |
+//! |---|---|
+//! | `retention`, `age` | expires records by age, by size, and when the disk budget runs out |
+//! | `measure` | reads runs whose size is an estimate, before retention counts them |
+//! | `cleaner` | frees slots that are mostly dead, by copying their live records |
+//! | `gather` | defragments partitions to keep the index within its limit |
+//! | `compaction` | key compaction |
+//! | `probe` | determines which offsets are lost around a failed read |
+//! | `transactions` | reads partitions again whose transaction state is incomplete |
+//! | `scrub`, `verify` | reads all slots in use periodically, to find bit rot |
+//! | `wear` | limits flushes, to extend the card's lifetime |
+//! | `outlook` | estimates the room that is left for records that a mirror has not sent |
+//! | `pressure` | tracks and reports how much of the disk budget is left |
+//!
+//! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
+//! `relief` decides which job reclaims space.
+
+mod age;
+mod cleaner;
+mod compaction;
+mod gather;
+mod measure;
+pub mod outlook;
+mod pressure;
+mod probe;
+mod relief;
+mod retention;
+pub mod rewrite;
+mod scrub;
+mod shortage;
+mod transactions;
+mod verify;
+mod wear;
+
+use crate::api::{Event, Ticket};
+use crate::faults::Fault;
+use crate::stats::{Card, Life, Pressure, Stats};
+use crate::store::replace::Copies;
+use crate::store::{Committed, Notice, Store};
+use crate::upkeep::cleaner::Cleaner;
+use crate::upkeep::compaction::{Compactor, Urgency};
+use crate::upkeep::gather::Gatherer;
+use crate::upkeep::measure::Measurer;
+use crate::upkeep::probe::Prober;
+use crate::upkeep::retention::Expiry;
+use crate::upkeep::rewrite::{Got, Worker};
+use crate::upkeep::scrub::Scrub;
+use crate::upkeep::shortage::Relief;
+use crate::upkeep::transactions::TransactionReader;
+use crate::upkeep::wear::Wear;
+use weir_protocol::types::{Offset, PartitionNumber, Time, WallTime};
+
+#[derive(Debug, Default)]
+pub struct Jobs {
+    /// Whether new jobs are suppressed for shutdown.
+    pub winding_down: bool,
+    pressure: Pressure,
+    relief: Relief,
+    pub retention: Expiry,
+    measurer: Worker<Measurer>,
+    cleaner: Worker<Cleaner>,
+    gatherer: Worker<Gatherer>,
+    compactor: Worker<Compactor>,
+    pub prober: Prober,
+    transactions: TransactionReader,
+    pub scrub: Scrub,
+    wear: Wear,
+}
+
+impl Jobs {
+    /// Runs jobs that are due, and closes commits that are due.
+    pub fn run(&mut self, now: Time, store: &mut Store) {
+        if self.measuring_due(store).is_some_and(|at| at <= now) {
+            self.measure(now, store);
+        }
+        if self.retention.is_wanted() && store.is_running() {
+            self.apply_policies(now, store);
+        }
+        if self.compaction_due(store).is_some_and(|at| at <= now) && store.is_running() {
+            self.compactor.go_on(now, store);
+            if self.compactor.task.end(store) {
+                // The map may have been too small for all keys, and other partitions may be dirty.
+                self.begin_compaction(store, Urgency::Usual);
+            }
+            if self.compactor.task.is_idle() {
+                self.cleaner.task.look_again();
+                self.relief.look_again();
+            }
+            self.compactor
+                .task
+                .number()
+                .into_iter()
+                .for_each(|number| self.rewritten(store, number));
+        }
+        if self.relief.is_due(now, store) || self.cleaner.due().is_some() {
+            self.relieve_pressure(now, store);
+        }
+        if self.gatherer.due().is_some() {
+            self.gather(now, store);
+        }
+        if store.is_running() && !self.winding_down {
+            self.transactions.go_on(store);
+        }
+        while store.is_running() && store.closes_at().is_some_and(|at| at <= now) {
+            store.close_commit(now);
+        }
+        if store.is_running() {
+            self.scrub.go_on(now, store);
+        }
+    }
+
+    /// The time at which the next job is due if no event occurs.
+    pub fn deadline(&self, store: &Store) -> Option<Time> {
+        let due = [self.scrub.due(), self.compaction_due(store), self.measuring_due(store)];
+        due.into_iter().flatten().min()
+    }
+
+    /// Handles a notice from the store. Returns the event for the log's owner, if there is one.
+    pub fn handle(&mut self, now: Time, store: &mut Store, notice: Notice) -> Option<Event> {
+        match notice {
+            Notice::Event(event) => return Some(event),
+            Notice::Committed(committed) => self.committed(now, store, committed),
+            Notice::Index => self.cleaner.handle_slot(now, store, Got::Index),
+            Notice::Slot(bytes) => {
+                self.cleaner.handle_slot(now, store, Got::Slot(bytes));
+                if let Some(slot) = self.cleaner.task.copying()
+                    && store.has_fault(Fault::FreeBeforeReplace)
+                {
+                    store.free_early(slot);
+                }
+            }
+            Notice::Verified { bytes, unread } => self.scrub.read(now, store, bytes, unread),
+            Notice::Fetched { ticket, result, unreadable_until } => {
+                if !self.prober.handle(store, ticket, &result, unreadable_until)
+                    && !self.transactions.handle(store, ticket, &result)
+                {
+                    return self.answer(now, store, ticket, Got::Batches(result));
+                }
+            }
+            Notice::Repacked { ticket, batch } => {
+                return self.answer(now, store, ticket, Got::Repacked(batch));
+            }
+            Notice::Replaced { ticket, partition } => {
+                return self.answer(now, store, ticket, Got::Replaced(Ok(partition)));
+            }
+        }
+        None
+    }
+
+    /// Passes a result to the job that is waiting for it. If none is, it becomes an event for the
+    /// log's owner.
+    fn answer(&mut self, now: Time, store: &mut Store, ticket: Ticket, got: Got) -> Option<Event> {
+        let got = self.measurer.handle(now, store, ticket, got)?;
+        let got = self.compactor.handle(now, store, ticket, got)?;
+        match self.gatherer.handle(now, store, ticket, got)? {
+            Got::Batches(result) => Some(Event::Fetched { ticket, result }),
+            Got::Repacked(batch) => Some(Event::Unpacked { ticket, batch }),
+            Got::Replaced(replaced) => replaced.ok().map(|partition| Event::Replaced { partition }),
+            Got::Index | Got::Slot(_) => None,
+        }
+    }
+
+    fn committed(&mut self, now: Time, store: &mut Store, committed: Committed) {
+        if committed.something_died {
+            self.cleaner.task.look_again();
+            self.relief.look_again();
+        }
+        let is_dirty = self.compactor.task.note_fresh(committed.compacted_bytes);
+        self.wear.govern(now, store);
+        if self.retention.apply_for_slot(now, store) || !self.measurer.task.is_idle() {
+            self.begin_measuring(store);
+        }
+        self.relieve_pressure(now, store);
+        if is_dirty && store.clock().date_ms().is_some() {
+            self.begin_compaction(store, Urgency::Usual);
+        }
+    }
+
+    pub fn expire(&mut self, now: Time, store: &mut Store, wall: Option<WallTime>) {
+        self.wear.govern(now, store);
+        if !store.is_running() {
+            return;
+        }
+        wall.into_iter().for_each(|wall| store.set_wall_clock(now, wall));
+        self.cleaner.task.observe(store.written().written_bytes, store.clock().open_ms);
+        self.retention.begun = true;
+        self.apply_policies(now, store);
+        store.log_overdue(now);
+        store.forget_old_tail();
+    }
+
+    fn apply_policies(&mut self, now: Time, store: &mut Store) {
+        self.retention.apply(now, store);
+        self.cleaner.task.look_again();
+        self.compactor.task.look_again();
+        self.relief.look_again();
+        self.relieve_pressure(now, store);
+        self.begin_compaction(store, Urgency::Usual);
+    }
+
+    /// Continues cleaning, or starts if free slots are low. `share_max` is the maximum live
+    /// fraction of a slot, in sixteenths. Returns whether a slot is being cleaned.
+    fn clean(&mut self, now: Time, store: &mut Store, share_max: Option<u64>) -> bool {
+        if !store.is_running() {
+            return false;
+        }
+        if self.cleaner.is_waiting() {
+            return true;
+        }
+        self.cleaner.forget();
+        if self.cleaner.task.copying().is_some() {
+            match store.poll_copies() {
+                Copies::Waiting => return true,
+                Copies::Durable => self.cleaner.task.copied(store),
+                Copies::Dropped => {
+                    self.cleaner.task.give_up(store);
+                    return false;
+                }
+            }
+        }
+        if self.is_paused(store) {
+            self.cleaner.task.abort();
+            return false;
+        }
+        // Other jobs' copies come first, unless there is no space for them.
+        let others = self.gatherer.is_waiting()
+            || store.is_copying() && store.poll_copies() == Copies::Waiting;
+        // A slot may turn out to have nothing that can be copied; it is not chosen again.
+        while !self.cleaner.task.is_idle() || !others && self.cleaner.task.choose(store, share_max)
+        {
+            self.cleaner.go_on(now, store);
+            if !self.cleaner.task.is_idle() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Continues defragmentation, or starts it if the index is nearly full.
+    fn gather(&mut self, now: Time, store: &mut Store) {
+        self.gatherer.task.note_full_index(store);
+        if self.gatherer.is_waiting() {
+            return;
+        }
+        self.gatherer.forget();
+        if self.gatherer.task.is_copying && store.poll_copies() == Copies::Waiting {
+            return;
+        }
+        self.gatherer.task.is_copying = false;
+        // The cleaner has priority: if both copy records of one run, the size of the rest is an
+        // estimate.
+        if !self.cleaner.task.is_idle() {
+            return self.gatherer.task.pause();
+        }
+        // Defragmentation frees slots only later, so it may not use reserved ones.
+        let room = store.space().free() > store.space().reserve() + 1;
+        let capped = !store.has_fault(Fault::NoIndexCap);
+        if store.is_running() && !self.is_paused(store) && room && capped {
+            self.gatherer.go_on(now, store);
+        }
+    }
+
+    /// Starts measuring a run that retention is waiting for, or resumes after a commit.
+    fn begin_measuring(&mut self, store: &mut Store) {
+        self.measurer.task.choose(store, self.compactor.task.number());
+        if !self.measurer.task.is_idle() && !self.measurer.is_waiting() {
+            self.measurer.begin();
+        }
+    }
+
+    fn measure(&mut self, now: Time, store: &mut Store) {
+        self.measurer.go_on(now, store);
+        let Some(number) = self.measurer.task.finish(store) else { return };
+        if store.partitions().get(&number).is_some_and(|it| !it.needs_measuring()) {
+            self.retention.look_again();
+        }
+        self.begin_measuring(store);
+    }
+
+    fn measuring_due(&self, store: &Store) -> Option<Time> {
+        self.measurer.due().filter(|_| store.is_running() && !self.winding_down)
+    }
+
+    /// Starts compacting the partition that needs it most, and measuring the partitions that
+    /// retention must handle first.
+    fn begin_compaction(&mut self, store: &mut Store, urgency: Urgency) {
+        self.begin_measuring(store);
+        let room = store.has_room_to_move() && !store.is_index_full();
+        if !self.compactor.task.is_idle() || self.is_paused(store) || !room {
+            return;
+        }
+        store.note_dirty();
+        if self.compactor.task.choose(store, urgency) {
+            self.compactor.begin();
+        }
+    }
+
+    fn compaction_due(&self, store: &Store) -> Option<Time> {
+        // Compaction consumes slots, and relies on the cleaner and on checkpoints to free the old
+        // ones. It also locks the cleaner out of the partition that it is rewriting.
+        let is_freeing = !self.cleaner.task.is_idle() || store.is_checkpointing();
+        let yields = is_freeing && store.space().free() <= store.space().pressure();
+        self.compactor.due().filter(|_| !self.is_paused(store) && !yields)
+    }
+
+    fn is_paused(&self, store: &Store) -> bool {
+        self.winding_down || store.space().disk_full
+    }
+
+    /// Aborts defragmentation of a partition that is being rewritten, because copies of the old
+    /// records would supersede the new ones.
+    pub fn rewritten(&mut self, store: &Store, number: PartitionNumber) {
+        if store.is_rewriting(number) && !store.has_fault(Fault::GatherStale) {
+            self.gatherer.task.abort(number);
+        }
+    }
+
+    pub fn holds_changed(&mut self) {
+        if self.retention.awaits_holds() {
+            self.relief.look_again();
+        }
+    }
+
+    pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
+        self.compactor.task.truncated(number, from);
+        self.gatherer.task.abort(number);
+    }
+
+    pub fn dropped(&mut self, number: PartitionNumber) {
+        self.cleaner.task.look_again();
+        self.relief.look_again();
+        if self.compactor.task.dropped(number) {
+            self.compactor.forget();
+        }
+    }
+
+    pub fn set_card(&mut self, now: Time, store: &mut Store, card: Option<Card>, life: Life) {
+        self.wear = Wear::new(now, card, life);
+        self.wear.set_cap(store);
+    }
+
+    pub fn add_stats(&self, store: &Store, stats: &mut Stats) {
+        stats.pressure = self.pressure;
+        stats.slots_cleaned = self.cleaner.task.slots_cleaned;
+        stats.index.runs_gathered = self.gatherer.task.gathered;
+        stats.compaction = self.compactor.task.stats;
+        stats.expired_early_records = self.retention.expired_early_records;
+        stats.scrub = self.scrub.stats.clone();
+        self.wear.add_stats(store, stats);
+    }
+}

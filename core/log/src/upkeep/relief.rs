@@ -1,0 +1,115 @@
+//! Reclaims space when free slots are low, using the least harmful method available.
+//!
+//! | step | when | action |
+//! |---|---|---|
+//! | 1 | before the first warning | log starts and checkpoints free slots without live records |
+//! | 2 | the same | compaction of partitions that are due, or of all if much is dirty |
+//! | 3 | the same | cleaning, of fuller slots as fewer are free |
+//! | 4 | at `Space::pressure` | the oldest records without a hold expire early |
+//! | 5 | the same | cleaning of slots that are up to 7/8 live |
+//! | 6 | the same | held records expire early, the lowest priority first |
+//! | 7 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
+//!
+//! When an internal topic is out of room, small internal topics are compacted before step 2.
+//!
+//! Records expire early only where their policy allows it. Step 5 is slow, so it follows step 6
+//! when producers are about to be rejected: a full log keeps accepting new records.
+//!
+//! A full log has no commits, so no step may depend on the next one: each either requests a commit
+//! or lets the following step run. The steps are tried after each commit, at the end of a job, when
+//! retention is applied, and when an append is rejected.
+//!
+//! While the first three steps work on a log that is mostly empty, no record expires early and no
+//! warning is logged.
+
+use crate::store::Store;
+use crate::upkeep::compaction::Urgency;
+use crate::upkeep::shortage::Survey;
+use crate::upkeep::{Jobs, cleaner, pressure};
+use weir_protocol::types::Time;
+
+impl Jobs {
+    /// Takes the next step. Records expire one slot at a time, and the next only when the slots of
+    /// expired records are free or cannot be freed.
+    pub(super) fn relieve_pressure(&mut self, now: Time, store: &mut Store) {
+        self.relief.begin(now, store);
+        if !store.is_running() {
+            return;
+        }
+        let is_freeing = store.reclaim(now) || store.is_checkpointing();
+        let starved = store.starved();
+        if starved.internal.is_some() && self.compacts_internal(store, is_freeing) {
+            return;
+        }
+        let is_tight = store.space().available() <= store.space().tight();
+        let is_mostly_empty = is_tight && self.survey(store).is_mostly_empty;
+        let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
+        let is_cleaning = self.clean(now, store, would_warn.then_some(cleaner::HARD));
+        if !is_cleaning {
+            self.gather(now, store);
+        }
+        let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
+        let is_moving = is_rewriting && store.has_room_to_move() && !self.is_paused(store);
+        let is_passing = is_mostly_empty && (is_freeing || is_cleaning || is_moving);
+        pressure::note(&mut self.pressure, store.space(), is_passing);
+
+        let is_short = store.space().available() <= store.space().pressure();
+        if !is_short || is_freeing || is_cleaning || is_passing {
+            return;
+        }
+        let has_time = !starved.any() && store.space().available() > store.space().reserve();
+        if let Some(age_ms) = self.retention.expire_unheld(now, store) {
+            return self.cleaner.task.note_wrapping(store, age_ms);
+        }
+        if has_time && self.clean(now, store, Some(cleaner::LAST))
+            || self.retention.expire_held(now, store)
+            || self.clean(now, store, Some(cleaner::LAST))
+            || !starved.any()
+        {
+            return;
+        }
+        if self.is_paused(store) {
+            return store.forget_rejected();
+        }
+        if self.compactor.task.backlog_bytes(store) >= u64::from(store.geometry().slot_bytes) / 8 {
+            self.begin_compaction(store, Urgency::Urgent);
+        }
+        match cleaner::worth_sealing(store, starved) {
+            Some(idle) => {
+                store.seal(now, idle);
+                self.cleaner.task.look_again();
+            }
+            None if self.compactor.task.is_idle() => store.forget_rejected(),
+            None => {}
+        }
+    }
+
+    /// Compacts internal topics ahead of the cleaner, which would fill the last free space with
+    /// superseded records. Returns whether the other steps must wait.
+    fn compacts_internal(&mut self, store: &mut Store, is_freeing: bool) -> bool {
+        if !self.cleaner.task.is_idle() || self.is_paused(store) {
+            return false;
+        }
+        self.cleaner.forget();
+        if is_freeing {
+            return true;
+        }
+        self.begin_compaction(store, Urgency::Internal);
+        self.compactor.task.is_internal() && store.has_room_to_move()
+    }
+
+    /// Returns the cached survey of the log's contents, or makes a new one and starts compaction.
+    fn survey(&mut self, store: &mut Store) -> Survey {
+        let at = (store.space().free(), store.space().next_seg_seq);
+        if let Some(survey) = self.relief.survey(at) {
+            return survey;
+        }
+        let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
+        let bytes: u64 = store.partitions().values().map(|partition| partition.bytes).sum();
+        let backlog = self.compactor.task.backlog_bytes(store);
+        let is_mostly_empty = bytes.saturating_sub(backlog) < capacity / 3;
+        let is_urgent = backlog >= capacity / if is_mostly_empty { 32 } else { 8 };
+        self.begin_compaction(store, if is_urgent { Urgency::Urgent } else { Urgency::Usual });
+        self.relief.remember(Survey { at, is_mostly_empty })
+    }
+}

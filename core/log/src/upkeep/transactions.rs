@@ -1,0 +1,79 @@
+//! Reads a partition again when its transaction state is incomplete. See
+//! [`Transactions`](weir_protocol::batch::Transactions) for when that happens and what readers see in the
+//! meantime.
+//!
+//! It handles one partition and one read at a time. `read_committed` consumers are waiting for the
+//! result, so there is no pause between reads.
+
+use crate::api::{Answer, Batches, FetchError, FetchSpec, Ticket};
+use crate::store::Store;
+use weir_protocol::batch::Header;
+use weir_protocol::types::PartitionNumber;
+
+const BYTES_MAX: usize = 256 << 10;
+/// Retries of a failed read before its range is skipped.
+const READ_AGAIN_MAX: u32 = 3;
+
+#[derive(Debug, Default)]
+pub struct TransactionReader {
+    reading: Option<(Ticket, PartitionNumber)>,
+    failures: u32,
+}
+
+impl TransactionReader {
+    /// Issues the next read, if any partition needs one.
+    pub fn go_on(&mut self, store: &mut Store) {
+        while self.reading.is_none()
+            && let Some((partition, offsets)) = store.unread_transactions()
+        {
+            let (from, end, bytes_max) = (offsets.start, offsets.end, BYTES_MAX);
+            let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
+            match store.fetch(spec) {
+                Ok(Answer::Later(ticket)) => self.reading = Some((ticket, partition)),
+                Ok(Answer::Now(batches)) => self.take(store, partition, &Ok(batches)),
+                Err(error) => self.take(store, partition, &Err(error)),
+            }
+        }
+    }
+
+    /// Handles the result of a read, and returns whether this job requested it.
+    pub fn handle(
+        &mut self,
+        store: &mut Store,
+        ticket: Ticket,
+        result: &Result<Batches, FetchError>,
+    ) -> bool {
+        let awaited = self.reading.take_if(|(awaited, _)| *awaited == ticket);
+        awaited.into_iter().for_each(|(_, number)| self.take(store, number, result));
+        awaited.is_some()
+    }
+
+    fn take(
+        &mut self,
+        store: &mut Store,
+        number: PartitionNumber,
+        result: &Result<Batches, FetchError>,
+    ) {
+        let Some(partition) = store.partitions().get(&number) else { return };
+        let Some(offsets) = partition.producers.transactions().to_read() else { return };
+        let from = offsets.start.max(partition.log_start);
+        let failures = core::mem::take(&mut self.failures);
+        let mut headers = alloc::vec::Vec::new();
+        let next = match result {
+            Ok(batches) if batches.is_empty() => offsets.end.min(partition.durable_end),
+            Ok(batches) => {
+                headers.extend(batches.iter().filter_map(|batch| Header::parse(batch).ok()));
+                headers.last().map_or(from, |last| last.last_offset()).plus(1)
+            }
+            // These records are applied if another gateway restores them later.
+            Err(FetchError::Damaged { until }) => *until,
+            Err(FetchError::Device) if failures < READ_AGAIN_MAX => {
+                self.failures = failures + 1;
+                from
+            }
+            Err(FetchError::Device) => from.plus(1),
+            Err(FetchError::OutOfRange | FetchError::UnknownPartition) => from,
+        };
+        store.learn_transactions(number, &headers, next);
+    }
+}

@@ -1,0 +1,202 @@
+//! The wear governor: limits the flush rate so that a card reaches its target lifetime.
+//!
+//! A card programs whole flash pages, so a 4 KiB commit costs 16 KiB. The records themselves must
+//! be written, but fewer commits mean fewer partly filled pages. The flush cap, in pages per
+//! second, is therefore the card's remaining endurance divided by its remaining target lifetime,
+//! minus the rate of record data. It is computed from the total bytes programmed and the payload of
+//! the last hour, so a quiet month leaves more for a busy one.
+//!
+//! The cap is at least one commit per second, because waiting longer would save little under such a
+//! load. The forecast then shows that the card will wear out early.
+//!
+//! The governor cannot see the card's internal write amplification or other writers to the card.
+//! Write amplification is assumed to be part of the rated endurance, which manufacturers specify
+//! for workloads like this one.
+
+use crate::api::FlushCap;
+use crate::stats::{Card, Life, Stats};
+use crate::store::Store;
+use crate::store::disk::PAGE_BYTES;
+use weir_protocol::types::{Nanos, Time};
+
+const DAY_SECONDS: u64 = 86_400;
+
+/// The interval at which the governor updates the cap.
+const LOOK_EVERY: Nanos = Nanos(10_000_000_000);
+
+/// Near the end of the target lifetime, the remaining endurance is spread over at least this long.
+const REST_SECONDS_MIN: u64 = 30 * DAY_SECONDS;
+
+/// Saved endurance is spent at no more than this multiple of the even rate.
+const SAVED_FACTOR: u64 = 4;
+
+const PER_SECOND_MAX: u64 = 100_000;
+
+impl Card {
+    /// The flush cap for a card that also stores this many payload bytes per second.
+    pub fn flushes_per_second(&self, life: &Life, payload_per_second: u64) -> u32 {
+        let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
+        let rest = self.wanted_seconds.saturating_sub(life.seconds).max(REST_SECONDS_MIN);
+        let even = self.endurance_bytes / self.wanted_seconds.max(1);
+        let allowed = (left / rest).min(even * SAVED_FACTOR);
+        let pages = allowed.saturating_sub(payload_per_second) / PAGE_BYTES;
+        pages.clamp(1, PER_SECOND_MAX) as u32
+    }
+
+    /// The card's total lifetime if it continues to be programmed at this rate.
+    fn forecast_seconds(&self, life: &Life, programmed_per_second: u64) -> u64 {
+        let left = self.endurance_bytes.saturating_sub(life.programmed_bytes);
+        life.seconds.saturating_add(left / programmed_per_second.max(1))
+    }
+}
+
+/// A moving average of a counter's rate. Until the averaging period has elapsed, it is the mean so
+/// far.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rate {
+    bytes: u64,
+    per_second: u64,
+}
+
+impl Rate {
+    /// Adds a sample. `bytes` is the counter's value, and the previous sample was `step_ms` ago.
+    fn look(&mut self, bytes: u64, step_ms: u64, over_ms: u64) {
+        let grown = bytes.saturating_sub(self.bytes).saturating_mul(1000);
+        self.bytes = bytes;
+        let over = u128::from(over_ms.max(step_ms).max(1));
+        let kept = u128::from(self.per_second) * (over - u128::from(step_ms));
+        self.per_second = ((kept + u128::from(grown)) / over) as u64;
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Wear {
+    card: Option<Card>,
+    /// The lifetime counters as of this restart.
+    before: Life,
+    since: Time,
+    looked: Time,
+    payload: Rate,
+    programmed: Rate,
+}
+
+impl Wear {
+    pub fn new(now: Time, card: Option<Card>, life: Life) -> Wear {
+        Wear { card, before: life, since: now, looked: now, ..Wear::default() }
+    }
+
+    /// Samples the write counters and updates the cap, if that is due.
+    pub fn govern(&mut self, now: Time, store: &mut Store) {
+        let step = now.since(self.looked);
+        if step < LOOK_EVERY {
+            return;
+        }
+        let (step_ms, since_ms) = (step.0 / 1_000_000, now.since(self.since).0 / 1_000_000);
+        let (hour_ms, written) = (3_600_000, store.written());
+        self.looked = now;
+        self.payload.look(written.payload_bytes, step_ms, since_ms.min(hour_ms));
+        self.programmed.look(written.programmed_bytes, step_ms, since_ms.min(24 * hour_ms));
+        self.set_cap(store);
+    }
+
+    pub fn set_cap(&self, store: &mut Store) {
+        if let Some(card) = self.card {
+            let per_second = card.flushes_per_second(&self.life(store), self.payload.per_second);
+            store.set_flush_cap(FlushCap { per_second, burst: per_second.saturating_mul(5) });
+        }
+    }
+
+    fn life(&self, store: &Store) -> Life {
+        let (before, written) = (&self.before, store.written());
+        Life {
+            seconds: before.seconds + self.looked.since(self.since).0 / 1_000_000_000,
+            programmed_bytes: before.programmed_bytes + written.programmed_bytes,
+            payload_bytes: before.payload_bytes + written.payload_bytes,
+            written_bytes: before.written_bytes + written.written_bytes,
+            zeroed_bytes: before.zeroed_bytes + written.zeroed_bytes,
+            flushes: before.flushes + written.flushes,
+        }
+    }
+
+    pub fn add_stats(&self, store: &Store, stats: &mut Stats) {
+        stats.life = self.life(store);
+        stats.write_amplification = stats.life.write_amplification();
+        stats.card = self.card;
+        let rate = self.programmed.per_second;
+        stats.programmed_bytes_per_second = rate;
+        let forecast = self.card.map(|card| card.forecast_seconds(&stats.life, rate));
+        stats.forecast_days = forecast.map(|seconds| seconds / DAY_SECONDS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::YEAR_SECONDS;
+
+    const TERABYTE: u64 = 1_000_000_000_000;
+
+    fn card(terabytes: u64, years: u64) -> Card {
+        Card { endurance_bytes: terabytes * TERABYTE, wanted_seconds: years * YEAR_SECONDS }
+    }
+
+    /// Simulates a card's target lifetime a day at a time, committing as often as the cap allows,
+    /// and returns its counters.
+    fn live(card: Card, payload_per_second: impl Fn(u64) -> u64) -> Life {
+        let mut life = Life::default();
+        let mut payload = Rate::default();
+        while life.seconds < card.wanted_seconds {
+            let day = life.seconds / DAY_SECONDS;
+            let rate = payload_per_second(day);
+            life.payload_bytes += rate * DAY_SECONDS;
+            payload.look(life.payload_bytes, 86_400_000, 86_400_000);
+            let flushes = u64::from(card.flushes_per_second(&life, payload.per_second));
+            life.programmed_bytes += (rate + flushes * PAGE_BYTES) * DAY_SECONDS;
+            life.seconds += DAY_SECONDS;
+        }
+        life
+    }
+
+    #[test]
+    fn a_card_of_30_terabytes_that_should_last_10_years_takes_5_commits_a_second() {
+        assert_eq!(card(30, 10).flushes_per_second(&Life::default(), 0), 5);
+        assert_eq!(card(300, 10).flushes_per_second(&Life::default(), 0), 58);
+    }
+
+    #[test]
+    fn a_card_lasts_as_long_as_is_wanted_and_is_used_up_by_then() {
+        for (name, rate) in [
+            ("commits alone", (|_| 0) as fn(u64) -> u64),
+            ("a steady load", |_| 40_000),
+            ("a busy month each year", |day| if day % 365 < 30 { 150_000 } else { 10_000 }),
+        ] {
+            let card = card(30, 10);
+            let used = live(card, rate).programmed_bytes as f64 / card.endurance_bytes as f64;
+            assert!((0.80..=1.01).contains(&used), "{name}: {used}");
+        }
+    }
+
+    #[test]
+    fn a_load_that_is_too_large_is_not_stopped_and_the_forecast_says_so() {
+        let card = card(30, 10);
+        assert_eq!(card.flushes_per_second(&Life::default(), 1_000_000), 1);
+        let worn = Life { programmed_bytes: 31 * TERABYTE, ..Life::default() };
+        assert_eq!(card.flushes_per_second(&worn, 0), 1);
+        let years = card.forecast_seconds(&Life::default(), 1_000_000) / YEAR_SECONDS;
+        assert_eq!(years, 0);
+        assert_eq!(card.forecast_seconds(&worn, 1), 0);
+    }
+
+    #[test]
+    fn a_rate_is_the_average_until_there_is_more_to_average_over() {
+        let mut rate = Rate::default();
+        rate.look(100_000, 10_000, 10_000);
+        assert_eq!(rate.per_second, 10_000);
+        rate.look(100_000, 10_000, 20_000);
+        assert_eq!(rate.per_second, 5_000);
+        for _ in 0..2_000 {
+            rate.look(rate.bytes, 10_000, 3_600_000);
+        }
+        assert!(rate.per_second < 50);
+    }
+}

@@ -1,0 +1,230 @@
+//! The gateways of a site: their state, draining them for maintenance, and removing them.
+//!
+//! Kafka's protocol has no request for draining. It is the broker config `weir.draining`, which
+//! Kafka's own tools can set and show too.
+
+use super::configs::{self, Change, DRAINING, Resource};
+use super::error::{check_response, retry_change};
+use super::partitions::{self, Reassignment};
+use super::quorum::{self, Member, Quorum};
+use super::{Error, Result};
+use crate::text::{abridged, counted};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use weir_client::{Broker, Client};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::cluster::DescribeClusterRequest;
+use weir_protocol::wire::replicas::UnregisterBrokerRequest;
+
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Serialize)]
+pub struct Status {
+    pub cluster_id: String,
+    controller: i32,
+    pub gateways: Vec<Gateway>,
+    pub quorum: Quorum,
+    /// This list and the next two hold partition names, such as `sensors-0`.
+    without_leader: Vec<String>,
+    behind: Vec<String>,
+    not_with_preferred_leader: Vec<String>,
+    pub moving: Vec<Reassignment>,
+}
+
+#[derive(Default, Serialize)]
+pub struct Gateway {
+    pub node: i32,
+    pub address: String,
+    pub rack: Option<String>,
+    /// Whether the gateway can hold partitions. A witness cannot.
+    pub broker: bool,
+    fenced: bool,
+    pub draining: bool,
+    pub replicas: usize,
+    pub leads: usize,
+    /// The number of its replicas that are out of sync.
+    pub behind: usize,
+}
+
+impl Gateway {
+    pub fn state(&self) -> &'static str {
+        match self {
+            Gateway { broker: false, .. } => "witness",
+            Gateway { fenced: true, .. } => "fenced",
+            Gateway { draining: true, .. } => "draining",
+            _ => "alive",
+        }
+    }
+}
+
+impl Status {
+    /// Returns the gateway's entry in the metadata quorum.
+    pub fn member(&self, gateway: &Gateway) -> Option<&Member> {
+        self.quorum.members.iter().find(|member| member.node == gateway.node)
+    }
+
+    /// Returns the gateway's role in the metadata quorum.
+    pub fn role(&self, gateway: &Gateway) -> &'static str {
+        self.member(gateway).map_or("-", |member| self.quorum.role(member))
+    }
+
+    /// Returns one message for each partition state that needs the operator's attention.
+    pub fn warnings(&self) -> Vec<String> {
+        let states = [
+            (&self.without_leader, "without a leader"),
+            (&self.behind, "with replicas out of sync"),
+            (&self.not_with_preferred_leader, "not led by the preferred replica"),
+        ];
+        let mut warnings = Vec::new();
+        for (names, state) in states.iter().filter(|(names, _)| !names.is_empty()) {
+            let count = counted(names.len(), "partition");
+            warnings.push(format!("{count} {state}: {}", abridged(names)));
+        }
+        if !self.moving.is_empty() {
+            warnings.push(format!(
+                "{} being moved to other gateways: see `weir cluster reassign`",
+                counted(self.moving.len(), "partition")
+            ));
+        }
+        warnings
+    }
+
+    fn count(&mut self, topic: &weir_client::Topic, gateways: &mut BTreeMap<i32, Gateway>) {
+        for partition in &topic.partitions {
+            let name = || format!("{}-{}", topic.name, partition.index);
+            let in_sync = |node: &i32| partition.in_sync_replicas.contains(node);
+            if partition.leader < 0 {
+                self.without_leader.push(name());
+            } else if partition.replicas.first() != Some(&partition.leader) {
+                self.not_with_preferred_leader.push(name());
+            }
+            if !partition.replicas.iter().all(in_sync) {
+                self.behind.push(name());
+            }
+            for node in &partition.replicas {
+                let Some(gateway) = gateways.get_mut(node) else { continue };
+                gateway.replicas += 1;
+                gateway.leads += usize::from(partition.leader == *node);
+                gateway.behind += usize::from(!in_sync(node));
+            }
+        }
+    }
+}
+
+pub async fn status(client: &Client) -> Result<Status> {
+    let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
+    let attempt = async || {
+        let cluster = client.request(Broker::Any, &request).await?;
+        check_response(cluster.error_code, &cluster.error_message, "describing the cluster")?;
+        Ok(cluster)
+    };
+    let cluster = client.retry(Broker::Any, attempt).await?;
+    let topics = client.retry(Broker::Any, async || client.cluster(None).await).await?.topics;
+    let quorum = quorum::describe(client).await?;
+    let mut gateways: BTreeMap<i32, Gateway> = BTreeMap::new();
+    for broker in cluster.brokers {
+        let gateway = Gateway {
+            node: broker.broker_id,
+            address: format!("{}:{}", broker.host, broker.port),
+            rack: broker.rack,
+            broker: true,
+            fenced: broker.is_fenced,
+            ..Gateway::default()
+        };
+        gateways.insert(gateway.node, gateway);
+    }
+    for member in &quorum.members {
+        let witness = || Gateway { node: member.node, ..Gateway::default() };
+        gateways.entry(member.node).or_insert_with(witness);
+    }
+    let nodes: Vec<i32> = gateways.keys().copied().collect();
+    for node in configs::draining(client, &nodes).await? {
+        if let Some(gateway) = gateways.get_mut(&node) {
+            gateway.draining = true;
+        }
+    }
+    let mut status = Status {
+        cluster_id: cluster.cluster_id,
+        controller: quorum.leader,
+        gateways: Vec::new(),
+        quorum,
+        without_leader: Vec::new(),
+        behind: Vec::new(),
+        not_with_preferred_leader: Vec::new(),
+        moving: partitions::reassignments(client).await?,
+    };
+    for topic in &topics {
+        status.count(topic, &mut gateways);
+    }
+    status.gateways = gateways.into_values().collect();
+    Ok(status)
+}
+
+/// Starts or stops draining a gateway. A draining gateway hands the leadership of its partitions to
+/// other in-sync replicas, and is given no new ones.
+pub async fn set_draining(client: &Client, node: i32, draining: bool) -> Result<()> {
+    let change = Change { name: DRAINING.into(), value: Some(draining.to_string()) };
+    let action = format!("draining gateway {node}");
+    configs::apply(client, Resource::Gateway(node), &[change], &action).await
+}
+
+/// Drains a gateway and waits until it leads no partition. `progress` is called with `None` when
+/// draining has started, then with the number of partitions left whenever that changes. The gateway
+/// keeps draining after a timeout, and if this future is dropped.
+pub async fn drain(
+    client: &Client,
+    node: i32,
+    timeout: Duration,
+    mut progress: impl FnMut(Option<usize>),
+) -> Result<()> {
+    let cluster = client.retry(Broker::Any, async || client.cluster(Some(&[])).await).await?;
+    if cluster.brokers.len() == 1 && cluster.brokers.contains_key(&node) {
+        return Err(Error::Failed(format!(
+            "gateway {node} is the only broker, so no other gateway can lead its partitions"
+        )));
+    }
+    set_draining(client, node, true).await?;
+    progress(None);
+    let deadline = Instant::now() + timeout;
+    let mut reported = 0;
+    loop {
+        let led = partitions_led_by(client, node).await?;
+        if led.is_empty() {
+            return Ok(());
+        }
+        if led.len() != reported {
+            reported = led.len();
+            progress(Some(reported));
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::Failed(format!(
+                "gateway {node} still leads {}: {}. No other replica is in sync. The gateway keeps \
+                 draining and will hand them over as soon as one is",
+                counted(led.len(), "partition"),
+                abridged(&led)
+            )));
+        }
+        smol::Timer::after(DRAIN_POLL_INTERVAL).await;
+    }
+}
+
+async fn partitions_led_by(client: &Client, node: i32) -> Result<Vec<String>> {
+    let cluster = client.retry(Broker::Any, async || client.cluster(None).await).await?;
+    let led = cluster.topics.iter().flat_map(|topic| {
+        let led = topic.partitions.iter().filter(|partition| partition.leader == node);
+        led.map(|partition| format!("{}-{}", topic.name, partition.index))
+    });
+    Ok(led.collect())
+}
+
+/// Unregisters a gateway that has left the site for good.
+pub async fn remove_gateway(client: &Client, node: i32) -> Result<()> {
+    let request = UnregisterBrokerRequest { broker_id: node };
+    let action = format!("removing gateway {node}");
+    let attempt = async || {
+        let response = client.request(Broker::Controller, &request).await?;
+        check_response(response.error_code, &response.error_message, &action)
+    };
+    Ok(retry_change(client, ErrorCode::BROKER_ID_NOT_REGISTERED, attempt).await?)
+}

@@ -1,0 +1,125 @@
+//! The ACLs that sites and operators need at the centre.
+
+use crate::{Error, Result};
+use serde::Serialize;
+use weir_client::{Client, Sasl};
+use weir_mirror::fleet::record::TOPIC;
+use weir_mirror::{Right, Route, site_rights, site_rights_warning};
+use weir_protocol::auth::{Acl, CLUSTER, Operation, PatternType, Permission, ResourceType};
+
+/// Kafka's controller accepts 10,000 records per request; this keeps each request short.
+const ACLS_PER_REQUEST: usize = 500;
+
+/// The permissions of one principal.
+#[derive(Serialize)]
+pub struct Grant {
+    /// Absent for an operator.
+    pub site: Option<String>,
+    pub principal: String,
+    pub rights: Vec<Right>,
+}
+
+/// The role of a person or program that uses `weir fleet`.
+#[derive(Clone, Copy)]
+pub enum Role {
+    /// Runs `list`, `show` and `serve`.
+    Viewer,
+    /// Also runs `init`, `expect` and `forget`.
+    Operator,
+}
+
+/// The ACLs of one site.
+pub struct SiteGrants {
+    /// One for each user that the site's mirrors log in as.
+    pub grants: Vec<Grant>,
+    pub warnings: Vec<String>,
+}
+
+/// Derives a site's ACLs from its mirrors. They cover `centre` and every other mirror that has a
+/// broker in common with it. `reporter` names the mirror that sends the site's status, and
+/// `principal` may contain `{site}`.
+pub fn for_site(
+    mirrors: &[Route],
+    reporter: Option<&String>,
+    centre: &Route,
+    principal: Option<&str>,
+) -> SiteGrants {
+    let site = centre.site.clone().unwrap_or_default();
+    let (mut grants, mut warnings) = (Vec::<Grant>::new(), Vec::new());
+    for route in mirrors {
+        if !route.bootstrap.iter().any(|broker| centre.bootstrap.contains(broker)) {
+            let name = &route.name;
+            warnings.push(format!(
+                "mirror {name} has other brokers: for its ACLs, add --mirror {name}"
+            ));
+            continue;
+        }
+        let user = route.sasl.as_ref().and_then(Sasl::username).unwrap_or(&site);
+        let principal = crate::acls::principal(&principal.unwrap_or(user).replace("{site}", &site));
+        let mut rights = site_rights(route);
+        if reporter == Some(&route.name) {
+            rights.push(on_topic(&["Describe", "Write"], "reporting the site's status"));
+        }
+        warnings.extend(site_rights_warning(route));
+        match grants.iter_mut().find(|grant| grant.principal == principal) {
+            Some(grant) => {
+                rights.retain(|right| !grant.rights.contains(right));
+                grant.rights.extend(rights);
+            }
+            None => grants.push(Grant { site: Some(site.clone()), principal, rights }),
+        }
+    }
+    SiteGrants { grants, warnings }
+}
+
+pub fn for_user(user: &str, role: Role) -> Grant {
+    let topic = match role {
+        Role::Viewer => on_topic(&["Describe", "DescribeConfigs", "Read"], "reading the reports"),
+        Role::Operator => on_topic(
+            &["AlterConfigs", "Create", "Describe", "DescribeConfigs", "Read", "Write"],
+            "reading the reports, creating the topic, and listing expected sites",
+        ),
+    };
+    let cluster = Right {
+        resource: "cluster",
+        name: CLUSTER.into(),
+        is_prefix: false,
+        operations: &["Describe"],
+        why: "reading the centre's clock",
+    };
+    Grant { site: None, principal: crate::acls::principal(user), rights: vec![topic, cluster] }
+}
+
+fn on_topic(operations: &'static [&'static str], why: &'static str) -> Right {
+    Right { resource: "topic", name: TOPIC.into(), is_prefix: false, operations, why }
+}
+
+/// Creates the ACLs and returns their number. Existing ones stay as they are.
+pub async fn apply(client: &Client, grants: &[Grant]) -> Result<usize> {
+    let mut acls = Vec::new();
+    for Grant { principal, rights, .. } in grants {
+        for right in rights {
+            for operation in right.operations {
+                acls.push(acl(principal, right, operation).ok_or_else(|| {
+                    Error::Failed(format!("cannot grant {operation} on a {}", right.resource))
+                })?);
+            }
+        }
+    }
+    for chunk in acls.chunks(ACLS_PER_REQUEST) {
+        crate::acls::create(client, chunk).await?;
+    }
+    Ok(acls.len())
+}
+
+fn acl(principal: &str, right: &Right, operation: &str) -> Option<Acl> {
+    Some(Acl {
+        resource: ResourceType::named(right.resource)?,
+        pattern: if right.is_prefix { PatternType::Prefixed } else { PatternType::Literal },
+        name: right.name.clone(),
+        principal: principal.into(),
+        host: "*".into(),
+        operation: Operation::named(&operation.replace("Configs", "-configs"))?,
+        permission: Permission::Allow,
+    })
+}

@@ -1,0 +1,178 @@
+//! Describes a group of any protocol: its members, committed offsets and lag.
+
+use super::offsets::committed;
+use crate::Result;
+use crate::error::check_response;
+use crate::records::{Offsets, oldest_waiting};
+use crate::text::moment::Moment;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use weir_client::{Broker, Client, CommittedOffset, FetchFrom, LATEST};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::wire::consumer_group::ConsumerGroupDescribeRequest;
+use weir_protocol::wire::group::DescribeGroupsRequest;
+use weir_protocol::wire::share_group::ShareGroupDescribeRequest;
+use weir_protocol::wire::streams_group::StreamsGroupDescribeRequest;
+
+#[derive(Serialize)]
+pub struct Description {
+    pub group: String,
+    #[serde(flatten)]
+    pub state: State,
+    pub offsets: Vec<OffsetLag>,
+}
+
+/// The state of a group as its coordinator reports it, in one form for all protocols.
+#[derive(Serialize)]
+pub struct State {
+    pub state: String,
+    pub protocol_type: String,
+    /// The assignor that the members agreed on.
+    pub protocol: String,
+    pub members: Vec<Member>,
+}
+
+#[derive(Serialize)]
+pub struct Member {
+    pub member_id: String,
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub host: String,
+}
+
+#[derive(Serialize)]
+pub struct OffsetLag {
+    pub topic: String,
+    pub partition: i32,
+    pub committed: i64,
+    pub end: i64,
+    pub lag: i64,
+    /// Age of the oldest record that the group has not consumed. `None` if there is no such record
+    /// or its timestamp is unknown.
+    pub oldest_waiting_ms: Option<u64>,
+}
+
+pub async fn describe(client: &Client, name: &str) -> Result<Description> {
+    let state = client.retry(Broker::Group(name), async || state(client, name).await).await?;
+    let committed = committed(client, name, state.protocol_type == "share").await?;
+    let ends = ends(client, &committed).await?;
+    let now = Moment::now().0;
+    let mut offsets = Vec::new();
+    for CommittedOffset { topic, partition, offset, .. } in committed {
+        let end = ends.get(&(topic.clone(), partition)).copied().unwrap_or(-1);
+        let time = match end > offset {
+            true => {
+                let mut from = FetchFrom { topic: topic.clone(), partition, offset };
+                oldest_waiting(client, &mut from, |_| ()).await?
+            }
+            false => None,
+        };
+        offsets.push(OffsetLag {
+            topic,
+            partition,
+            committed: offset,
+            end,
+            lag: (end - offset).max(0),
+            oldest_waiting_ms: time.map(|time| (now - time).max(0) as u64),
+        });
+    }
+    Ok(Description { group: name.into(), state, offsets })
+}
+
+/// Tries each group protocol in turn: each has its own request, which finds only its own groups.
+async fn state(client: &Client, name: &str) -> std::result::Result<State, weir_client::Error> {
+    let request = DescribeGroupsRequest { groups: vec![name.into()], ..Default::default() };
+    let response = client.request(Broker::Group(name), &request).await?;
+    let group = response.groups.into_iter().next().unwrap_or_default();
+    if group.error_code == ErrorCode::GROUP_ID_NOT_FOUND {
+        if let Some(state) = consumer_group(client, name).await {
+            return Ok(state);
+        }
+        if let Some(state) = share_group(client, name).await {
+            return Ok(state);
+        }
+        if let Some(state) = streams_group(client, name).await {
+            return Ok(state);
+        }
+    }
+    check_response(group.error_code, &group.error_message, &format!("describing group {name}"))?;
+    let members = group.members.into_iter().map(|member| Member {
+        member_id: member.member_id,
+        instance_id: member.group_instance_id,
+        client_id: member.client_id,
+        host: member.client_host,
+    });
+    Ok(State {
+        state: group.group_state,
+        protocol_type: group.protocol_type,
+        protocol: group.protocol_data,
+        members: members.collect(),
+    })
+}
+
+/// Describes a group that uses the consumer protocol of KIP-848.
+async fn consumer_group(client: &Client, name: &str) -> Option<State> {
+    let request =
+        ConsumerGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
+    let groups = client.request(Broker::Group(name), &request).await.ok()?.groups;
+    let group = groups.into_iter().find(|group| !group.error_code.is_error())?;
+    let members = group.members.into_iter().map(|member| Member {
+        member_id: member.member_id,
+        instance_id: member.instance_id,
+        client_id: member.client_id,
+        host: member.client_host,
+    });
+    let (protocol, members) = (group.assignor_name, members.collect());
+    Some(State { state: group.group_state, protocol_type: "consumer".into(), protocol, members })
+}
+
+/// Describes a share group (KIP-932).
+async fn share_group(client: &Client, name: &str) -> Option<State> {
+    let request = ShareGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
+    let groups = client.request(Broker::Group(name), &request).await.ok()?.groups;
+    let group = groups.into_iter().find(|group| !group.error_code.is_error())?;
+    let members = group.members.into_iter().map(|member| Member {
+        member_id: member.member_id,
+        instance_id: None,
+        client_id: member.client_id,
+        host: member.client_host,
+    });
+    let (protocol, members) = (group.assignor_name, members.collect());
+    Some(State { state: group.group_state, protocol_type: "share".into(), protocol, members })
+}
+
+/// Describes a streams group (KIP-1071).
+async fn streams_group(client: &Client, name: &str) -> Option<State> {
+    let request =
+        StreamsGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
+    let groups = client.request(Broker::Group(name), &request).await.ok()?.groups;
+    let group = groups.into_iter().find(|group| !group.error_code.is_error())?;
+    let members = group.members.into_iter().map(|member| Member {
+        member_id: member.member_id,
+        instance_id: member.instance_id,
+        client_id: member.client_id,
+        host: member.client_host,
+    });
+    let (protocol, members) = (String::new(), members.collect());
+    Some(State { state: group.group_state, protocol_type: "streams".into(), protocol, members })
+}
+
+/// Returns the end offset of each partition, skipping deleted topics.
+async fn ends(client: &Client, committed: &[CommittedOffset]) -> Result<Offsets> {
+    let mut ends = Offsets::new();
+    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for offset in committed {
+        by_topic.entry(&offset.topic).or_default().push(offset.partition);
+    }
+    for (topic, partitions) in by_topic {
+        let Ok(known) = client.topic(topic).await else { continue };
+        let existing = partitions
+            .into_iter()
+            .filter(|partition| known.partitions.iter().any(|known| known.index == *partition));
+        let queries: Vec<_> = existing.map(|p| (topic.to_string(), p, LATEST)).collect();
+        for found in client.list_offsets(&queries).await? {
+            ends.insert((found.topic, found.partition), found.offset);
+        }
+    }
+    Ok(ends)
+}

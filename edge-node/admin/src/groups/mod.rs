@@ -1,0 +1,62 @@
+//! Lists, describes, resets and deletes consumer groups, share groups and streams groups.
+
+mod describe;
+mod offsets;
+
+pub use describe::{Description, describe};
+pub use offsets::{Reset, ResetTo, reset};
+
+use super::Result;
+use super::error::check_response;
+use serde::Serialize;
+use weir_client::{Broker, Client};
+use weir_protocol::wire::group::{DeleteGroupsRequest, ListGroupsRequest};
+
+#[derive(Serialize)]
+pub struct Summary {
+    pub group: String,
+    pub state: String,
+    pub protocol_type: String,
+}
+
+/// A committed offset after a reset.
+#[derive(Serialize)]
+pub struct NewOffset {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+}
+
+/// Returns all groups, sorted by name. Queries every gateway, because each one knows only the
+/// groups that it coordinates.
+pub async fn list(client: &Client) -> Result<Vec<Summary>> {
+    let attempt = async || {
+        let mut groups = Vec::new();
+        for node in client.cluster(Some(&[])).await?.brokers.into_keys() {
+            let request = ListGroupsRequest::default();
+            let response = client.request(Broker::Node(node), &request).await?;
+            check_response(response.error_code, &None, "listing groups")?;
+            groups.extend(response.groups.into_iter().map(|group| Summary {
+                group: group.group_id,
+                state: group.group_state,
+                protocol_type: group.protocol_type,
+            }));
+        }
+        Ok(groups)
+    };
+    let mut groups = client.retry(Broker::Any, attempt).await?;
+    groups.sort_by(|a, b| a.group.cmp(&b.group));
+    Ok(groups)
+}
+
+/// Deletes a group and its committed offsets. The group must have no members.
+pub async fn delete(client: &Client, name: &str) -> Result<()> {
+    let request = DeleteGroupsRequest { groups_names: vec![name.into()] };
+    let attempt = async || {
+        for result in client.request(Broker::Group(name), &request).await?.results {
+            check_response(result.error_code, &None, &format!("deleting group {name}"))?;
+        }
+        Ok(())
+    };
+    Ok(client.retry(Broker::Group(name), attempt).await?)
+}

@@ -1,0 +1,175 @@
+//! Tracks which offsets of a partition have been read, and chooses the next ones.
+//!
+//! ```text
+//! start      floor         low   stretch           high      end
+//!   |  too old  |  to read   | read | to read | read |  to read  |
+//! ```
+//!
+//! Kafka's protocol only reads forward, so going back in time means reading ever earlier stretches.
+//! They grow, which finds the newest records quickly and wastes little on overlap.
+
+use std::ops::Range;
+use weir_client::{Client, EARLIEST, LATEST};
+
+/// Small enough that the broker's other clients do not notice a fetch.
+pub const FETCH_BYTES: i64 = 1 << 20;
+const FETCH_BYTES_MIN: i64 = 64 << 10;
+const STRETCH_OFFSETS_MIN: i64 = 256;
+const STRETCH_BYTES_MAX: i64 = 16 << 20;
+/// Until the sensor is found, the partition that its name hashes to gets this many fetches for
+/// each fetch of another.
+const HOME_WEIGHT: i64 = 8;
+
+#[derive(Default)]
+pub struct Walk {
+    pub index: i32,
+    /// Set for the rest of a turn when the partition's leader does not respond.
+    pub is_unavailable: bool,
+    /// The lowest offset of the sensor's records that were used.
+    pub oldest_match: Option<i64>,
+    is_open: bool,
+    start: i64,
+    /// The time index says that all records before this offset are older than `floor_time`.
+    floor: i64,
+    floor_time: Option<i64>,
+    low: i64,
+    stretch: Range<i64>,
+    high: i64,
+    end: i64,
+    bytes_read: i64,
+    offsets_read: i64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Direction {
+    Older,
+    Newer,
+}
+
+impl Walk {
+    pub fn new(index: i32) -> Walk {
+        Walk { index, ..Walk::default() }
+    }
+
+    /// The direction with unread offsets. If both have some, `preferred` wins.
+    pub fn direction(&self, preferred: Direction) -> Option<Direction> {
+        let has_older = !self.is_open || !self.stretch.is_empty() || self.low > self.floor;
+        match (has_older, self.high < self.end) {
+            (true, true) => Some(preferred),
+            (true, false) => Some(Direction::Older),
+            (false, true) => Some(Direction::Newer),
+            (false, false) => None,
+        }
+    }
+
+    /// Orders the partitions that have work left; the lowest is read next.
+    pub fn priority(&self, preferred: Direction, is_home: bool) -> Option<(u8, i64)> {
+        let direction = self.direction(preferred).filter(|_| !self.is_unavailable)?;
+        let class = match (self.oldest_match, direction) {
+            (Some(_), Direction::Older) => 0,
+            (Some(_), Direction::Newer) if preferred == Direction::Newer => 0,
+            (None, Direction::Older) => 1,
+            (_, Direction::Newer) => 2,
+        };
+        Some((class, if is_home { self.bytes_read } else { (self.bytes_read + 1) * HOME_WEIGHT }))
+    }
+
+    /// Looks up the partition's bounds on first use, and the offset of `since` when it has changed.
+    /// Reading starts from the time `origin`, or else from the end.
+    pub async fn locate(
+        &mut self,
+        (client, topic): (&Client, &str),
+        since: Option<i64>,
+        origin: Option<i64>,
+    ) -> weir_client::Result<()> {
+        let index = self.index;
+        let offset_at = async |time| {
+            let found = client.list_offsets(&[(topic.into(), index, time)]).await?;
+            weir_client::Result::Ok(found.first().map(|it| it.offset).filter(|offset| *offset >= 0))
+        };
+        if !self.is_open {
+            let start = offset_at(EARLIEST).await?.unwrap_or(0);
+            let end = offset_at(LATEST).await?.unwrap_or(0);
+            let origin = match origin {
+                Some(time) => offset_at(time.max(0)).await?.map_or(end, |offset| offset.min(end)),
+                None => end,
+            };
+            (self.is_open, self.low, self.high) = (true, origin, origin);
+            self.set_bounds(start..end);
+        }
+        if let Some(time) = since.filter(|_| since != self.floor_time && self.low > self.floor) {
+            self.raise_floor(offset_at(time).await?.unwrap_or(self.end));
+            self.floor_time = since;
+        }
+        Ok(())
+    }
+
+    /// The offsets to read next in a direction. Starts a new stretch if the last one is finished.
+    pub fn next_offsets(&mut self, direction: Direction) -> Range<i64> {
+        if direction == Direction::Older && self.stretch.is_empty() && self.low > self.floor {
+            let offsets_max = (STRETCH_BYTES_MAX / self.bytes_per_offset()).max(1);
+            let offsets = (2 * self.offsets_read).max(STRETCH_OFFSETS_MIN).min(offsets_max);
+            self.stretch = (self.low - offsets).max(self.floor)..self.low;
+            self.low = self.stretch.start;
+        }
+        self.unread(direction)
+    }
+
+    pub fn unread(&self, direction: Direction) -> Range<i64> {
+        match direction {
+            Direction::Older => self.stretch.clone(),
+            Direction::Newer => self.high..self.end,
+        }
+    }
+
+    /// The size of a fetch that covers these offsets, but not much more.
+    pub fn fetch_bytes(&self, offsets: &Range<i64>) -> i64 {
+        let bytes = (offsets.end - offsets.start).saturating_mul(self.bytes_per_offset());
+        bytes.saturating_add(FETCH_BYTES_MIN).min(FETCH_BYTES)
+    }
+
+    fn bytes_per_offset(&self) -> i64 {
+        self.bytes_read / self.offsets_read.max(1) + 1
+    }
+
+    /// Records that everything before `offset` has been read, at a cost of `bytes`.
+    pub fn advance(&mut self, direction: Direction, offset: i64, bytes: usize) {
+        let (position, end) = match direction {
+            Direction::Older => (&mut self.stretch.start, self.stretch.end),
+            Direction::Newer => (&mut self.high, self.end),
+        };
+        let offset = offset.min(end).max(*position);
+        self.offsets_read += offset - std::mem::replace(position, offset);
+        self.bytes_read += bytes as i64;
+    }
+
+    /// Takes note of the log start offset and the last stable offset.
+    pub fn set_bounds(&mut self, bounds: Range<i64>) {
+        self.start = self.start.max(bounds.start);
+        self.high = self.high.max(self.start);
+        self.end = self.end.max(bounds.end).max(self.high);
+        self.raise_floor(self.start);
+    }
+
+    fn raise_floor(&mut self, offset: i64) {
+        self.floor = self.floor.max(offset);
+        self.stretch.start = self.stretch.start.max(self.floor).min(self.stretch.end);
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    pub fn is_deleted(&self, offset: i64) -> bool {
+        offset < self.start
+    }
+
+    /// The fraction of the offsets that has been read.
+    pub fn progress(&self) -> f64 {
+        let older = (self.low - self.floor).max(0) + (self.stretch.end - self.stretch.start);
+        match older + (self.end - self.high) {
+            0 => u8::from(self.is_open).into(),
+            left => self.offsets_read as f64 / (self.offsets_read + left) as f64,
+        }
+    }
+}

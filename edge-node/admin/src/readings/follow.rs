@@ -1,0 +1,415 @@
+//! Reads the log for the table of sensors: new records forwards, and old ones backwards.
+//!
+//! Kafka cannot fetch backwards, so each partition is read in windows of offsets, the newest window
+//! first. Partitions take turns. A cancelled read can be resumed.
+
+use super::cursor::{Cursor, Followed};
+use super::table::{Arrival, Limits, Source, Table};
+use super::topics::Topics;
+use super::view::{Reader, View};
+use crate::Result;
+use crate::error::check_response;
+use crate::records::Decoder;
+use crate::text::moment::Moment;
+use bytes::Bytes;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{
+    Asked, Batch, Batches, Client, FetchFrom, FetchLimits, Fetched, Handling, OwnedRecord, Topic,
+    open_section,
+};
+use weir_protocol::auth::matches;
+use weir_protocol::batch::{self, Header, Record};
+use weir_protocol::error::ErrorCode;
+
+const FETCH: FetchLimits = FetchLimits {
+    max_wait: Duration::ZERO,
+    min_bytes: 0,
+    max_bytes: 256 << 10,
+    partition_max_bytes: 256 << 10,
+};
+
+/// The progress of reading the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    Complete,
+    /// More remains to be read. Holds the percentage that is done.
+    Partial(u8),
+    /// All that remains is in partitions without a leader. Names one of their topics.
+    Unavailable(String),
+}
+
+pub struct Readings {
+    client: Client,
+    decoder: Decoder,
+    filters: Vec<String>,
+    limits: Limits,
+    since: Option<i64>,
+    table: Table,
+    /// The progress in each of the table's sources. `None` marks the place of a deleted topic.
+    topics: Vec<Option<Followed>>,
+    /// The partition whose turn it is to be read backwards, counted across topics.
+    turn: usize,
+}
+
+/// A source and a partition.
+type Place = (usize, usize);
+
+impl Readings {
+    /// `filters` are MQTT topic filters; none means all sensors.
+    pub fn new(
+        client: &Client,
+        decoder: Decoder,
+        filters: Vec<String>,
+        limits: Limits,
+    ) -> Readings {
+        let (client, table) = (client.clone(), Table::new(limits));
+        Readings {
+            client,
+            decoder,
+            filters,
+            limits,
+            since: None,
+            table,
+            topics: Vec::new(),
+            turn: 0,
+        }
+    }
+
+    /// Does not look back beyond a time.
+    pub fn since(self, time: i64) -> Readings {
+        Readings { since: Some(time), ..self }
+    }
+
+    /// Lifts the limit that [`Readings::since`] has set.
+    pub fn look_further(&mut self) {
+        self.since = None;
+        let cursors = self.topics.iter_mut().flatten().flat_map(|topic| &mut topic.cursors);
+        cursors.for_each(|cursor| cursor.floor = 0);
+    }
+
+    /// Reads new records and then older ones, until all are read or `time` has passed.
+    pub async fn read(&mut self, topics: Topics<'_>, time: Duration) -> Result<()> {
+        self.follow(topics).await?;
+        // The time spent listing the offsets of many partitions must not use up the time to read.
+        let until = Instant::now() + time;
+        let places = self.places();
+        let (mut behind, mut idle, mut left) = (places.clone(), 0, time);
+        while !left.is_zero() && (!behind.is_empty() || idle < places.len()) {
+            // New records come first, but a flood of them must not stop the look back.
+            if !behind.is_empty() && (idle == places.len() || left > time / 4) {
+                behind = self.read_new(&behind).await?;
+            } else {
+                self.turn = (self.turn + 1) % places.len();
+                idle = if self.read_old(places[self.turn]).await? { 0 } else { idle + 1 };
+            }
+            left = until.saturating_duration_since(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// The sensors that a reader may see.
+    pub fn view(&mut self, reader: &Reader<'_>) -> View<'_> {
+        self.table.sort();
+        let sources = self.table.sources.iter().zip(&self.topics);
+        let may_read = sources.map(|(source, it)| it.is_some() && (reader.may_read)(&source.name));
+        let may_read: Vec<bool> = may_read.collect();
+        View::new(&self.table, &may_read, self.coverage_of(&may_read), reader)
+    }
+
+    pub fn coverage(&self) -> Coverage {
+        self.coverage_of(&vec![true; self.topics.len()])
+    }
+
+    /// Whether all old records have been read, even if new ones are waiting.
+    pub fn has_looked_back(&self) -> bool {
+        let mut cursors = self.topics.iter().flatten().flat_map(|topic| &topic.cursors);
+        cursors.all(|cursor| cursor.is_available && cursor.oldest <= cursor.first())
+    }
+
+    /// Whether any sensors were omitted because of the limits.
+    pub fn is_full(&self) -> bool {
+        self.table.sources.iter().any(|source| source.is_full)
+    }
+
+    pub fn records(&self) -> u64 {
+        self.table.sources.iter().map(|source| source.records).sum()
+    }
+
+    /// The schemas that values were decoded with.
+    pub fn schema_ids(&self) -> &BTreeSet<u32> {
+        &self.table.schema_ids
+    }
+
+    fn coverage_of(&self, sources: &[bool]) -> Coverage {
+        let (mut done, mut left, mut unavailable) = (0, 0, None);
+        for (source, topic) in self.topics.iter().enumerate().filter(|(at, _)| sources[*at]) {
+            for cursor in topic.iter().flat_map(|topic| &topic.cursors) {
+                if cursor.is_available {
+                    done += cursor.next - cursor.oldest;
+                    left +=
+                        (cursor.oldest - cursor.first()).max(0) + (cursor.end - cursor.next).max(0);
+                } else {
+                    unavailable = Some(&self.table.sources[source].name);
+                }
+            }
+        }
+        match unavailable {
+            _ if left > 0 => Coverage::Partial((100.0 * done as f64 / (done + left) as f64) as u8),
+            Some(topic) => Coverage::Unavailable(topic.clone()),
+            None => Coverage::Complete,
+        }
+    }
+
+    /// Starts following new topics and partitions, and forgets deleted ones.
+    async fn follow(&mut self, wanted: Topics<'_>) -> Result<()> {
+        let mut topics = self.client.cluster(None).await?.topics;
+        topics.retain(|topic| wanted.contains(&topic.name));
+        let listed: HashMap<&str, &Topic> = topics.iter().map(|it| (&*it.name, it)).collect();
+        for source in 0..self.topics.len() {
+            let topic = listed.get(&*self.table.sources[source].name);
+            let is_current = |known: &Followed| topic.is_some_and(|it| known.is_current(it));
+            if self.topics[source].as_ref().is_some_and(|known| !is_current(known)) {
+                self.forget(source);
+            }
+        }
+        let mut sources = self.sources_by_name();
+        for topic in &topics {
+            let source = sources.remove(&topic.name).unwrap_or_else(|| self.add_source(topic));
+            let Some(followed) = &mut self.topics[source] else { continue };
+            let count = followed.cursors.len().max(topic.partitions.len());
+            followed.cursors.resize_with(count, Cursor::default);
+            for (partition, cursor) in topic.partitions.iter().zip(&mut followed.cursors) {
+                cursor.is_available = partition.leader >= 0;
+                if cursor.is_available && cursor.leader_epoch.is_none() {
+                    cursor.is_available = false;
+                    match Cursor::start(&self.client, &topic.name, partition, self.since).await {
+                        Ok(started) => *cursor = started,
+                        Err(error) if error.is_retriable() => log::debug!("{error}"),
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn sources_by_name(&self) -> HashMap<String, usize> {
+        let sources = (0..self.topics.len()).filter(|source| self.topics[*source].is_some());
+        sources.map(|source| (self.table.sources[source].name.clone(), source)).collect()
+    }
+
+    fn add_source(&mut self, topic: &Topic) -> usize {
+        let source = self.topics.iter().position(Option::is_none).unwrap_or(self.topics.len());
+        if source == self.topics.len() {
+            self.topics.push(None);
+            self.table.sources.push(Source::default());
+        }
+        self.topics[source] = Some(Followed { id: topic.id, cursors: Vec::new() });
+        self.table.sources[source] = Source { name: topic.name.clone(), ..Source::default() };
+        source
+    }
+
+    fn forget(&mut self, source: usize) {
+        if self.is_full() {
+            // There may be room now for the sensors that were omitted.
+            self.topics.fill_with(|| None);
+            let sources = self.topics.iter().map(|_| Source::default()).collect();
+            self.table = Table::new(self.limits);
+            self.table.sources = sources;
+        }
+        self.topics[source] = None;
+        self.table.sources[source] = Source::default();
+        self.table.retain(&|entry| entry.source as usize != source);
+    }
+
+    fn places(&self) -> Vec<Place> {
+        let mut places = Vec::new();
+        for (source, topic) in self.topics.iter().enumerate() {
+            let cursors = topic.iter().flat_map(|topic| topic.cursors.iter().enumerate());
+            places.extend(cursors.filter(|(_, it)| it.is_available).map(|(at, _)| (source, at)));
+        }
+        places
+    }
+
+    fn cursor(&mut self, (source, partition): Place) -> Option<&mut Cursor> {
+        self.topics.get_mut(source)?.as_mut()?.cursors.get_mut(partition)
+    }
+
+    fn fetch_from(&self, (source, partition): Place, offset: i64) -> FetchFrom {
+        let topic = self.table.sources[source].name.clone();
+        FetchFrom { topic, partition: partition as i32, offset }
+    }
+
+    /// Fetches new records once. Returns the partitions that have more, starting with any that got
+    /// none.
+    async fn read_new(&mut self, places: &[Place]) -> Result<Vec<Place>> {
+        let mut positions = Vec::new();
+        for place in places {
+            let next = self.cursor(*place).map(|cursor| cursor.next);
+            positions.extend(next.map(|next| self.fetch_from(*place, next)));
+        }
+        let sources = self.sources_by_name();
+        let (mut waiting, mut served, mut has_progress) = (Vec::new(), Vec::new(), false);
+        for fetched in self.fetch(&positions).await? {
+            let Some(source) = sources.get(&fetched.topic) else { continue };
+            let place = (*source, fetched.partition as usize);
+            if !self.check(place, &fetched).await? {
+                continue;
+            }
+            let Some(cursor) = self.cursor(place) else { continue };
+            let from = cursor.next;
+            let (read, _) = self.add(place, &fetched, from..i64::MAX).await;
+            let Some(cursor) = self.cursor(place) else { continue };
+            (cursor.next, cursor.end) = (read.end, fetched.last_stable_offset);
+            has_progress |= read.end > from;
+            if cursor.next < cursor.end {
+                if read.end > from { served.push(place) } else { waiting.push(place) }
+            }
+        }
+        if !has_progress {
+            // Compaction or damage has left nothing up to the end.
+            for place in waiting.drain(..) {
+                self.cursor(place).into_iter().for_each(|cursor| cursor.next = cursor.end);
+            }
+        }
+        waiting.append(&mut served);
+        Ok(waiting)
+    }
+
+    /// Fetches older records once. Returns whether there were any to fetch.
+    async fn read_old(&mut self, place: Place) -> Result<bool> {
+        let cursor = self.cursor(place).filter(|it| it.is_available && it.oldest > it.first());
+        let Some(cursor) = cursor else { return Ok(false) };
+        let (from, wanted) = cursor.next_window();
+        let Some(fetched) = self.fetch(&[self.fetch_from(place, from)]).await?.pop() else {
+            return Ok(false);
+        };
+        if self.check(place, &fetched).await? {
+            let (read, bytes) = self.add(place, &fetched, wanted).await;
+            self.cursor(place).into_iter().for_each(|cursor| cursor.advance_window(&read, bytes));
+        }
+        Ok(true)
+    }
+
+    /// A broker that is away makes its partitions unavailable, and is no error.
+    async fn fetch(&mut self, positions: &[FetchFrom]) -> Result<Vec<Fetched>> {
+        match self.client.fetch(positions, FETCH).await {
+            Err(error) if error.is_retriable() => log::debug!("{error}"),
+            fetched => return Ok(fetched?),
+        }
+        let sources = self.sources_by_name();
+        for at in positions {
+            let place = sources.get(&at.topic).map(|source| (*source, at.partition as usize));
+            place.and_then(|it| self.cursor(it)).into_iter().for_each(|it| it.is_available = false);
+        }
+        Ok(Vec::new())
+    }
+
+    /// Applies deletions and errors that a response shows. Returns whether it has usable records.
+    async fn check(&mut self, place: Place, fetched: &Fetched) -> Result<bool> {
+        let (code, client) = (fetched.error_code, self.client.clone());
+        let Some(cursor) = self.cursor(place) else { return Ok(false) };
+        let log_start = match code {
+            ErrorCode::NONE => fetched.log_start_offset,
+            ErrorCode::OFFSET_OUT_OF_RANGE => {
+                let log_start = client.log_start(&fetched.topic, fetched.partition).await?;
+                if log_start <= cursor.log_start {
+                    // The log was truncated. The next read starts the topic again.
+                    (cursor.leader_epoch, cursor.is_available) = (Some(i32::MIN), false);
+                }
+                cursor.end = cursor.end.max(log_start + 1);
+                log_start
+            }
+            _ => {
+                if !Handling::of(Asked::Fetch, code).repeats() {
+                    let action = format!("fetching {}-{}", fetched.topic, fetched.partition);
+                    check_response(code, &None, &action)?;
+                }
+                cursor.is_available = false;
+                return Ok(false);
+            }
+        };
+        if log_start > cursor.log_start {
+            (cursor.log_start, cursor.next) = (log_start, cursor.next.max(log_start));
+            self.table.retain(&|entry| {
+                (entry.source as usize, entry.partition as usize) != place
+                    || entry.offset >= log_start
+            });
+        }
+        Ok(code == ErrorCode::NONE)
+    }
+
+    /// Adds the records with wanted offsets. Returns the offsets that the response has covered of
+    /// them, and the size of their batches.
+    async fn add(
+        &mut self,
+        place: Place,
+        fetched: &Fetched,
+        wanted: Range<i64>,
+    ) -> (Range<i64>, i64) {
+        // The first batch may hold records that have just been deleted.
+        let wanted = wanted.start.max(fetched.log_start_offset)..wanted.end;
+        let (mut read, mut bytes) = (wanted.end..wanted.start, 0);
+        // A damaged batch ends the response, and is skipped like a gap.
+        for batch in Batches::new(fetched).map_while(|batch| batch.ok()) {
+            let (Batch::Data(header, _) | Batch::Skipped(header)) = &batch;
+            if header.base_offset.0 >= wanted.end {
+                read.end = wanted.end;
+                break;
+            }
+            read.start = read.start.min(header.base_offset.0.max(wanted.start));
+            read.end = read.end.max(header.last_offset().0 + 1);
+            if let Batch::Data(header, batch) = &batch
+                && let Ok(section) = open_section(header, batch, SECTION_BYTES_MAX)
+            {
+                bytes += section.len() as i64;
+                self.add_batch(place, header, &section, &wanted).await;
+            }
+        }
+        (read, bytes)
+    }
+
+    async fn add_batch(
+        &mut self,
+        place: Place,
+        header: &Header,
+        section: &Bytes,
+        wanted: &Range<i64>,
+    ) {
+        let (now, filters) = (Moment::now().0, &self.filters);
+        let is_wanted =
+            |name: &str| filters.is_empty() || filters.iter().any(|it| matches(it, name));
+        for record in batch::records(section, header.records_count).map_while(|it| it.ok()) {
+            let offset = header.base_offset.0 + i64::from(record.offset_delta);
+            if !wanted.contains(&offset) {
+                continue;
+            }
+            let timestamp = match header.is_log_append_time() {
+                true => header.max_timestamp,
+                false => header.base_timestamp.wrapping_add(record.timestamp_delta),
+            };
+            let (is_external, mut decoded) = (header.is_external(), None);
+            // Only a value in Confluent's wire format starts with a zero byte.
+            if let Some(value @ [0, ..]) = record.value {
+                let (key, value, headers) = (None, Some(section.slice_ref(value)), Vec::new());
+                let owned = OwnedRecord { offset, timestamp, key, value, headers, is_external };
+                self.decoder.prepare(&owned).await;
+                decoded = self.decoder.decode(&owned);
+            }
+            let value = decoded.as_ref().map_or(record.value, |it| it.record.value.as_deref());
+            let arrival = Arrival {
+                source: place.0 as u32,
+                partition: place.1 as i32,
+                offset,
+                timestamp,
+                is_external,
+                record: &Record { value, ..record },
+                schema_id: decoded.as_ref().and_then(|decoded| decoded.value_id),
+            };
+            self.table.add(&arrival, &is_wanted, now);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Finds the latest value, the rate and the state of every sensor in the log.
+//!
+//! A sensor is a name in a Kafka topic. [`Readings`] follows new records and reads older ones from
+//! the newest backwards, so current values appear immediately and a sensor that fell silent long
+//! ago appears eventually. Nothing is stored: the result depends only on the log and the time, so
+//! it is the same after a restart, on every gateway of a site, and in `weir last`.
+
+mod cadence;
+mod cursor;
+mod follow;
+mod role;
+mod summary;
+mod table;
+mod text;
+mod topics;
+mod view;
+
+pub use follow::{Coverage, Readings};
+pub use summary::{Field, Summary, printable};
+pub use table::Limits;
+pub use topics::{Topics, query_outputs};
+pub use view::{Reader, Search, Sensor, Snapshot, View};
+
+use super::Result;
+use crate::text::lossy;
+use weir_client::{Client, OwnedRecord};
+use weir_mirror::{HEADER_SITE, original_key};
+
+const HEADER_MQTT_TOPIC: &str = "mqtt.topic";
+
+/// Returns the topics that may hold readings: all but the internal ones and a fleet's reports.
+pub async fn sensor_topics(client: &Client) -> Result<Vec<String>> {
+    let mut topics = super::topics::names(client).await?;
+    topics.retain(|topic| topic != weir_mirror::fleet::record::TOPIC);
+    Ok(topics)
+}
+
+/// Decodes the first characters of a value, without converting the rest.
+pub fn excerpt(value: &[u8], chars: usize) -> String {
+    if let Some(ascii) = Some(&value[..value.len().min(chars)]).filter(|it| it.is_ascii()) {
+        return lossy(ascii);
+    }
+    let head = &value[..value.len().min(chars.saturating_mul(4))];
+    let mut text: String = String::from_utf8_lossy(head).chars().take(chars).collect();
+    text.shrink_to_fit();
+    text
+}
+
+/// Returns the sensor's name: the MQTT topic, or else the record's key. The caller falls back to
+/// the Kafka topic.
+pub fn name_of(record: &OwnedRecord) -> Option<String> {
+    let key = record.key.as_deref();
+    let header = record.headers.iter().find(|(name, _)| name == HEADER_MQTT_TOPIC);
+    let site = record.headers.iter().rfind(|(name, _)| name == HEADER_SITE);
+    let name = header.map_or(key, |(_, value)| value.as_deref())?;
+    Some(with_site(name, key, site.and_then(|(_, site)| site.as_deref())))
+}
+
+/// In a shared topic, many sites have sensors of the same name. A key already has the site's.
+fn with_site(name: &[u8], key: Option<&[u8]>, site: Option<&[u8]>) -> String {
+    let name = lossy(name);
+    match site.filter(|site| original_key(site, key).is_some() && key != Some(name.as_bytes())) {
+        Some(site) => format!("{}/{name}", lossy(site)),
+        None => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excerpt_ends_between_characters() {
+        assert_eq!(excerpt("🌡🌡🌡".as_bytes(), 2), "🌡🌡");
+        assert_eq!(excerpt("a🌡🌡🌡".as_bytes(), 2), "a🌡");
+        assert_eq!(excerpt(b"a\xffb", usize::MAX), "a\u{fffd}b");
+    }
+}

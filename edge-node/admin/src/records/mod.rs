@@ -1,0 +1,122 @@
+//! Produces single records, looks up offsets and timestamps, and reads and exports records.
+
+mod csv;
+mod decode;
+mod encode;
+mod escape;
+mod export;
+mod fields;
+mod filter;
+pub mod json;
+mod listing;
+mod read;
+mod scan;
+mod timestamps;
+
+pub use csv::csv_cell;
+pub use decode::{Decoder, Texts};
+pub use encode::{Encoder, ExportFormat, put_json};
+pub use escape::is_unprintable;
+pub use export::Export;
+pub use fields::Fields;
+pub use filter::Filter;
+pub use listing::{Direction, Listing, Row};
+pub use read::{Reader, Record, Span};
+pub use scan::{PAGE_TIME, Scan, Start};
+pub use timestamps::{batch_timestamp, oldest_waiting};
+
+use super::Result;
+use crate::text::moment::Moment;
+use std::collections::BTreeMap;
+use weir_client::partition_of_key;
+use weir_client::{Acks, Client, EARLIEST, LATEST};
+use weir_protocol::batch::Builder;
+
+/// An offset for each topic and partition.
+pub type Offsets = BTreeMap<(String, i32), i64>;
+
+pub struct NewRecord<'a> {
+    pub topic: &'a str,
+    pub key: Option<&'a [u8]>,
+    pub value: &'a [u8],
+}
+
+/// The outcome of [`Scan::page`].
+pub struct Page {
+    /// The position of the next page, in the form that [`Start::parse`] accepts as `at`.
+    pub at: String,
+    /// Whether the scan has reached the end of every partition.
+    pub is_complete: bool,
+    /// The number of records read, whether or not they matched the search.
+    pub read: u64,
+}
+
+/// Writes one record to an existing topic with `acks=all`. The key selects the partition, as in
+/// Kafka's Java client; a record without a key goes to partition 0.
+pub async fn produce(client: &Client, record: &NewRecord<'_>) -> Result<()> {
+    let partitions = client.topic(record.topic).await?.partitions.len() as u32;
+    let partition = record.key.map_or(0, |key| partition_of_key(key, partitions.max(1)));
+    let mut batch = Builder::new();
+    batch.push(Moment::now().0, record.key, Some(record.value), &[]);
+    produce_batch(client, record.topic, partition as i32, batch).await
+}
+
+/// Writes a batch with `acks=all`.
+pub async fn produce_batch(
+    client: &Client,
+    topic: &str,
+    partition: i32,
+    batch: Builder,
+) -> Result<()> {
+    client.produce(topic, partition, batch.build(None).into(), Acks::All).await?;
+    Ok(())
+}
+
+/// Returns all partitions of the topics, or only the one with index `only`.
+pub async fn partitions_of(
+    client: &Client,
+    topics: &[String],
+    only: Option<i32>,
+) -> Result<Vec<(String, i32)>> {
+    let mut partitions = Vec::new();
+    for name in topics {
+        let topic = client.topic(name).await?;
+        let indexes = topic.partitions.iter().map(|partition| partition.index);
+        let indexes = indexes.filter(|index| only.is_none_or(|only| only == *index));
+        partitions.extend(indexes.map(|index| (name.clone(), index)));
+    }
+    Ok(partitions)
+}
+
+/// Returns the first offset of each partition at or after `time`, which may also be [`EARLIEST`] or
+/// [`LATEST`]. A partition with no record that recent gives its end offset.
+pub async fn offsets_at(
+    client: &Client,
+    partitions: &[(String, i32)],
+    time: i64,
+) -> Result<Offsets> {
+    let look_up = async |time| {
+        let queries: Vec<_> = partitions.iter().map(|(t, p)| (t.clone(), *p, time)).collect();
+        let found = client.list_offsets(&queries).await?.into_iter();
+        Result::<Offsets>::Ok(found.map(|f| ((f.topic, f.partition), f.offset)).collect())
+    };
+    let mut found = look_up(time).await?;
+    if found.values().any(|offset| *offset < 0) {
+        let ends = look_up(LATEST).await?;
+        for (partition, offset) in found.iter_mut().filter(|(_, offset)| **offset < 0) {
+            *offset = ends.get(partition).copied().unwrap_or_default();
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the offsets `count` records before `ends`, or the log start of a shorter partition.
+pub async fn offsets_before(client: &Client, ends: &Offsets, count: i64) -> Result<Offsets> {
+    let partitions: Vec<(String, i32)> = ends.keys().cloned().collect();
+    let mut starts = offsets_at(client, &partitions, EARLIEST).await?;
+    for (partition, start) in &mut starts {
+        let end = ends.get(partition).copied().unwrap_or(*start);
+        *start = end.saturating_sub(count).max(*start);
+    }
+    Ok(starts)
+}

@@ -1,0 +1,306 @@
+//! Reads a range of one partition, and passes on the records that match a filter.
+//!
+//! Records borrow from the fetched batch, so reading past one allocates nothing.
+
+use super::{Decoder, Filter, Offsets, Texts};
+use crate::readings::name_of;
+use crate::{Error, Result};
+use bytes::Bytes;
+use smol::Timer;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{
+    Asked, Batch, Batches, Client, ErrorKind, FetchFrom, FetchLimits, Fetched, Handling,
+    OwnedRecord, open_section,
+};
+use weir_protocol::batch::{self, Builder, Header};
+use weir_protocol::error::ErrorCode;
+use weir_sql::Record as Stored;
+
+/// Fetches start small, because many callers want only a few records.
+const FETCH_BYTES_MIN: usize = 32 << 10;
+const FETCH_BYTES_MAX: usize = 1 << 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Long enough for Apache Kafka to replace a leader.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+
+/// Receives a matching record. If it breaks, the next fetch starts with that record.
+type Visit<'f> = &'f mut dyn FnMut(&Record<'_>) -> ControlFlow<()>;
+
+/// A record with its topic, and with the JSON that schemas have decoded it to.
+pub struct Record<'a> {
+    pub topic: &'a str,
+    pub stored: Stored<'a>,
+    pub texts: &'a Texts,
+}
+
+/// The offsets of a partition that remain to be read.
+#[derive(Clone)]
+pub struct Span {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+    pub end: i64,
+    /// The largest timestamp in the batch that was read last.
+    batch_time: Option<i64>,
+    fetch_bytes: usize,
+}
+
+#[derive(Default)]
+pub struct Reader {
+    filter: Filter,
+    decoder: Decoder,
+    read: u64,
+    stalled_since: Option<Instant>,
+}
+
+impl<'a> Record<'a> {
+    /// The key as it is shown: decoded, if possible.
+    pub fn key(&self) -> Option<&'a [u8]> {
+        self.texts.json[0].as_ref().map(String::as_bytes).or(self.stored.key)
+    }
+
+    /// The value as it is shown: decoded, if possible.
+    pub fn value(&self) -> Option<&'a [u8]> {
+        self.texts.json[1].as_ref().map(String::as_bytes).or(self.stored.value)
+    }
+
+    pub fn mqtt_topic(&self) -> Option<&'a [u8]> {
+        self.stored.headers.iter_bytes().find(|(name, _)| *name == b"mqtt.topic")?.1
+    }
+
+    /// The name of the record's sensor.
+    pub fn sensor(&self) -> String {
+        let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
+        let headers = self.stored.headers.iter().map(|(name, value)| (name.into(), copy(value)));
+        let record = OwnedRecord {
+            offset: self.stored.offset,
+            timestamp: self.stored.timestamp,
+            key: copy(self.stored.key),
+            value: None,
+            headers: headers.collect(),
+            is_external: false,
+        };
+        name_of(&record).unwrap_or_else(|| self.topic.into())
+    }
+}
+
+impl Span {
+    pub fn new(topic: &str, partition: i32, offsets: std::ops::Range<i64>) -> Span {
+        let (topic, offset, end) = (topic.into(), offsets.start.max(0), offsets.end);
+        Span { topic, partition, offset, end, batch_time: None, fetch_bytes: FETCH_BYTES_MIN }
+    }
+
+    /// Returns a span for each partition of `starts`.
+    pub fn between(starts: Offsets, ends: &Offsets) -> Vec<Span> {
+        let span = |(place, start): ((String, i32), i64)| {
+            Span::new(&place.0, place.1, start..ends.get(&place).copied().unwrap_or(start))
+        };
+        starts.into_iter().map(span).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.offset >= self.end
+    }
+
+    pub(super) fn batch_time(&self) -> Option<i64> {
+        self.batch_time
+    }
+}
+
+impl Reader {
+    pub fn new(filter: Filter, decoder: Decoder) -> Reader {
+        Reader { filter, decoder, ..Reader::default() }
+    }
+
+    pub fn filter(&self) -> &Filter {
+        &self.filter
+    }
+
+    /// The number of records read so far, whether or not they matched.
+    pub fn read(&self) -> u64 {
+        self.read
+    }
+
+    /// Fetches once, and advances the span past the committed records that were read. A partition
+    /// that is unavailable for a while makes no progress, and then fails.
+    pub async fn fetch(
+        &mut self,
+        client: &Client,
+        span: &mut Span,
+        visit: Visit<'_>,
+    ) -> Result<ControlFlow<()>> {
+        let before = span.offset;
+        let from =
+            FetchFrom { topic: span.topic.clone(), partition: span.partition, offset: before };
+        let max_bytes = span.fetch_bytes as i32;
+        let limits = FetchLimits {
+            max_wait: Duration::ZERO,
+            min_bytes: 0,
+            max_bytes,
+            partition_max_bytes: max_bytes,
+        };
+        let fetched = match client.fetch(&[from], limits).await {
+            Err(error) if error.is_retriable() => None,
+            fetched => fetched?.pop(),
+        };
+        let mut flow = ControlFlow::Continue(());
+        match fetched.as_ref().map(|fetched| (fetched.error_code, fetched)) {
+            Some((ErrorCode::NONE, fetched)) => flow = self.batches(fetched, span, visit).await?,
+            // Retention has deleted the records, or the log was truncated below them.
+            Some((ErrorCode::OFFSET_OUT_OF_RANGE, _)) => {
+                let start = client.log_start(&span.topic, span.partition).await?;
+                if start > before {
+                    span.offset = start;
+                } else if client.log_end(&span.topic, span.partition).await? < before {
+                    span.offset = span.end;
+                }
+            }
+            Some((code, _)) if !Handling::of(Asked::Fetch, code).repeats() => {
+                let context = format!("fetching {}-{}", span.topic, span.partition);
+                return Err(weir_client::Error::new(ErrorKind::Code(code), context).into());
+            }
+            _ => {}
+        }
+        match span.offset == before && flow.is_continue() {
+            true => self.pause(client, span).await?,
+            false => self.stalled_since = None,
+        }
+        Ok(flow)
+    }
+
+    /// Reads the first matching record of a span. Returns whether there is one.
+    pub async fn first(
+        &mut self,
+        client: &Client,
+        span: &mut Span,
+        visit: &mut dyn FnMut(&Record<'_>),
+    ) -> Result<bool> {
+        let mut once = |record: &Record<'_>| {
+            visit(record);
+            ControlFlow::Break(())
+        };
+        while !span.is_empty() {
+            if self.fetch(client, span, &mut once).await?.is_break() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Decodes and filters a record that a consumer has polled. Returns whether it matches.
+    pub async fn polled(
+        &mut self,
+        (topic, partition): (&str, i32),
+        record: &OwnedRecord,
+        visit: &mut dyn FnMut(&Record<'_>),
+    ) -> bool {
+        let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+        let mut batch = Builder::new();
+        batch.push(0, None, None, &headers.collect::<Vec<_>>());
+        let (_, section) = batch.into_section();
+        let encoded = batch::records(&section, 1).next().and_then(|read| read.ok());
+        let headers = encoded.expect("the batch was just built").headers;
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let (offset, timestamp) = (record.offset, record.timestamp);
+        self.decoder.prepare(record).await;
+        let texts = &self.decoder.texts([key, value]);
+        let stored = Stored { partition, offset, timestamp, key, value, headers };
+        let record = Record { topic, stored, texts };
+        self.filter.matches(&record).then(|| visit(&record)).is_some()
+    }
+
+    async fn pause(&mut self, client: &Client, span: &Span) -> Result<()> {
+        // Fails if the topic was deleted.
+        client.topic(&span.topic).await?;
+        if self.stalled_since.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME {
+            let Span { topic, partition, offset, .. } = span;
+            let message =
+                format!("cannot read {topic}-{partition} at offset {offset} at the moment");
+            return Err(Error::Failed(message));
+        }
+        Timer::after(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    async fn batches(
+        &mut self,
+        fetched: &Fetched,
+        span: &mut Span,
+        visit: Visit<'_>,
+    ) -> Result<ControlFlow<()>> {
+        let mut used_bytes = 0;
+        for batch in Batches::new(fetched) {
+            let header = match batch? {
+                Batch::Data(header, batch) => {
+                    used_bytes += batch.len();
+                    span.batch_time = Some(header.max_timestamp);
+                    if self.records(&header, &batch, span, visit).await?.is_break() {
+                        span.fetch_bytes = used_bytes.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+                        return Ok(ControlFlow::Break(()));
+                    }
+                    header
+                }
+                Batch::Skipped(header) => header,
+            };
+            span.offset = span.offset.max(header.last_offset().0 + 1).min(span.end);
+            if span.is_empty() {
+                return Ok(ControlFlow::Continue(()));
+            }
+        }
+        span.fetch_bytes = (span.fetch_bytes * 4).min(FETCH_BYTES_MAX);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    async fn records(
+        &mut self,
+        header: &Header,
+        batch: &Bytes,
+        span: &mut Span,
+        visit: Visit<'_>,
+    ) -> Result<ControlFlow<()>> {
+        let section = open_section(header, batch, SECTION_BYTES_MAX)?;
+        let is_ruled_out = self.filter.rules_out(&section);
+        let is_whole = span.offset <= header.base_offset.0 && header.last_offset().0 < span.end;
+        if is_ruled_out && is_whole && self.decoder.is_off() {
+            self.read += u64::try_from(header.records_count).unwrap_or(0);
+            return Ok(ControlFlow::Continue(()));
+        }
+        let (partition, plain) = (span.partition, Texts::default());
+        for record in batch::records(&section, header.records_count) {
+            let batch::Record { offset_delta, timestamp_delta, key, value, headers } = record
+                .map_err(|_| {
+                    let context = format!("the records at offset {}", header.base_offset);
+                    weir_client::Error::new(ErrorKind::Malformed, context)
+                })?;
+            let offset = header.base_offset.0 + i64::from(offset_delta);
+            if offset < span.offset {
+                continue;
+            } else if offset >= span.end {
+                break;
+            }
+            let timestamp = match header.is_log_append_time() {
+                true => header.max_timestamp,
+                false => header.base_timestamp.wrapping_add(timestamp_delta),
+            };
+            let stored = Stored { partition, offset, timestamp, key, value, headers };
+            let mut record = Record { topic: &span.topic, stored, texts: &plain };
+            let may_be_encoded = self.decoder.applies_to([key, value]);
+            if (may_be_encoded || !is_ruled_out) && self.filter.matches_stored(&record) {
+                let decoded;
+                if may_be_encoded {
+                    self.decoder.look_up([key, value]).await;
+                    decoded = self.decoder.texts([key, value]);
+                    record.texts = &decoded;
+                }
+                if self.filter.matches_decoded(&record) && visit(&record).is_break() {
+                    span.offset = offset;
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            self.read += 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}

@@ -1,0 +1,283 @@
+//! Lists, shows, checks, adds and deletes schemas. The operations go through the registry's REST
+//! API with the caller's permissions, so they allow exactly what its listener allows.
+
+mod diff;
+
+pub use diff::Difference;
+
+use super::{Error, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use weir_net::http::{Method, escaped};
+use weir_schema::Registry;
+use weir_schema::format::{Import, Schema, SchemaType};
+use weir_schema::rest::{Request, Rights};
+use weir_schema::state::REFERENCES_MAX;
+
+pub const OFF: &str =
+    "the schema registry is off: set schemas.listen = \"127.0.0.1:8081\" and restart the gateway";
+
+/// The registry as one client sees it.
+pub struct Schemas<'a> {
+    pub registry: Registry,
+    pub rights: &'a dyn Rights,
+}
+
+/// A version of a subject, with the field names of Confluent's API.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Version {
+    pub subject: String,
+    pub version: u32,
+    pub id: u32,
+    #[serde(rename = "schemaType")]
+    pub kind: SchemaType,
+    pub references: Vec<Reference>,
+    pub schema: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Reference {
+    pub name: String,
+    pub subject: String,
+    pub version: i32,
+}
+
+#[derive(Debug, Serialize)]
+pub struct NewSchema {
+    #[serde(rename = "schemaType")]
+    pub kind: SchemaType,
+    pub references: Vec<Reference>,
+    pub schema: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Details {
+    /// Its text is laid out for reading.
+    #[serde(flatten)]
+    pub shown: Version,
+    pub versions: Vec<u32>,
+    pub compatibility: String,
+    pub difference: Option<Difference>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Verdict {
+    pub is_compatible: bool,
+    #[serde(default)]
+    pub messages: Vec<String>,
+}
+
+/// Everything that is needed to parse one schema.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Bundle {
+    #[serde(rename = "schemaType")]
+    kind: SchemaType,
+    schema: String,
+    /// Names and texts, dependencies first.
+    imports: Vec<(String, String)>,
+}
+
+impl Schemas<'_> {
+    /// The latest version of each subject, without its text.
+    pub async fn list(&self) -> Result<Vec<Version>> {
+        let mut latest: Vec<Version> = self.get("/schemas?latestOnly=true&limit=-1").await?;
+        latest.iter_mut().for_each(|version| version.schema = String::new());
+        Ok(latest)
+    }
+
+    /// A version (by default the latest) and its differences from another (the one before).
+    pub async fn show(
+        &self,
+        subject: &str,
+        version: Option<u32>,
+        against: Option<u32>,
+    ) -> Result<Details> {
+        #[derive(Deserialize)]
+        struct Config {
+            #[serde(rename = "compatibilityLevel", default)]
+            level: String,
+        }
+        let name = escaped(subject);
+        let versions: Vec<u32> = self.get(&format!("/subjects/{name}/versions")).await?;
+        let config: Config = self.get(&format!("/config/{name}?defaultToGlobal=true")).await?;
+        let shown = self.version(subject, version.map_or(-1, i64::from)).await?.laid_out();
+        let previous = versions.iter().copied().filter(|number| *number < shown.version).max();
+        let mut difference = None;
+        if let Some(from_version) = against.or(previous) {
+            let old = self.version(subject, from_version.into()).await?.laid_out();
+            let lines = diff::lines(&old.with_references(), &shown.with_references());
+            difference = Some(Difference { from_version, lines });
+        }
+        Ok(Details { shown, versions, compatibility: config.level, difference })
+    }
+
+    /// Whether [`Schemas::add`] would accept a schema, and the reasons if not.
+    pub async fn check(&self, subject: &str, schema: &NewSchema) -> Result<Verdict> {
+        let target = format!("/compatibility/subjects/{}/versions?verbose=true", escaped(subject));
+        self.send(Method::POST, &target, Some(schema)).await
+    }
+
+    /// Registers a schema, or finds the version that already has it.
+    pub async fn add(&self, subject: &str, schema: &NewSchema) -> Result<Version> {
+        let target = format!("/subjects/{}", escaped(subject));
+        let added: Version =
+            self.send(Method::POST, &format!("{target}/versions"), Some(schema)).await?;
+        let found: Version = self.send(Method::POST, &target, Some(schema)).await?;
+        Ok(Version { id: added.id, ..found })
+    }
+
+    /// Deletes one version or all of them, and returns their numbers. After a soft delete, records
+    /// that use the schema can still be decoded.
+    pub async fn delete(
+        &self,
+        subject: &str,
+        version: Option<u32>,
+        is_permanent: bool,
+    ) -> Result<Vec<u32>> {
+        let suffix = version.map_or(String::new(), |number| format!("/versions/{number}"));
+        let target = format!("/subjects/{}{suffix}", escaped(subject));
+        let mut deleted = self.send::<serde_json::Value>(Method::DELETE, &target, None).await;
+        // The soft delete fails if it was done before. Any other cause shows again here.
+        if is_permanent {
+            let hard = self.send(Method::DELETE, &format!("{target}?permanent=true"), None).await;
+            deleted = hard.map_err(|error| deleted.err().unwrap_or(error));
+        }
+        let numbers = serde_json::from_value(deleted?);
+        Ok(numbers.unwrap_or_else(|_| version.into_iter().collect()))
+    }
+
+    pub async fn may_read(&self, id: u32) -> bool {
+        self.get::<Version>(&format!("/schemas/ids/{id}")).await.is_ok()
+    }
+
+    /// The parsed schema with this id, if the client may read it.
+    pub async fn parsed(&self, id: u32) -> Option<Arc<Schema>> {
+        self.may_read(id).await.then_some(())?;
+        self.registry.schema(id).await.ok()
+    }
+
+    pub async fn bundle(&self, id: u32) -> Result<Bundle> {
+        let root: Version = self.get(&format!("/schemas/ids/{id}")).await?;
+        let (mut imports, mut seen) = (Vec::new(), Vec::new());
+        // A schema is taken from the stack once all its references have been.
+        let mut stack = vec![(String::new(), root.clone())];
+        while let Some((name, mut version)) = stack.pop() {
+            if version.references.is_empty() {
+                imports.push((name, version.schema));
+                continue;
+            }
+            let next = version.references.remove(0);
+            stack.push((name, version));
+            if !seen.contains(&next.name) && seen.len() < REFERENCES_MAX {
+                seen.push(next.name.clone());
+                stack.push((next.name, self.version(&next.subject, next.version.into()).await?));
+            }
+        }
+        imports.pop();
+        Ok(Bundle { kind: root.kind, schema: root.schema, imports })
+    }
+
+    /// -1 is the latest version.
+    async fn version(&self, subject: &str, number: i64) -> Result<Version> {
+        let deleted = if number < 0 { "" } else { "?deleted=true" };
+        self.get(&format!("/subjects/{}/versions/{number}{deleted}", escaped(subject))).await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T> {
+        self.send(Method::GET, target, None).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        target: &str,
+        body: Option<&NewSchema>,
+    ) -> Result<T> {
+        #[derive(Default, Deserialize)]
+        struct Failure {
+            message: String,
+        }
+        let body = body.map(|body| serde_json::to_vec(body).expect("a schema is JSON"));
+        let request =
+            Request { method, target: target.into(), body: body.unwrap_or_default().into() };
+        let response = Box::pin(self.registry.handle(request, self.rights)).await;
+        if response.status != 200 {
+            let Failure { message } = serde_json::from_slice(&response.body).unwrap_or_default();
+            return Err(if response.status == 422 {
+                Error::Invalid(message)
+            } else {
+                Error::Failed(message)
+            });
+        }
+        let unexpected =
+            |error| Error::Failed(format!("unexpected response of the registry: {error}"));
+        serde_json::from_slice(&response.body).map_err(unexpected)
+    }
+}
+
+impl Version {
+    fn laid_out(self) -> Version {
+        match self.kind {
+            SchemaType::Protobuf => self,
+            SchemaType::Avro | SchemaType::Json => {
+                Version { schema: diff::indented(&self.schema), ..self }
+            }
+        }
+    }
+
+    fn with_references(&self) -> String {
+        let lines = self.references.iter().map(|reference| format!("reference {reference}\n"));
+        lines.collect::<String>() + &self.schema
+    }
+}
+
+impl Reference {
+    /// Parses `NAME=SUBJECT:VERSION`.
+    pub fn parse(text: &str) -> Result<Reference> {
+        let parts = text.trim().rsplit_once(':').and_then(|(rest, version)| {
+            let (name, subject) = rest.rsplit_once('=')?;
+            Some(Reference {
+                name: name.into(),
+                subject: subject.into(),
+                version: version.parse().ok()?,
+            })
+        });
+        parts.ok_or_else(|| {
+            Error::Invalid(format!("the reference {text:?} is not NAME=SUBJECT:VERSION"))
+        })
+    }
+}
+
+impl std::fmt::Display for Reference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}={}:{}", self.name, self.subject, self.version)
+    }
+}
+
+impl Bundle {
+    pub fn parse(&self) -> Option<Schema> {
+        let imports: Vec<_> =
+            self.imports.iter().map(|(name, text)| Import { name, text }).collect();
+        Schema::parse(self.kind, &self.schema, &imports).ok()
+    }
+}
+
+/// Parses the name of a schema type, or the extension of its files.
+pub fn parse_type(text: &str) -> Result<SchemaType> {
+    match &*text.to_lowercase() {
+        "avro" | "avsc" => Ok(SchemaType::Avro),
+        "protobuf" | "proto" => Ok(SchemaType::Protobuf),
+        "json" => Ok(SchemaType::Json),
+        _ => Err(Error::Invalid("the type must be avro, protobuf or json".into())),
+    }
+}
+
+pub fn type_name(kind: SchemaType) -> &'static str {
+    match kind {
+        SchemaType::Avro => "Avro",
+        SchemaType::Protobuf => "Protobuf",
+        SchemaType::Json => "JSON Schema",
+    }
+}
