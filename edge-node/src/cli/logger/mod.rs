@@ -2,6 +2,8 @@
 //!
 //! Under systemd, the journal adds the time and expects the level as a prefix (sd-daemon(3)).
 
+mod targets;
+
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use rustix::fs::fstat;
 use std::collections::BTreeMap;
@@ -10,6 +12,7 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use weir_admin::text::moment::format_time;
+use weir_net::text::{Replacement, replace_controls};
 use weir_protocol::limits::LOG_TARGET;
 
 /// The minimum time between two messages about the same limit.
@@ -122,16 +125,12 @@ impl Log for Logger {
             skipped = count;
         }
         // Text from clients must not be able to forge lines or control a terminal.
-        let mut message: String = record
-            .args()
-            .to_string()
-            .chars()
-            .map(|c| if c.is_control() { ' ' } else { c })
-            .collect();
+        let text = record.args().to_string();
+        let mut message = replace_controls(&text, char::is_control, Replacement::SPACE);
         if skipped > 0 {
             message += &format!(" ({skipped} more times since this was last logged)");
         }
-        let target = record.target();
+        let target = targets::released(record.target());
         let line = match self.style {
             Style::Journal => format!("<{}>{target}: {message}\n", priority(record.level())),
             Style::Plain => format!("{} {:5} {target}: {message}\n", now(), record.level()),
@@ -150,10 +149,9 @@ impl Log for Logger {
 }
 
 impl Logger {
-    fn level_of(&self, target: &str) -> LevelFilter {
-        let matching = self.targets.iter().find(|(path, _)| {
-            target.strip_prefix(path.as_str()).is_some_and(|r| r.is_empty() || r.starts_with("::"))
-        });
+    fn level_of(&self, module: &str) -> LevelFilter {
+        let target = targets::released(module);
+        let matching = self.targets.iter().find(|(path, _)| targets::is_within(&target, path));
         matching.map_or(self.default, |(_, level)| *level)
     }
 }
@@ -202,7 +200,7 @@ mod tests {
         let logger = Logger { default, targets, style: Style::Plain, limits: Mutex::default() };
         assert_eq!(logger.level_of("weir::driver"), LevelFilter::Warn);
         assert_eq!(logger.level_of("weir_core::node"), LevelFilter::Debug);
-        assert_eq!(logger.level_of("weir_core::log::commit"), LevelFilter::Trace);
+        assert_eq!(logger.level_of("weir_log::commit"), LevelFilter::Trace);
         assert_eq!(logger.level_of("weir_core::logger"), LevelFilter::Debug);
         assert!(parse(LevelFilter::Info, "loud").unwrap_err().contains("loud"));
     }
