@@ -9,15 +9,17 @@
 
 use std::time::{Duration, Instant};
 
-use super::backlog::{offsets, sizes, wanted};
-use super::discover::concerns_topic;
-use super::position::Format;
-use super::progress::{Lane, Progress};
-use super::reader::{Key, Load, Pace, ReadPartition, Reader};
-use super::session::{Ended, Session};
-use super::settings::{Order, TRANSACTION_BYTES_MIN};
-use super::writer::Writer;
 use weir_client::{EARLIEST, LATEST, Topic};
+
+use crate::backlog::{offsets, sizes, wanted};
+use crate::discover::concerns_topic;
+use crate::ended::Ended;
+use crate::position::Format;
+use crate::progress::{Key, Lane, Progress};
+use crate::reader::{Load, Pace, ReadPartition, Reader};
+use crate::session::Session;
+use crate::settings::{Order, TRANSACTION_BYTES_MIN};
+use crate::writer::Writer;
 
 /// A smaller backlog crosses even a slow link in seconds, and stays in order.
 const BACKLOG_BYTES_MIN: i64 = 64 << 10;

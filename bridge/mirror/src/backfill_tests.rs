@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use weir_client::centre::Centre;
 use weir_protocol::rng::Rng;
 
-use super::route_tests::{Process, produce, wait};
-use super::{Order, Route};
-use weir_client::centre::Centre;
+use crate::route_tests::{Process, produce, wait};
+use crate::settings::{Order, Route};
 
 fn start(source: &Centre, target: &Centre, order: Order) -> Process {
     Process::with(source, target, Route { order, ..Route::default() })

@@ -5,20 +5,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weir_client::{
+    Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
+    Topic, TopicFilter,
+};
+use weir_net::runtime::wall_ms;
 use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use weir_protocol::wire::log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
 
-use super::settings::Route;
-use super::status::RouteHandle;
-use super::store::RouteStore;
-use weir_client::TopicFilter;
-use weir_client::{
-    Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
-    Topic,
-};
-use weir_net::runtime::wall_ms;
+use crate::settings::Route;
+use crate::status::RouteHandle;
+use crate::store::RouteStore;
 
 /// Minimum interval between measurements. Measuring is also limited to a twentieth of the time,
 /// which matters on a gateway with thousands of partitions.

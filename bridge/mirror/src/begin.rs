@@ -17,9 +17,9 @@ use std::ops::Range;
 
 use weir_protocol::types::TopicId;
 
-use super::gap::Gap;
-use super::position::Position;
-use super::store::{PartitionProgress, TopicRecord, is_another};
+use crate::gap::Gap;
+use crate::position::Position;
+use crate::store::{PartitionProgress, TopicRecord, is_another};
 
 /// The state of a partition on both sides at the time a session adds it.
 #[derive(Clone, Debug, Default)]

@@ -4,23 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weir_client::{Broker, Error, ErrorKind, LATEST, NewTopic, Partition, Topic};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
-use super::backlog::wanted;
-use super::begin::{Begin, Known, begin};
-use super::gap::Gap;
-use super::placement::{Placement, differ, too_few_partitions};
-use super::position::{Format, Position};
-use super::progress::{Lane, Progress};
-use super::reader::{Key, ReadPartition, may_have_holes};
-use super::recover::{SEARCH_OFFSETS, before_recreation, last_mirrored, last_mirrored_within};
-use super::rollback::saved_end;
-use super::session::{Ended, Session};
-use super::settings::LinkKind;
-use super::store::{TopicRecord, is_another};
-use super::writer::Written;
-use weir_client::{Broker, Error, ErrorKind, LATEST, NewTopic, Partition, Topic};
+use crate::backlog::wanted;
+use crate::begin::{Begin, Known, begin};
+use crate::ended::Ended;
+use crate::gap::Gap;
+use crate::partitioning::too_few_partitions;
+use crate::placement::{Placement, differ};
+use crate::position::{Format, Position};
+use crate::progress::{Key, Lane, Progress};
+use crate::reader::{ReadPartition, may_have_holes};
+use crate::recover::{SEARCH_OFFSETS, before_recreation, last_mirrored, last_mirrored_within};
+use crate::rollback::saved_end;
+use crate::session::Session;
+use crate::settings::LinkKind;
+use crate::store::{TopicRecord, is_another};
+use crate::writer::Written;
 
 /// Interval between checks of the source for new topics and partitions.
 const DISCOVER_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,10 +9,10 @@
 //! The value of a marker for thinned records also has the fields of [`Thinned`]. A named site
 //! adds `weir.site`, and in a shared topic the key is `<site>/weir.gap`.
 
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 
-use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
-use weir_net::runtime::wall_ms;
+use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 
 /// The key of a marker, and the header that holds its reason.
 pub const GAP: &str = "weir.gap";

@@ -10,18 +10,16 @@ mod forecast;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 
+use weir_client::{Bootstrap, Client, LocalNode, Result, Settings, Topic, TopicFilter};
+use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 use weir_protocol::holds::{Holds, RouteHolds};
 use weir_protocol::types::Offset;
 
-use super::settings::{Direction, Route};
-use super::status::{RouteHandle, State};
-use super::store::RouteStore;
-use forecast::Forecast;
-use weir_client::LocalNode;
-use weir_client::TopicFilter;
-use weir_client::{Bootstrap, Client, Result, Settings, Topic};
+use self::forecast::Forecast;
+use crate::settings::{Direction, Route};
+use crate::status::{RouteHandle, State};
+use crate::store::RouteStore;
 
 /// Minimum interval between reports. Reporting takes at most one part in [`REPORT_SHARE`] of the
 /// time, unless that would make the interval longer than [`REPORT_INTERVAL_MAX`].

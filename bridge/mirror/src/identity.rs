@@ -17,9 +17,9 @@ use std::time::SystemTime;
 
 use weir_protocol::error::ErrorCode;
 
-use super::route::Running;
-use super::session::Ended;
-use super::store::RouteRecord;
+use crate::ended::Ended;
+use crate::route::Running;
+use crate::store::RouteRecord;
 
 /// The state of a group on the target.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,19 +27,6 @@ enum Group {
     HasPositions,
     Empty,
     Denied,
-}
-
-/// The prefix of the identities of a named site's new routes.
-pub(super) fn site_prefix(site: &str) -> String {
-    format!("weir.site.{site}.")
-}
-
-impl RouteRecord {
-    /// The route's transactional id, which is also the group that holds its positions.
-    pub fn identity(&self, cluster: &str, route: &str) -> String {
-        let prefix = self.site.as_deref().map_or("weir.".into(), site_prefix);
-        format!("{prefix}{cluster}.{route}{}", self.suffix)
-    }
 }
 
 impl Running {

@@ -4,13 +4,13 @@
 //! roll back. A route requests the level earlier only if that prevents no rollback: the route is
 //! new, or it uses a setting that an earlier release would reject.
 
+use weir_client::{Bootstrap, Broker};
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
-use super::position::Format;
-use super::route::Running;
-use super::session::Ended;
-use super::settings::{LinkKind, Order};
-use weir_client::{Bootstrap, Broker};
+use crate::ended::Ended;
+use crate::position::Format;
+use crate::route::Running;
+use crate::settings::{LinkKind, Order};
 
 const FEATURE: &str = "weir.level";
 const FORMAT_2_LEVEL: i16 = 10;

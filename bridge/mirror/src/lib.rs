@@ -53,7 +53,9 @@ mod backlog;
 mod backoff;
 mod begin;
 mod discover;
+mod ended;
 pub mod fleet;
+mod floor;
 mod gap;
 mod hold;
 mod identity;
@@ -61,6 +63,9 @@ mod inbound;
 mod level;
 mod link;
 mod login;
+mod origin;
+mod partitioning;
+mod pattern;
 mod placement;
 mod position;
 mod progress;
@@ -92,35 +97,32 @@ mod writer_tests;
 pub use gap::GAP;
 pub use hold::initial_holds;
 pub use inbound::check_downward;
-pub use rebatch::site::{HEADER_SITE, original_key};
-pub use rebatch::{
-    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC,
+pub use origin::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC,
+    original_key,
 };
 pub use rights::{Right, rights, site_rights, site_rights_warning};
 pub use settings::{Direction, LinkKind, Order, Partitioning, Route, Thin, Uplink};
 pub use status::{
     Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
 };
-pub(crate) use store::TOPIC as STORE_TOPIC;
-pub(crate) use target::client as target_client;
-pub(crate) use usage::{LAST_REPORT_BYTES, month_left};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 
 use async_channel::Receiver;
 use futures_lite::FutureExt;
-
-use backlog::Backlog;
-use inbound::{Inbound, Upward};
-use route::Running;
-use status::RouteHandle;
-use store::RouteStore;
-use turns::Turns;
-use usage::{Account, Usage};
 use weir_client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, join_all};
+use weir_protocol::client_ids::MIRROR_CLIENT_ID;
+
+use crate::backlog::Backlog;
+use crate::inbound::{Inbound, Upward};
+use crate::route::Running;
+use crate::status::RouteHandle;
+use crate::store::RouteStore;
+use crate::turns::Turns;
+use crate::usage::{Account, Usage};
 
 /// Time that a transaction in flight gets to finish when the mirror stops. An unfinished one is
 /// aborted by the next start, or by the target after a minute.
@@ -164,13 +166,13 @@ pub async fn run(
         }
         let statuses = handle.clone();
         let handle = handle.register(initial_status(settings));
-        handle.set_meter(usage.account(index).meter());
+        handle.set_meter(Account::new(&usage, index).meter());
         let store = RouteStore::new(client(), &settings.name);
         holder.add(settings, &store, &handle);
         saving.push((store.clone(), handle.clone()));
         if settings.direction == Direction::Down {
             let (account, upward) =
-                (usage.account(index), Upward::new(settings, &routes, statuses));
+                (Account::new(&usage, index), Upward::new(settings, &routes, statuses));
             let downlinks = gateway.downlinks.clone();
             let parts =
                 inbound::Parts { local: client(), store, handle, account, upward, downlinks };
@@ -181,7 +183,7 @@ pub async fn run(
             backlog: Backlog::new(client(), settings, &routes, store.clone(), handle.clone()),
             store,
             handle,
-            account: usage.account(index),
+            account: Account::new(&usage, index),
             turns: turns.clone(),
             stopping: stopping.clone(),
             coverages: gateway.coverages,

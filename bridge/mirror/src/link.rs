@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use weir_protocol::batch::Codec;
 
-use super::settings::Route;
+use crate::settings::Route;
+use crate::usage;
 
 /// Size of the first request. It is small because the link's speed is still unknown.
 const REQUEST_BYTES_FIRST: usize = 64 << 10;
@@ -119,7 +120,7 @@ impl Link {
             request_bytes: first,
             request_ceiling: BATCH_BYTES_MAX,
             batch_bytes_max: batch_bytes_max.unwrap_or(usize::MAX),
-            batch_bytes_budget: super::usage::batch_bytes(route),
+            batch_bytes_budget: usage::batch_bytes(route),
             rate: None,
             transaction_timeout,
             transaction_bytes: usize::MAX,

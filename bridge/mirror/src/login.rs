@@ -7,8 +7,9 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use super::settings::Route;
 use weir_client::Sasl;
+
+use crate::settings::Route;
 
 /// Interval between checks of the credential files.
 const LOOK: Duration = Duration::from_secs(2);

@@ -20,17 +20,18 @@
 //! to another gateway with the same identity: a copied card, or this gateway before it was
 //! restored.
 
+pub(crate) mod group;
 pub(super) mod shared;
 
 use std::collections::BTreeMap;
 
 use base64ct::{Base64UrlUnpadded, Encoding};
 use serde::{Deserialize, Serialize};
+use weir_client::CommittedOffset;
 use weir_protocol::types::TopicId;
 
-use super::placement::SitePartition;
-use super::progress::Progress;
-use weir_client::CommittedOffset;
+use crate::placement::SitePartition;
+use crate::progress::Progress;
 
 const MAGIC_1: &str = "weir1";
 const MAGIC_2: &str = "w2:";
@@ -58,23 +59,6 @@ pub(super) struct Position {
 
 /// Positions by target topic and source partition.
 pub(super) type Positions = BTreeMap<(String, i32), Position>;
-
-/// Decodes all offsets of a route's group.
-pub(super) fn decode_all(committed: &[CommittedOffset]) -> Positions {
-    let packed = committed.iter().filter(|it| it.partition == 0 && shared::is_packed(it));
-    let packed: Vec<&String> = packed.map(|it| &it.topic).collect();
-    let mut positions = Positions::new();
-    for one in committed.iter().filter(|it| !shared::is_packed(it) && !packed.contains(&&it.topic))
-    {
-        positions.insert((one.topic.clone(), one.partition), Position::decode(one));
-    }
-    for topic in packed {
-        for (partition, position) in shared::decode(topic, committed).unwrap_or_default() {
-            positions.insert((topic.clone(), partition), position);
-        }
-    }
-    positions
-}
 
 #[derive(Serialize, Deserialize)]
 struct Packed {
@@ -110,7 +94,7 @@ impl Position {
     }
 
     /// An offset without Weir's metadata was set by hand, and is treated as a source position.
-    fn decode(committed: &CommittedOffset) -> Position {
+    pub(crate) fn decode(committed: &CommittedOffset) -> Position {
         let (offset, text) = (committed.offset, committed.metadata.as_str());
         let ours = Position::decode_2(offset, text).or_else(|| Position::decode_1(offset, text));
         ours.unwrap_or_else(|| Position::new(TopicId::NONE, Progress::at(offset)))

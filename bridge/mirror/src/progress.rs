@@ -12,6 +12,7 @@
 //! A jump does not change which offsets have been sent, so it needs no transaction of its own.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub(super) const BACKFILL_SUFFIX: &str = ".backfill";
 
 /// The ranges are committed with every position, and must fit its metadata.
 const RANGES_MAX: usize = 32;
+
+/// A partition of the source: topic and index.
+pub(super) type Key = (Arc<str>, i32);
 
 /// One of the two record streams to the target. Each keeps the order of the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,19 +6,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weir_protocol::error::ErrorCode;
-use weir_protocol::types::TopicId;
-
-use super::gap::{Gap, Thinned};
-use super::link::Link;
-use super::progress::Lane;
-use super::rebatch::{Origin, Piece, Rebatcher, Refused, Rules};
 use weir_client::{
     Batch, Batches, Client, EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, Result,
 };
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
 
-/// A partition of the source: topic and index.
-pub(super) type Key = (Arc<str>, i32);
+use crate::gap::{Gap, Thinned};
+use crate::link::Link;
+use crate::origin::Origin;
+use crate::progress::{Key, Lane};
+use crate::rebatch::{Piece, Rebatcher, Refused, Rules};
 
 /// Maximum time that one fetch waits for new records.
 pub(super) const IDLE_WAIT: Duration = Duration::from_secs(2);

@@ -7,31 +7,24 @@
 //! therefore disabled on routes that keep topic names, where a loop would form immediately. It is
 //! also disabled for batches whose records name this site, since the target would otherwise see a
 //! client's claim about their origin as the last one, and for a named site, whose records carry its
-//! name ([`site`]).
+//! name ([`crate::origin`]).
 
 pub(super) mod loops;
-pub(super) mod site;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use weir_client::compress::{self, SECTION_BYTES_MAX};
+use weir_client::{open_section, record_timestamp};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::{self, Builder, Codec, HEADER_BYTES, Header, Record};
 use weir_protocol::types::Offset;
 
 use self::loops::Verdict;
-use super::gap::{Gap, Thinned};
-use weir_client::compress::{self, SECTION_BYTES_MAX};
-use weir_client::{open_section, record_timestamp};
-use weir_net::runtime::wall_ms;
-
-/// The id of a cluster that the record was mirrored from. Each hop adds one such header.
-pub const HEADER_CLUSTER: &str = "weir.cluster";
-pub const HEADER_TOPIC: &str = "weir.topic";
-pub const HEADER_PARTITION: &str = "weir.partition";
-pub const HEADER_OFFSET: &str = "weir.offset";
-/// The record's original timestamp in milliseconds, if the target would not accept it.
-pub const HEADER_TIMESTAMP: &str = "weir.timestamp";
+use crate::gap::{Gap, Thinned};
+use crate::origin::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC, Origin,
+};
 
 /// Maximum uncompressed size of a batch that is unpacked. A larger one passes through.
 const UNPACKED_BYTES_MAX: usize = 8 << 20;
@@ -42,19 +35,6 @@ const AHEAD_SLACK_MS: i64 = 600_000;
 
 /// Kafka's "no timestamp", which every topic accepts.
 const NO_TIMESTAMP: i64 = -1;
-
-/// The origin of one partition's records, and the clusters that they must not return to.
-#[derive(Clone, Debug)]
-pub(super) struct Origin {
-    pub cluster: Arc<str>,
-    pub target_cluster: Arc<str>,
-    pub topic: Arc<str>,
-    pub partition: i32,
-    /// The site's name, if it has one.
-    pub site: Option<Arc<str>>,
-    /// Whether the name also goes into the keys.
-    pub is_shared: bool,
-}
 
 /// The rules for building one partition's batches.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use weir_client::{
     OwnedRecord, Result, decode_records,
 };
 
-use super::gap::{GAP, Gap, is_marker_key};
-use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
+use crate::gap::{GAP, Gap, is_marker_key};
+use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;

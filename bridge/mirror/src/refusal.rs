@@ -1,14 +1,14 @@
 //! Handles batches that the target permanently rejects: finds the offending records and the reason.
 
+use weir_client::Error;
+use weir_client::compress::{SECTION_BYTES_MAX, decompress};
 use weir_protocol::batch::{self, Codec};
 use weir_protocol::error::ErrorCode;
 
-use super::progress::Lane;
-use super::reader::Key;
-use super::rebatch::{HEADER_OFFSET, Piece, Refused};
-use super::route::Running;
-use weir_client::Error;
-use weir_client::compress::{SECTION_BYTES_MAX, decompress};
+use crate::origin::HEADER_OFFSET;
+use crate::progress::{Key, Lane};
+use crate::rebatch::{Piece, Refused};
+use crate::route::Running;
 
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {

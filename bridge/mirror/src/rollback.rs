@@ -16,17 +16,16 @@
 
 use std::collections::BTreeMap;
 
+use weir_client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 use weir_protocol::types::TopicId;
 
-use super::backlog::wanted;
-use super::placement::{SitePartition, differ};
-use super::position::{Position, Positions};
-use super::progress::Progress;
-use super::reader::Key;
-use super::route::Running;
-use super::session::Ended;
-use super::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
-use weir_client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
+use crate::backlog::wanted;
+use crate::ended::Ended;
+use crate::placement::{SitePartition, differ};
+use crate::position::{Position, Positions};
+use crate::progress::{Key, Progress};
+use crate::route::Running;
+use crate::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
 
 /// The differences between the source's history and the one that was mirrored to the target.
 #[derive(Debug, Default)]

@@ -21,24 +21,27 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
+use weir_client::{
+    Client, Cluster, CoverageLookup, EARLIEST, Error, ErrorKind, LATEST, StartAt, Topic,
+    TopicFilter,
+};
 use weir_protocol::error::ErrorCode;
 
-use super::backlog::{Backlog, offsets, wanted};
-use super::backoff::Backoff;
-use super::link::Link;
-use super::progress::Lane;
-use super::reader::{Key, Load};
-use super::rebatch::Refused;
-use super::session::{Ended, Session, next_load_bytes};
-use super::settings::{Route, TRANSACTION_BYTES_MIN};
-use super::status::{RouteHandle, State};
-use super::store::{PartitionProgress, RouteStore, TopicRecord};
-use super::turns::Turns;
-use super::usage::Account;
-use super::writer::Writer;
-use super::{Shared, Stopping, login, target};
-use weir_client::{Client, Cluster, CoverageLookup, EARLIEST, Error, ErrorKind, LATEST, Topic};
-use weir_client::{StartAt, TopicFilter};
+use crate::backlog::{Backlog, offsets, wanted};
+use crate::backoff::Backoff;
+use crate::ended::Ended;
+use crate::link::Link;
+use crate::progress::{Key, Lane};
+use crate::reader::Load;
+use crate::rebatch::Refused;
+use crate::session::{Session, next_load_bytes};
+use crate::settings::{Route, TRANSACTION_BYTES_MIN};
+use crate::status::{RouteHandle, State};
+use crate::store::{PartitionProgress, RouteStore, TopicRecord};
+use crate::turns::Turns;
+use crate::usage::Account;
+use crate::writer::Writer;
+use crate::{Shared, Stopping, login, target};
 
 /// Retry delays for the source. They are short because the source is this gateway or close to it.
 const SOURCE_WAIT: Duration = Duration::from_millis(200);

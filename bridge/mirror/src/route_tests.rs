@@ -7,15 +7,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
+use weir_client::centre::Centre;
+use weir_client::{
+    Acks, Bootstrap, Client, CommittedOffset, CoverageLookup, DownlinkGate, OwnedRecord,
+    PendingCoverage, StartAt,
+};
 use weir_protocol::batch::Builder;
 use weir_protocol::rng::Rng;
 
-use super::gap::{GAP, Gap};
-use super::{Handle, Route, State};
-use weir_client::StartAt;
-use weir_client::centre::Centre;
-use weir_client::{Acks, Bootstrap, CommittedOffset, OwnedRecord};
-use weir_client::{Client, CoverageLookup, DownlinkGate, PendingCoverage};
+use crate::gap::{GAP, Gap};
+use crate::settings::Route;
+use crate::{Handle, State};
 
 /// A gateway's process. Dropping it ends it immediately, like a power cut.
 pub(super) struct Process {

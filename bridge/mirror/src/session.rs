@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::backfill::Backfilling;
-use super::position::Positions;
-use super::progress::Lane;
-use super::reader::{IDLE_WAIT, Key, Load, Pace, Reader};
-use super::rollback::Rollback;
-use super::route::Running;
-use super::settings::TRANSACTION_BYTES_MIN;
-use super::status::{RefusedTopic, State};
-use super::thin::Thinning;
-use super::turns::YIELD_MAX;
-use super::writer::{Outcome, Writer};
-use weir_client::{Error, ErrorKind, TransactionalId};
+use weir_client::{ErrorKind, TransactionalId};
+
+use crate::backfill::Backfilling;
+use crate::ended::Ended;
+use crate::position::Positions;
+use crate::progress::{Key, Lane};
+use crate::reader::{IDLE_WAIT, Load, Pace, Reader};
+use crate::rollback::Rollback;
+use crate::route::Running;
+use crate::settings::TRANSACTION_BYTES_MIN;
+use crate::status::{RefusedTopic, State};
+use crate::thin::Thinning;
+use crate::turns::YIELD_MAX;
+use crate::writer::{Outcome, Writer};
 
 /// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
@@ -24,18 +26,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 /// more than `SLOW`.
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(8);
-
-/// Why a session ended.
-pub(super) enum Ended {
-    /// A topic was recreated or the route's identity has changed. Start a new session immediately.
-    Again,
-    Paused,
-    OverBudget,
-    /// Another gateway of the site runs the route.
-    NotFirst,
-    Source(Error),
-    Target(Error),
-}
 
 pub(super) struct Session<'a> {
     pub route: &'a mut Running,

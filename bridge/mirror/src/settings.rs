@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::rights::literal;
 use weir_client::reserved::is_reserved;
-use weir_client::{Proxy, Sasl};
-use weir_client::{StartAt, TopicFilter};
+use weir_client::{Proxy, Sasl, StartAt, TopicFilter};
 use weir_net::tls::client::ClientTls;
+
+use crate::pattern::literal;
 
 /// A route mirrors some topics of this site to one other cluster, or the other way round.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,17 +4,17 @@
 
 use std::time::Duration;
 
+use weir_client::centre::Centre;
+use weir_client::compress::compress;
+use weir_client::{Acks, CommittedOffset, OwnedRecord, TransactionalId, partition_of_key};
 use weir_protocol::batch::{Builder, Codec, seal};
 use weir_protocol::rng::Rng;
 use weir_protocol::wire::ApiKey;
 
-use super::gap::Gap;
-use super::route_tests::{Process, produce, wait};
-use super::{GAP, HEADER_SITE, Order, Partitioning, Route, State};
-use weir_client::centre::Centre;
-use weir_client::compress::compress;
-use weir_client::partition_of_key;
-use weir_client::{Acks, CommittedOffset, OwnedRecord, TransactionalId};
+use crate::gap::Gap;
+use crate::route_tests::{Process, produce, wait};
+use crate::settings::{Order, Partitioning, Route};
+use crate::{GAP, HEADER_SITE, State};
 
 fn route(site: &str, partition: Partitioning) -> Route {
     Route { site: Some(site.into()).filter(|_| !site.is_empty()), partition, ..Route::default() }

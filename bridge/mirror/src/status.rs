@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
-
-use super::progress::Progress;
-use super::settings::Direction;
 use weir_client::Meter;
+
+use crate::progress::Progress;
+use crate::settings::Direction;
 
 /// A snapshot of every route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

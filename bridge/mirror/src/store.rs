@@ -32,17 +32,16 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
-use super::placement::Placement;
-use super::position::Position;
-use super::progress::Progress;
-use super::reader::Key;
-use super::thin::Floor;
-use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
-use weir_net::runtime::wall_ms;
+use crate::floor::Floor;
+use crate::placement::Placement;
+use crate::position::Position;
+use crate::progress::{Key, Progress};
 
 pub(crate) const TOPIC: &str = "__mirrors";
 
@@ -77,6 +76,12 @@ pub(super) struct RouteRecord {
 }
 
 impl RouteRecord {
+    /// The route's transactional id, which is also the group that holds its positions.
+    pub fn identity(&self, cluster: &str, route: &str) -> String {
+        let prefix = self.site.as_deref().map_or("weir.".into(), site_prefix);
+        format!("{prefix}{cluster}.{route}{}", self.suffix)
+    }
+
     /// Adds the tokens of an earlier record. Two gateways that start the route at the same time
     /// each save a list without the other's token.
     fn with_tokens(mut self, mut earlier: Vec<u64>) -> RouteRecord {
@@ -393,6 +398,11 @@ impl RouteStore {
             _ => {}
         }
     }
+}
+
+/// The prefix of the identities of a named site's new routes.
+pub(super) fn site_prefix(site: &str) -> String {
+    format!("weir.site.{site}.")
 }
 
 /// Whether two topic ids are known and differ.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::settings::{LinkKind, Route};
 use weir_client::{Bootstrap, Client, Meter, Settings};
+
+use crate::settings::{LinkKind, Route};
 
 /// A connection that was idle for longer is replaced, because a router may have forgotten it and
 /// finding that out costs a timeout.

@@ -5,16 +5,15 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use weir_client::{OwnedRecord, compress, decode_records};
 use weir_protocol::batch::{
     self, Builder, Codec, Header, next_batch, seal, stamp, stamp_append_time,
 };
 use weir_protocol::types::Offset;
 
-use super::gap::Gap;
-use super::rebatch::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_TIMESTAMP, Origin, Rebatcher};
-use super::rebatch::{Refused, Rules};
-use weir_client::compress;
-use weir_client::{OwnedRecord, decode_records};
+use crate::gap::Gap;
+use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_TIMESTAMP, Origin};
+use crate::rebatch::{Rebatcher, Refused, Rules};
 
 fn rebatcher(change: impl FnOnce(&mut Rules)) -> Rebatcher {
     let origin = Origin {

@@ -4,20 +4,20 @@
 
 use std::time::Duration;
 
+use weir_client::TransactionalId;
+use weir_client::centre::Centre;
 use weir_protocol::batch::{Builder, Codec};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::ApiKey;
 
-use super::link::Link;
-use super::position::Position;
-use super::progress::Progress;
-use super::reader::{Key, Load, LoadPart};
-use super::rebatch::Piece;
-use super::settings::Route;
-use super::writer::{Outcome, Writer, Written};
-use weir_client::TransactionalId;
-use weir_client::centre::Centre;
+use crate::link::Link;
+use crate::position::Position;
+use crate::progress::{Key, Progress};
+use crate::reader::{Load, LoadPart};
+use crate::rebatch::Piece;
+use crate::settings::Route;
+use crate::writer::{Outcome, Writer, Written};
 
 const GROUP: &str = "weir.site.route";
 

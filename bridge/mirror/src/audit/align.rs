@@ -10,9 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Result;
 use super::cursor::Cursor;
 use super::entry::{Content, Entry, Kind};
+use super::request::Result;
 
 /// Chunks start small, because moving a group needs only a few records, and then double.
 const CHUNK_ENTRIES_MIN: usize = 64;

@@ -8,13 +8,13 @@
 //! A string is an int16 length and UTF-8. The layout is that of `Checkpoint` in Apache Kafka's
 //! `connect/mirror-client`. Its `MirrorClient` reads partition 0 only, and the last record wins.
 
+use weir_client::{Acks, Client, NewTopic, Result};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
 use super::report::OffsetPair;
-use crate::Route;
-use weir_client::{Acks, Client, NewTopic, Result};
-use weir_net::runtime::wall_ms;
+use crate::settings::Route;
 
 /// Keeps a batch below the limits of every known centre.
 const BATCH_BYTES: usize = 8 << 10;

@@ -5,15 +5,16 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use weir_protocol::batch::{self, Header};
-use weir_protocol::error::ErrorCode;
-
-use super::entry::{Decoder, Entry};
-use super::{Result, Side};
 use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
     Batch, Batches, Broker, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, open_section,
 };
+use weir_protocol::batch::{self, Header};
+use weir_protocol::error::ErrorCode;
+
+use super::entry::{Decoder, Entry};
+use super::request::Result;
+use super::side::Side;
 
 /// Fetches start small after a seek, because a search needs only a few records, and then double.
 const FETCH_BYTES_MIN: i32 = 4 << 10;

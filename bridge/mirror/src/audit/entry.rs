@@ -4,16 +4,16 @@
 use std::hash::{BuildHasher, RandomState};
 
 use serde::Deserialize;
+use weir_client::record_timestamp;
 use weir_protocol::batch::{Header, Record};
 
 use super::report::GapMarker;
 use crate::gap::{GAP, Gap, is_marker_key};
-use crate::rebatch::site::{HEADER_ORIGINAL_SITE, HEADER_SITE, original_key};
-use crate::rebatch::{
-    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC, Origin,
-    is_loop,
+use crate::origin::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_ORIGINAL_SITE, HEADER_PARTITION, HEADER_SITE,
+    HEADER_TIMESTAMP, HEADER_TOPIC, Origin, original_key,
 };
-use weir_client::record_timestamp;
+use crate::rebatch::is_loop;
 
 type Headers<'a> = [(&'a str, Option<&'a [u8]>)];
 

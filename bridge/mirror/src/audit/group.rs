@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weir_client::CommittedOffset;
+
+use super::checkpoint;
 use super::report::{Destination, Moved, OffsetPair};
+use super::request::{Move, Result};
+use super::side::Side;
 use super::sides::{Mirrored, Sides};
 use super::translate::{self, Translated};
-use super::{Move, Result, Side, checkpoint};
-use weir_client::CommittedOffset;
 
 /// A group that keeps up is ahead of the mirror by its linger time, so the move waits a little.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(5);

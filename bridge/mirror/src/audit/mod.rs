@@ -25,7 +25,9 @@ mod entry;
 mod group;
 mod missing;
 mod report;
+mod request;
 mod search;
+mod side;
 mod sides;
 mod translate;
 mod verify;
@@ -34,50 +36,9 @@ pub use report::{
     Destination, Difference, DifferenceKind, GapMarker, Moved, OffsetPair, PartitionReport,
     Progress, Verification,
 };
+pub use request::{Access, Move, Result, Verify, Watch};
 
-use std::sync::{Arc, Mutex, PoisonError};
-
-use weir_protocol::error::ErrorCode;
-
-use super::Route;
-use sides::Sides;
-use weir_client::{Bootstrap, Client, Error, Meter};
-
-/// An error is a message for the operator.
-pub type Result<T> = std::result::Result<T, String>;
-
-/// The mirror to work on, and the means to connect to its two clusters.
-pub struct Access {
-    pub route: Route,
-    pub gateway: Bootstrap,
-    /// Counts and paces the traffic to the centre.
-    pub meter: Meter,
-}
-
-/// The records to compare.
-#[derive(Clone, Debug, Default)]
-pub struct Verify {
-    /// Topics on the gateway. If empty, all topics of the mirror.
-    pub topics: Vec<String>,
-    /// Timestamps in milliseconds. Each selects the first offset that reaches it.
-    pub since: Option<i64>,
-    pub until: Option<i64>,
-}
-
-/// The group to move.
-#[derive(Clone, Debug, Default)]
-pub struct Move {
-    pub group: String,
-    pub to: Destination,
-    /// Topics on the gateway. If empty, all topics of the mirror.
-    pub topics: Vec<String>,
-    /// Translates the offsets without committing them.
-    pub dry_run: bool,
-}
-
-/// Lets another thread watch an operation. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub struct Watch(Arc<Mutex<Progress>>);
+use self::sides::Sides;
 
 /// Compares the committed records on both sides, up to the mirror's committed position. Hashing
 /// runs on the calling thread.
@@ -102,48 +63,4 @@ pub async fn move_group(access: Access, request: &Move, watch: Watch) -> Result<
     let sides = Sides::connect(access, watch.clone()).await?;
     let moved = group::move_group(&sides, request).await?;
     Ok(Moved { bytes_read: watch.progress().bytes_read, ..moved })
-}
-
-impl Watch {
-    pub fn progress(&self) -> Progress {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn update(&self, change: impl FnOnce(&mut Progress)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-}
-
-/// One of the two clusters.
-struct Side {
-    client: Client,
-    is_centre: bool,
-    watch: Watch,
-}
-
-impl Side {
-    fn name(&self) -> &'static str {
-        if self.is_centre { "the centre" } else { "the gateway" }
-    }
-
-    fn count(&self, bytes: usize) {
-        if self.is_centre {
-            self.watch.update(|progress| progress.bytes_read += bytes as u64);
-        }
-    }
-
-    fn explain(&self, error: &Error) -> String {
-        let advice = match error.code() {
-            Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
-                ". The mirror's user needs Read on the mirrored topics, and Create and Write on \
-                 the checkpoints topic"
-            }
-            Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
-                ". The mirror's user needs Read on this group"
-            }
-            Some(ErrorCode::UNKNOWN_MEMBER_ID) => ". The group has active members: stop them first",
-            _ => "",
-        };
-        format!("{}: {error}{advice}", self.name())
-    }
 }

@@ -5,9 +5,9 @@
 //! `weir.offset` starts again after a restore or in a recreated topic. A probe that proves nothing
 //! moves the result to the left, which costs bytes but never skips a record.
 
-use super::Result;
 use super::cursor::Cursor;
 use super::entry::{Entry, Kind};
+use super::request::Result;
 
 /// Maximum number of offsets that a probe reads to get past the records of other producers.
 const PROBE_OFFSETS: i64 = 256;

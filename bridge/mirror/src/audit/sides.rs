@@ -5,18 +5,20 @@ use std::hash::RandomState;
 use std::ops::Range;
 use std::time::Duration;
 
+use weir_client::{Client, Error, Settings, Topic};
 use weir_protocol::error::ErrorCode;
 
 use super::cursor::Cursor;
 use super::entry::Decoder;
-use super::{Access, Result, Side, Watch};
+use super::request::{Access, Result, Watch};
+use super::side::Side;
+use crate::origin::Origin;
 use crate::placement::differ;
-use crate::position::decode_all;
+use crate::position::group::decode_all;
 use crate::progress::BACKFILL_SUFFIX;
-use crate::rebatch::Origin;
+use crate::settings::{Direction, Route};
 use crate::store::{RouteStore, is_another};
-use crate::{Direction, Route, target};
-use weir_client::{Client, Error, Settings, Topic};
+use crate::target;
 
 pub(super) struct Sides {
     pub route: Route,

@@ -1,9 +1,9 @@
 //! Translates a group's offset in one partition from the gateway to the centre, or back.
 
-use super::Result;
 use super::align::{Aligner, Match};
 use super::cursor::Cursor;
 use super::entry::Kind;
+use super::request::Result;
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
 

@@ -13,9 +13,9 @@ use super::cursor::Cursor;
 use super::entry::{Entry, Kind};
 use super::missing::Missing;
 use super::report::{Difference, DifferenceKind, GapMarker, PartitionReport};
+use super::request::{Result, Verify};
 use super::search::{self, Before};
 use super::sides::{Lane, Mirrored, Sides};
-use super::{Result, Verify};
 use crate::reader::{is_compacted, was_compacted};
 
 const GAPS_LISTED_MAX: usize = 100;

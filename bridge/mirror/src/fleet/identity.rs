@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
-use weir_protocol::batch::Builder;
-
-use crate::STORE_TOPIC;
 use weir_client::{Acks, Bootstrap, Client, OwnedRecord, Settings};
 use weir_net::runtime::{self, wall_ms};
+use weir_protocol::batch::Builder;
+
+use crate::store::TOPIC as STORE_TOPIC;
 
 const VERSION: u8 = 1;
 

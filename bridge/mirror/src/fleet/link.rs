@@ -6,14 +6,15 @@
 
 use std::time::{Duration, Instant};
 
+use weir_client::{Acks, Client, Error, ErrorKind, LATEST, Meter, NewTopic, Settings};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
 use super::record::{Signed, TOPIC, TOPIC_CONFIGS};
 use super::schedule::Cause;
-use crate::{Route, target_client};
-use weir_client::{Acks, Client, Error, ErrorKind, LATEST, Meter, NewTopic, Settings};
-use weir_net::runtime::wall_ms;
+use crate::settings::Route;
+use crate::target;
 
 /// Shorter than the four minutes after which Azure's load balancers forget a connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(190);
@@ -46,7 +47,7 @@ impl Link {
             // The reporter retries with a new report.
             retry_for: Duration::ZERO,
             idle_max: Duration::MAX,
-            ..target_client(route, meter.clone()).settings().clone()
+            ..target::client(route, meter.clone()).settings().clone()
         });
         let (replication_factor, used) = (route.replication_factor, Instant::now());
         let stays_open = interval <= STAYS_OPEN_UP_TO;

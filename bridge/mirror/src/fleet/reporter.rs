@@ -6,14 +6,17 @@
 
 use std::time::{Duration, Instant};
 
+use weir_client::{Bootstrap, Meter};
+use weir_net::runtime::{self, wall_ms};
+
 use super::identity::{Identity, IdentityStore, random};
 use super::link::{Failure, Link};
 use super::record::{Report, SiteKey};
 use super::schedule::{Cause, Schedule};
-use super::{Handle, Settings, State};
-use crate::{LAST_REPORT_BYTES, Route, month_left};
-use weir_client::{Bootstrap, Meter};
-use weir_net::runtime::{self, wall_ms};
+use super::status::{Handle, Settings, State};
+use crate::settings::Route;
+use crate::status as mirror;
+use crate::usage::{LAST_REPORT_BYTES, month_left};
 
 /// Interval between checks of the gateway's state for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,7 +38,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 pub struct Observation {
     /// The reporter fills in the name, the labels, the clock and the fields about reporting.
     pub report: Report,
-    pub mirrors: crate::Status,
+    pub mirrors: mirror::Status,
 }
 
 pub struct Reporter {
@@ -138,7 +141,7 @@ impl Reporter {
         let is_starting = mirrors
             .routes
             .iter()
-            .any(|route| route.name == self.route.name && route.state == crate::State::Connecting);
+            .any(|route| route.name == self.route.name && route.state == mirror::State::Connecting);
         let (Some(run), now) = (&mut self.run, Instant::now()) else { return Ok(()) };
         let is_silenced = if report.over_budget {
             run.within_budget_since = None;
@@ -242,7 +245,7 @@ impl Reporter {
     }
 
     /// The rest of the smallest budget. Priorities do not apply: they only stop records.
-    fn budget_left(&self, mirrors: &crate::Status) -> u64 {
+    fn budget_left(&self, mirrors: &mirror::Status) -> u64 {
         let left = |budget: u64, used| match budget {
             0 => u64::MAX,
             budget => budget.saturating_sub(used),

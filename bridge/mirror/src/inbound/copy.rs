@@ -8,16 +8,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{
+    Batch, Batches, Fetched, Result, Topic, headers, open_section, record_timestamp,
+};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::{self, Header, Record};
 
 use super::expiry::{Clocks, Timing, lifetime};
 use super::writer::{NewRecord, Writer};
+use crate::origin::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC,
+};
 use crate::rebatch::loops::{self, HEADER_COPIED_TO};
-use crate::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::headers;
-use weir_client::{Batch, Batches, Fetched, Result, Topic, open_section, record_timestamp};
-use weir_net::runtime::wall_ms;
 
 /// The context in which a partition is copied.
 pub(super) struct Copier<'a> {

@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use weir_client::reserved::is_reserved;
+use weir_client::{Cluster, EARLIEST, LATEST, StartAt, Topic, TopicFilter};
 use weir_protocol::error::ErrorCode;
 
 use super::Ended;
 use super::positions::{Positions, Progress, Subscription};
 use super::session::Session;
-use crate::rights::literal;
-use weir_client::reserved::is_reserved;
-use weir_client::{Cluster, EARLIEST, LATEST, Topic};
-use weir_client::{StartAt, TopicFilter};
+use crate::pattern::literal;
 
 /// The approximate size of a topic and of a partition in a Metadata response.
 const TOPIC_BYTES: usize = 30;

@@ -9,9 +9,8 @@
 
 use std::time::Duration;
 
-use weir_protocol::batch::Record;
-
 use weir_client::headers;
+use weir_protocol::batch::Record;
 
 /// Kafka 4 rejects timestamps that are further ahead of its own clock than this (KIP-1030,
 /// `message.timestamp.after.max.ms`). So a larger difference is the gateway's fault.

@@ -36,18 +36,16 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
+use weir_client::{Client, DownlinkGate, Error, ErrorKind, TopicFilter};
 
-use super::backoff::Backoff;
-use super::settings::{LinkKind, Route};
-use super::status::{RouteHandle, State};
-use super::store::RouteStore;
-use super::usage::Account;
-use super::{login, target};
-use session::{Key, Session};
-use weir_client::DownlinkGate;
-use weir_client::TopicFilter;
-use weir_client::{Client, Error, ErrorKind};
-use writer::Writer;
+use self::session::{Key, Session};
+use self::writer::Writer;
+use crate::backoff::Backoff;
+use crate::settings::{LinkKind, Route};
+use crate::status::{RouteHandle, State};
+use crate::store::RouteStore;
+use crate::usage::Account;
+use crate::{login, target};
 
 const BACKOFF_MAX: Duration = Duration::from_secs(25);
 

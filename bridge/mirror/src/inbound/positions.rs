@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use weir_client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, Topic};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
 use crate::store::is_another;
+
 pub(super) use weir_client::reserved::DOWNWARD_POSITIONS as TOPIC;
-use weir_client::{Client, Error, ErrorKind, NewTopic, OwnedRecord, Result, Topic};
 
 const VERSION: u8 = 1;
 

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use weir_client::compress::SECTION_BYTES_MAX;
+use weir_client::{
+    Batch, Batches, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, Topic, open_section,
+};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
@@ -12,11 +17,6 @@ use super::expiry::{Clocks, lifetime};
 use super::positions::{Positions, Progress};
 use super::session::{Key, Session};
 use super::writer::Writer;
-use weir_client::compress::SECTION_BYTES_MAX;
-use weir_client::{
-    Batch, Batches, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, Topic, open_section,
-};
-use weir_net::runtime::wall_ms;
 
 /// Time after connecting for which the route waits for a clock that is evidently behind to be set.
 /// NTP usually reaches its servers at the same time as the route reaches the centre.

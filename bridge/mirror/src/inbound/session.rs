@@ -9,12 +9,12 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{self, BoxedLocal, FutureExt};
+use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
 use weir_protocol::types::TopicId;
 
 use super::writer::Writer;
 use super::{Ended, FETCH_BYTES_MIN, Inbound};
 use crate::status::{PartitionStatus, RefusedTopic, State};
-use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
 
 /// Interval between checks that this gateway should still run the route.
 const CHECK_EVERY: Duration = Duration::from_secs(5);

@@ -1,12 +1,12 @@
 //! Recognises the topics at the centre that this site's own upward routes write.
 
+use weir_client::TopicFilter;
 use weir_protocol::types::is_reserved;
 
+use crate::pattern::{literal, may_start_with};
 use crate::progress::BACKFILL_SUFFIX;
-use crate::rights::{literal, may_start_with};
 use crate::settings::{Direction, Route};
 use crate::status::Handle;
-use weir_client::TopicFilter;
 
 /// The upward routes of the site, as one downward route sees them.
 pub(crate) struct Upward {

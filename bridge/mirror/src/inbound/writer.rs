@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weir_protocol::batch::Builder;
-use weir_protocol::error::ErrorCode;
-
-use super::positions::{self, Positions};
-use crate::settings::Route;
 use weir_client::{
     Broker, Client, ErrorKind, NewTopic, ProduceTimes, Result, ToPartition, Topic, Transaction,
     TransactionalId,
 };
 use weir_net::runtime::wall_ms;
+use weir_protocol::batch::Builder;
+use weir_protocol::error::ErrorCode;
+
+use super::positions::{self, Positions};
+use crate::settings::Route;
 
 /// Maximum time that a transaction left open by a crash blocks consumers, if nothing fences it.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -20,13 +20,12 @@
 
 use base64ct::{Base64UrlUnpadded, Encoding};
 use serde::{Deserialize, Serialize};
+use weir_client::{CommittedOffset, murmur2};
 use weir_protocol::types::TopicId;
 
 use super::Position;
 use crate::placement::SitePartition;
 use crate::progress::Progress;
-use weir_client::CommittedOffset;
-use weir_client::murmur2;
 
 /// Common to all versions, so that a later one is never mistaken for an offset that was set by
 /// hand.
@@ -141,7 +140,7 @@ pub(super) fn decode(topic: &str, committed: &[CommittedOffset]) -> Option<Vec<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::position::decode_all;
+    use crate::position::group::decode_all;
 
     const SHARED: SitePartition = SitePartition { site_hash: 7, index: 2 };
 

@@ -19,12 +19,14 @@
 //! A client that imitates the first row exactly is indistinguishable from a route, which is also a
 //! Kafka client. Only the topic's ACLs can prevent that. Its records are counted as loops.
 
-use super::Origin;
-use super::site::{HEADER_SITE, original_key};
-use super::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TIMESTAMP, HEADER_TOPIC};
-use crate::gap::{GAP, is_marker_key};
-use crate::progress::BACKFILL_SUFFIX;
 use weir_protocol::batch::Record;
+
+use crate::gap::{GAP, is_marker_key};
+use crate::origin::{
+    HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_SITE, HEADER_TIMESTAMP, HEADER_TOPIC,
+    Origin, original_key,
+};
+use crate::progress::BACKFILL_SUFFIX;
 
 /// Precedes the origin headers of a record that a downward route has copied.
 pub(crate) const HEADER_COPIED_TO: &str = "weir.copied_to";

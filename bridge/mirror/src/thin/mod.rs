@@ -26,16 +26,18 @@
 
 mod plan;
 
-pub(super) use plan::Floor;
-
 use std::time::{Duration, Instant};
 
-use super::gap::{Gap, Thinned};
-use super::reader::{Key, Load, Marker, ReadPartition};
-use super::session::Session;
-use plan::{Plan, Skip};
-use weir_client::CoverageLookup;
-use weir_client::{Batch, Batches, Client, FetchFrom, FetchLimits, Result, decode_records};
+use weir_client::{
+    Batch, Batches, Client, CoverageLookup, FetchFrom, FetchLimits, Result, decode_records,
+};
+
+use self::plan::{Plan, Skip};
+use crate::floor::Floor;
+use crate::gap::{Gap, Thinned};
+use crate::progress::Key;
+use crate::reader::{Load, Marker, ReadPartition};
+use crate::session::Session;
 
 /// Interval between plans while the route lags, or while its table cannot be used.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,16 +3,14 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
-use weir_protocol::types::TopicId;
+use weir_client::{Coverage, Error, Topic};
+use weir_net::runtime::wall_ms;
 
 use crate::backlog::sizes;
-use crate::reader::Key;
+use crate::floor::Floor;
+use crate::progress::Key;
 use crate::session::Session;
 use crate::settings::Thin;
-use weir_client::Coverage;
-use weir_client::{Error, Topic};
-use weir_net::runtime::wall_ms;
 
 pub(super) struct Plan {
     pub skips: Vec<Skip>,
@@ -28,25 +26,6 @@ pub(super) struct Plan {
 pub(super) struct Skip {
     pub key: Key,
     pub offsets: Range<i64>,
-}
-
-/// The raw offsets that must not be skipped, because rows that cover them may never reach the
-/// target. The site saves it with the route.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Floor {
-    /// The table that the route has watched for lost rows. Empty if there is none.
-    pub table: String,
-    /// Whether rows were lost and `offsets` is yet to be raised.
-    is_outdated: bool,
-    input_id: TopicId,
-    /// By partition of the input: its end when rows were last found missing.
-    offsets: Vec<i64>,
-}
-
-impl Floor {
-    pub fn after_loss(table: &str) -> Floor {
-        Floor { table: table.into(), is_outdated: true, ..Floor::default() }
-    }
 }
 
 /// A partition of the table's input.

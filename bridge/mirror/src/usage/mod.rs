@@ -37,10 +37,10 @@ use std::time::Duration;
 
 use futures_lite::{FutureExt, StreamExt};
 use smol::Timer;
-
-use super::status::State;
-use ledger::{Stage, Verdict};
 use weir_client::{Meter, Result};
+
+use self::ledger::{Stage, Verdict};
+use crate::status::State;
 
 /// Minimum traffic for opening a session.
 const CONNECT_BYTES: u64 = 8 << 10;
@@ -69,6 +69,11 @@ pub(super) struct Permit(Account);
 struct Connected<'a>(&'a Account);
 
 impl Account {
+    /// Returns the account of the route with this index.
+    pub fn new(usage: &Usage, index: usize) -> Account {
+        Account { usage: usage.clone(), index }
+    }
+
     /// The meter for every connection that the route makes over the uplink.
     pub fn meter(&self) -> Meter {
         self.usage.route(self.index).meter.clone()

@@ -7,15 +7,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use smol::Timer;
 use smol::lock::Mutex;
+use weir_client::{Acks, Client, Meter, OwnedRecord, Result};
+use weir_net::runtime::wall_ms;
 use weir_protocol::batch::Builder;
 
-use super::Account;
 use super::ledger::{Ledger, Snapshot, Stage};
 use crate::settings::{LINGER_METERED, LinkKind, Route};
 use crate::status::{Handle, RouteHandle};
 use crate::store::TOPIC;
-use weir_client::{Acks, Client, Meter, OwnedRecord, Result};
-use weir_net::runtime::wall_ms;
 
 const KEY: &str = "usage";
 
@@ -90,10 +89,6 @@ impl Usage {
             offset: Mutex::new(None),
             failed_at: Cell::new(None),
         }))
-    }
-
-    pub fn account(&self, index: usize) -> Account {
-        Account { usage: self.clone(), index }
     }
 
     /// Keeps the status and the reservations up to date. Never returns.

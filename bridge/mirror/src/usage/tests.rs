@@ -6,7 +6,7 @@ use super::CONNECT_BYTES;
 use super::calendar::{MONTH_MS_MAX, month_of, start_of};
 use super::ledger::{Ledger, Stage, Verdict, cost};
 use super::limits::Limits;
-use crate::{Route, Uplink};
+use crate::settings::{Route, Uplink};
 
 const DAY: i64 = 86_400;
 const MB: u64 = 1_000_000;

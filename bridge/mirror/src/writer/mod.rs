@@ -25,18 +25,19 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weir_client::{Client, Error, ErrorKind, PartitionError, Result, Transaction, TransactionalId};
 use weir_protocol::error::ErrorCode;
 
 use self::slice::Slice;
-use super::backoff::Backoff;
-use super::link::Link;
-use super::position::{Format, Position, Positions, decode_all};
-use super::progress::Lane;
-use super::reader::{Key, Load, LoadPart};
-use super::refusal::{Refusal, concerns_codec, concerns_size};
-use super::store::RouteStore;
-use super::usage::Account;
-use weir_client::{Client, Error, ErrorKind, PartitionError, Result, Transaction, TransactionalId};
+use crate::backoff::Backoff;
+use crate::link::Link;
+use crate::position::group::decode_all;
+use crate::position::{Format, Position, Positions};
+use crate::progress::{Key, Lane};
+use crate::reader::{Load, LoadPart};
+use crate::refusal::{Refusal, concerns_codec, concerns_size};
+use crate::store::RouteStore;
+use crate::usage::Account;
 
 /// The state of a source partition on the target.
 #[derive(Clone, Debug)]

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use weir_client::{CommittedOffset, Error, ErrorKind, Result};
 use weir_protocol::error::ErrorCode;
 
 use super::{Writer, Written};
 use crate::position::{Position, Positions, shared};
-use crate::reader::{Key, Load};
-use weir_client::{CommittedOffset, Error, ErrorKind, Result};
+use crate::progress::Key;
+use crate::reader::Load;
 
 /// Number of offsets by which the saved range of unconfirmed offsets extends beyond the last
 /// record. A site on a quiet partition saves it rarely, and a search reads at most this many

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weir_client::{
+    Asked, Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, Result, ToPartition,
+};
 use weir_protocol::batch::{Codec, seal};
 use weir_protocol::error::ErrorCode;
 
 use super::slice::Slice;
 use super::{Reason, Reasons, Writer, Written};
-use crate::progress::Lane;
-use crate::reader::{Key, LoadPart};
+use crate::progress::{Key, Lane};
+use crate::reader::LoadPart;
 use crate::rebatch::Piece;
 use crate::refusal::{Refusal, concerns_codec};
-use weir_client::{
-    Asked, Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, Result, ToPartition,
-};
 
 /// No target closes a connection for the size of a smaller request.
 const SUSPECT_BYTES_MIN: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! The name of a site in the keys and headers of its records.
+//! The origin of mirrored records: their provenance headers, and the site's name in their keys.
 //!
 //! ```text
 //! key at the source   key in a shared topic
@@ -14,10 +14,17 @@
 //! another site's route wrote it: the two cannot be told apart.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use weir_protocol::batch::{Builder, Record};
 
-use super::Origin;
+/// The id of a cluster that the record was mirrored from. Each hop adds one such header.
+pub const HEADER_CLUSTER: &str = "weir.cluster";
+pub const HEADER_TOPIC: &str = "weir.topic";
+pub const HEADER_PARTITION: &str = "weir.partition";
+pub const HEADER_OFFSET: &str = "weir.offset";
+/// The record's original timestamp in milliseconds, if the target would not accept it.
+pub const HEADER_TIMESTAMP: &str = "weir.timestamp";
 
 /// The name of the last named site that mirrored a record.
 pub const HEADER_SITE: &str = "weir.site";
@@ -26,6 +33,19 @@ pub const HEADER_SITE: &str = "weir.site";
 pub(crate) const HEADER_ORIGINAL_SITE: &str = "original.weir.site";
 
 const SEPARATOR: &[u8] = b"/";
+
+/// The origin of one partition's records, and the clusters that they must not return to.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub cluster: Arc<str>,
+    pub target_cluster: Arc<str>,
+    pub topic: Arc<str>,
+    pub partition: i32,
+    /// The site's name, if it has one.
+    pub site: Option<Arc<str>>,
+    /// Whether the name also goes into the keys.
+    pub is_shared: bool,
+}
 
 impl Origin {
     /// The key that a record has at the target.

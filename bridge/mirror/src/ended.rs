@@ -1,0 +1,15 @@
+//! The ways in which a session of an upward route ends.
+
+use weir_client::Error;
+
+/// Why a session ended.
+pub(super) enum Ended {
+    /// A topic was recreated or the route's identity has changed. Start a new session immediately.
+    Again,
+    Paused,
+    OverBudget,
+    /// Another gateway of the site runs the route.
+    NotFirst,
+    Source(Error),
+    Target(Error),
+}

@@ -1,0 +1,98 @@
+//! The settings of a named site, and the state of its reporter.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use weir_net::runtime::lock;
+
+/// The `[fleet]` section of a named site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    /// The route to report through. Without one, the site has a name but sends no reports.
+    pub mirror: Option<String>,
+    pub interval: Duration,
+    /// Time after which a sensor counts as silent; `None` learns that from each sensor's readings.
+    pub sensor_timeout: Option<Duration>,
+}
+
+/// A named site and its reporter, as the gateway's own status shows them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub mirror: Option<String>,
+    pub interval_seconds: u64,
+    pub state: State,
+    pub error: Option<String>,
+    /// Identifies the site's key, once this gateway has reported.
+    pub fingerprint: Option<String>,
+    /// The time since the centre last acknowledged a report of this gateway.
+    pub last_report_seconds: Option<u64>,
+    /// This and the next two count from startup.
+    pub reports: u64,
+    pub failures: u64,
+    /// Traffic in both directions, with all headers.
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// There is no route to report through.
+    Off,
+    #[default]
+    Starting,
+    Reporting,
+    Failing,
+    /// Another gateway of the site reports.
+    Standby,
+    OverBudget,
+    /// A state of a newer release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The state that a reporter shares with its observers. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Handle(Arc<Mutex<(Status, Option<Instant>)>>);
+
+impl Handle {
+    /// Returns the status of a site with these settings.
+    pub fn snapshot(&self, settings: &Settings) -> Status {
+        let (status, reported) = lock(&self.0).clone();
+        Status {
+            name: settings.name.clone(),
+            labels: settings.labels.clone(),
+            mirror: settings.mirror.clone(),
+            interval_seconds: settings.interval.as_secs(),
+            state: if settings.mirror.is_some() { status.state } else { State::Off },
+            last_report_seconds: reported.map(|at| at.elapsed().as_secs()),
+            ..status
+        }
+    }
+
+    /// Forgets the state of a reporter that has ended, but keeps its counters.
+    pub fn reset(&self) {
+        self.update(|status| (status.state, status.error) = (State::Starting, None));
+    }
+
+    pub(super) fn state(&self) -> State {
+        lock(&self.0).0.state
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut lock(&self.0).0);
+    }
+
+    pub(super) fn reported(&self, fingerprint: String) {
+        let (status, reported) = &mut *lock(&self.0);
+        (status.state, status.error) = (State::Reporting, None);
+        (status.fingerprint, *reported) = (Some(fingerprint), Some(Instant::now()));
+        status.reports += 1;
+    }
+}

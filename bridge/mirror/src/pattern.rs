@@ -1,0 +1,50 @@
+//! Finds the literal names and prefixes in the topic patterns of a route.
+
+/// The topic that a pattern names, if it has no special characters other than dots.
+pub(super) fn literal(pattern: &str) -> Option<String> {
+    let name = pattern.replace("\\.", ".");
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    (!name.is_empty() && name.chars().all(is_legal)).then_some(name)
+}
+
+/// Whether a pattern may match a name with this prefix.
+pub(super) fn may_start_with(pattern: &str, prefix: &str) -> bool {
+    names(pattern).iter().any(|(name, is_prefix)| {
+        name == "*" || name.starts_with(prefix) || *is_prefix && prefix.starts_with(name.as_str())
+    })
+}
+
+/// Like [`alternatives`], but as narrow as possible where a pattern contains dots.
+pub(crate) fn names(pattern: &str) -> Vec<(String, bool)> {
+    pub const ESCAPED_DOT: &str = "/";
+    if let Some(name) = literal(pattern) {
+        return vec![(name, false)];
+    }
+    let found = alternatives(&pattern.replace("\\.", ESCAPED_DOT)).into_iter();
+    found.map(|(name, is_prefix)| (name.replace(ESCAPED_DOT, "."), is_prefix)).collect()
+}
+
+/// Returns the literal prefix of each alternative in a pattern.
+pub(crate) fn alternatives(pattern: &str) -> Vec<(String, bool)> {
+    match pattern.contains('(') {
+        true => vec![beginning(pattern)],
+        false => pattern.split('|').map(beginning).collect(),
+    }
+}
+
+/// Returns the literal prefix of all names that match a pattern, and whether more text may follow
+/// it. `*` means every name.
+fn beginning(pattern: &str) -> (String, bool) {
+    const SPECIAL: &[char] = &['.', '*', '+', '?', '(', ')', '[', ']', '{', '}', '^', '$', '\\'];
+    let plain = pattern.find(SPECIAL).map(|at| {
+        // An optional character is not part of the prefix.
+        let is_optional = pattern[at..].starts_with(['*', '?', '{']);
+        let end = pattern[..at].char_indices().last().map_or(0, |(last, _)| last);
+        &pattern[..if is_optional { end } else { at }]
+    });
+    match plain {
+        None => (pattern.into(), false),
+        Some("") => ("*".into(), false),
+        Some(plain) => (plain.into(), true),
+    }
+}
