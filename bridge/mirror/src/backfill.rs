@@ -12,14 +12,16 @@ use std::time::{Duration, Instant};
 use weir_client::{EARLIEST, LATEST, Topic};
 
 use crate::backlog::{offsets, sizes, wanted};
-use crate::discover::concerns_topic;
+use crate::batch_set::Load;
 use crate::ended::Ended;
+use crate::partitioning::has_room_for_ranges;
+use crate::pipeline::Pipeline;
 use crate::position::Format;
 use crate::progress::{Key, Lane, Progress};
-use crate::reader::{Load, Pace, ReadPartition, Reader};
-use crate::session::Session;
+use crate::reader::{Pace, ReadPartition, Reader};
+use crate::recover::recover_position;
 use crate::settings::{Order, TRANSACTION_BYTES_MIN};
-use crate::writer::Writer;
+use crate::topics::{concerns_topic, ensure_target};
 
 /// A smaller backlog crosses even a slow link in seconds, and stays in order.
 const BACKLOG_BYTES_MIN: i64 = 64 << 10;
@@ -43,7 +45,7 @@ const BEHIND_FOR: Duration = Duration::from_secs(2);
 
 /// The state of the backfill lane in one session.
 pub(super) struct Backfilling {
-    pub reader: Reader,
+    reader: Reader,
     live_bytes: usize,
     backfill_bytes: usize,
     /// Duration of the fastest transaction so far, which is mostly round trips.
@@ -55,7 +57,7 @@ pub(super) struct Backfilling {
 impl Backfilling {
     pub fn new(live: &Reader) -> Backfilling {
         Backfilling {
-            reader: Reader { lane: Lane::Backfill, partitions: Vec::new(), ..live.clone() },
+            reader: live.for_backfill(),
             live_bytes: FIRST_LOAD_BYTES,
             backfill_bytes: FIRST_LOAD_BYTES,
             quickest: Duration::MAX,
@@ -83,22 +85,23 @@ impl Backfilling {
             self.behind_since = load.is_full.then_some(since);
         }
     }
-}
 
-impl Writer {
-    pub fn has_backlog(&self) -> bool {
-        self.written.values().any(|written| !written.position.progress.backlog.is_empty())
+    pub fn reader(&self) -> &Reader {
+        &self.reader
     }
-}
 
-impl Session<'_> {
+    pub fn reader_mut(&mut self) -> &mut Reader {
+        &mut self.reader
+    }
+
     /// Reads the next batch set of the backfill lane, without waiting.
-    pub async fn read_backfill(&mut self, bytes_max: usize) -> Result<Load, Ended> {
-        let (reader, written) = (&mut self.backfilling.reader, &self.writer.written);
+    pub async fn read(&mut self, pipeline: &mut Pipeline<'_>) -> Result<Load, Ended> {
+        let bytes_max = pipeline.route.settings().transaction_bytes;
+        let (reader, written) = (&mut self.reader, &pipeline.writer.written);
         let oldest = |key: &Key| written.get(key)?.position.progress.backlog.first().cloned();
-        for live in self.reader.partitions.iter().filter(|live| oldest(&live.key).is_some()) {
+        for live in pipeline.reader.partitions.iter().filter(|live| oldest(&live.key).is_some()) {
             if reader.partitions.iter().all(|known| known.key != live.key) {
-                let refused = self.route.refused(Lane::Backfill, &live.key);
+                let refused = pipeline.rejections.get(Lane::Backfill, &live.key);
                 reader.partitions.push(ReadPartition { refused, gap: None, ..live.clone() });
             }
         }
@@ -108,48 +111,41 @@ impl Session<'_> {
                 .map(|range| (partition.position, partition.end) = (range.start, range.end))
                 .is_some()
         });
-        let (bytes, idle) = (self.backfilling.backfill_bytes.min(bytes_max), Duration::ZERO);
+        let (bytes, idle) = (self.backfill_bytes.min(bytes_max), Duration::ZERO);
         let load = reader.next_load(Pace { bytes, idle, linger: idle, is_hurried: &|| true }).await;
-        self.reader.is_outdated |= std::mem::take(&mut reader.is_outdated);
+        pipeline.reader.is_outdated |= std::mem::take(&mut reader.is_outdated);
         load.map_err(Ended::Source)
     }
 
     /// Whether the live lane has lagged for long enough to jump again.
-    pub fn is_overtaking_due(&self) -> bool {
-        let written = self.writer.written.values();
+    pub fn is_overtaking_due(&self, pipeline: &Pipeline<'_>) -> bool {
+        let written = pipeline.writer.written.values();
         let ranges = written.map(|it| it.position.progress.backlog.len() as u32).max().unwrap_or(0);
-        let since = self.backfilling.behind_since.filter(|_| self.may_overtake());
+        let since = self.behind_since.filter(|_| may_overtake(pipeline));
         since.is_some_and(|since| since.elapsed() >= BEHIND_FOR * (1 + ranges * ranges))
     }
 
-    /// Size limit of the live lane's next batch set.
-    pub fn live_bytes(&self) -> usize {
-        match self.may_overtake() {
-            true => self.backfilling.live_bytes.min(self.route.settings.transaction_bytes),
-            false => self.route.load_bytes,
-        }
-    }
-
-    pub fn may_overtake(&self) -> bool {
-        self.route.settings.order == Order::LiveFirst
-            && self.writer.format == Format::Two
-            && self.rollback.is_none()
+    /// Size limit of the live lane's next batch set, if new records may overtake a backlog.
+    pub fn live_bytes(&self, pipeline: &Pipeline<'_>) -> Option<usize> {
+        may_overtake(pipeline)
+            .then(|| self.live_bytes.min(pipeline.route.settings().transaction_bytes))
     }
 
     /// Moves the live lane to the newest records, if the backlog is large. Call it between batch
     /// sets.
-    pub async fn overtake(&mut self) -> Result<(), Ended> {
-        self.backfilling.behind_since = None;
-        if !self.may_overtake() {
+    pub async fn overtake(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), Ended> {
+        self.behind_since = None;
+        if !may_overtake(pipeline) {
             return Ok(());
         }
-        let source = self.reader.source.clone();
-        let topics = wanted(&self.route.filter, source.cluster(None).await.map_err(Ended::Source)?);
+        let source = pipeline.route.local().clone();
+        let topics =
+            wanted(pipeline.route.filter(), source.cluster(None).await.map_err(Ended::Source)?);
         let ends = offsets(&source, &topics, LATEST).await;
         let (starts, sizes) =
             (offsets(&source, &topics, EARLIEST).await, sizes(&source, &topics).await);
         let mut waiting = Vec::new();
-        for (key, written) in &self.writer.written {
+        for (key, written) in &pipeline.writer.written {
             let name = (key.0.to_string(), key.1);
             let (Some(start), Some(end)) = (starts.get(&name), ends.get(&name)) else { continue };
             let count = end - written.position.progress.position.max(*start);
@@ -173,88 +169,94 @@ impl Session<'_> {
             });
             let jumps: Vec<(Key, i64)> = jumps.collect();
             let is_free = topics.iter().all(|other| other.name != backfill)
-                && self.has_room_for_ranges(topic, jumps.len());
-            if !jumps.is_empty() && is_free && self.ensure_backfill(topic).await? {
-                self.jump(topic, jumps).await?;
+                && has_room_for_ranges(pipeline, topic, jumps.len());
+            if !jumps.is_empty() && is_free && ensure_backfill(pipeline, topic).await? {
+                jump(pipeline, topic, jumps).await?;
             }
         }
         Ok(())
     }
+}
 
-    async fn jump(&mut self, topic: &Topic, jumps: Vec<(Key, i64)>) -> Result<(), Ended> {
-        let Some(before) = self.route.store.topic(&topic.name) else { return Ok(()) };
-        let name = self.backfill_topic(&topic.name);
-        let ask = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
-        let mut asked: Vec<_> = jumps.iter().map(ask).collect();
-        // In a shared topic, all of them go to the same partition.
-        asked.dedup();
-        let target_ends = match self.writer.target.list_offsets(&asked).await {
-            Err(error) if concerns_topic(&error) => return Ok(()),
-            found => found.map_err(Ended::Target)?,
-        };
-        let (mut record, mut moved) = (before.clone(), Vec::new());
-        for ((key, position), target_end) in jumps.into_iter().zip(target_ends.iter().cycle()) {
-            let mut progress = self.writer.written[&key].position.progress.clone();
-            if progress.backlog.is_empty() {
-                record.backfills.entry(key.1).or_default().target_start = target_end.offset;
-            }
-            progress.overtake(position);
-            record.set_progress(key.1, &progress);
-            moved.push((key, progress));
+pub(crate) fn may_overtake(pipeline: &Pipeline<'_>) -> bool {
+    pipeline.route.settings().order == Order::LiveFirst
+        && pipeline.writer.format == Format::Two
+        && pipeline.rollback.is_none()
+}
+
+async fn jump(
+    pipeline: &mut Pipeline<'_>,
+    topic: &Topic,
+    jumps: Vec<(Key, i64)>,
+) -> Result<(), Ended> {
+    let Some(before) = pipeline.route.store().topic(&topic.name) else { return Ok(()) };
+    let name = Lane::Backfill.topic(&pipeline.route.target_name(&topic.name));
+    let ask = |(key, _): &(Key, i64)| (name.clone(), before.placement.partition(key.1), LATEST);
+    let mut asked: Vec<_> = jumps.iter().map(ask).collect();
+    // In a shared topic, all of them go to the same partition.
+    asked.dedup();
+    let target_ends = match pipeline.route.remote().list_offsets(&asked).await {
+        Err(error) if concerns_topic(&error) => return Ok(()),
+        found => found.map_err(Ended::Target)?,
+    };
+    let (mut record, mut moved) = (before.clone(), Vec::new());
+    for ((key, position), target_end) in jumps.into_iter().zip(target_ends.iter().cycle()) {
+        let mut progress = pipeline.writer.written[&key].position.progress.clone();
+        if progress.backlog.is_empty() {
+            record.backfills.entry(key.1).or_default().target_start = target_end.offset;
         }
-        self.route.store.set_topic(&topic.name, record);
-        if !self.route.save().await {
-            self.route.store.set_topic(&topic.name, before);
-            return Ok(());
-        }
-        let count: i64 = moved.iter().map(|(_, progress)| progress.backlog_count()).sum();
-        let route = &self.route.settings.name;
-        log::info!("mirror {route}: sending new records first; {count} older ones go to {name}");
-        for (key, progress) in moved {
-            self.reader.read_again(
-                &key,
-                progress.position,
-                self.route.refused(Lane::Live, &key),
-                None,
-            );
-            if let Some(written) = self.writer.written.get_mut(&key) {
-                (written.position.progress, written.position.epoch) = (progress, None);
-            }
-        }
-        Ok(())
+        progress.overtake(position);
+        record.set_progress(key.1, &progress);
+        moved.push((key, progress));
     }
-
-    /// Creates a topic's backfill topic if it is missing. Returns whether the target has it.
-    pub async fn ensure_backfill(&mut self, topic: &Topic) -> Result<bool, Ended> {
-        match self.ensure_target(topic, Lane::Backfill).await {
-            Ok(_) => Ok(true),
-            Err(error) if concerns_topic(&error) => {
-                let reason = format!("{error}; new records of {} cannot go first", topic.name);
-                log::warn!("mirror {}: {reason}", self.route.settings.name);
-                self.route.handle.update(|status| status.last_error = Some(reason));
-                Ok(false)
-            }
-            Err(error) => Err(Ended::Target(error)),
+    pipeline.route.store().set_topic(&topic.name, record);
+    if !pipeline.route.save().await {
+        pipeline.route.store().set_topic(&topic.name, before);
+        return Ok(());
+    }
+    let count: i64 = moved.iter().map(|(_, progress)| progress.backlog_count()).sum();
+    let route = &pipeline.route.settings().name;
+    log::info!("mirror {route}: sending new records first; {count} older ones go to {name}");
+    for (key, progress) in moved {
+        pipeline.reader.read_again(
+            &key,
+            progress.position,
+            pipeline.rejections.get(Lane::Live, &key),
+            None,
+        );
+        if let Some(written) = pipeline.writer.written.get_mut(&key) {
+            (written.position.progress, written.position.epoch) = (progress, None);
         }
     }
+    Ok(())
+}
 
-    /// Advances `progress` by the backlog records that reached the backfill topic after the last
-    /// save.
-    pub async fn recover_backfill(
-        &self,
-        key: &Key,
-        from: i64,
-        progress: &mut Progress,
-    ) -> Result<(), Ended> {
-        match self.recover(key, Lane::Backfill, from).await {
-            Ok(found) => progress.advance(Lane::Backfill, found.unwrap_or(0)),
-            Err(Ended::Target(error)) if concerns_topic(&error) => {}
-            Err(ended) => return Err(ended),
+/// Creates a topic's backfill topic if it is missing. Returns whether the target has it.
+pub(crate) async fn ensure_backfill(pipeline: &Pipeline<'_>, topic: &Topic) -> Result<bool, Ended> {
+    match ensure_target(pipeline, topic, Lane::Backfill).await {
+        Ok(_) => Ok(true),
+        Err(error) if concerns_topic(&error) => {
+            let reason = format!("{error}; new records of {} cannot go first", topic.name);
+            log::warn!("mirror {}: {reason}", pipeline.route.settings().name);
+            pipeline.route.handle().update(|status| status.last_error = Some(reason));
+            Ok(false)
         }
-        Ok(())
+        Err(error) => Err(Ended::Target(error)),
     }
+}
 
-    fn backfill_topic(&self, topic: &str) -> String {
-        Lane::Backfill.topic(&format!("{}{topic}", self.route.settings.prefix))
+/// Advances `progress` by the backlog records that reached the backfill topic after the last
+/// save.
+pub(crate) async fn recover_backfill(
+    pipeline: &Pipeline<'_>,
+    key: &Key,
+    from: i64,
+    progress: &mut Progress,
+) -> Result<(), Ended> {
+    match recover_position(pipeline, key, Lane::Backfill, from).await {
+        Ok(found) => progress.advance(Lane::Backfill, found.unwrap_or(0)),
+        Err(Ended::Target(error)) if concerns_topic(&error) => {}
+        Err(ended) => return Err(ended),
     }
+    Ok(())
 }

@@ -13,12 +13,13 @@
 //! The target's positions and ACLs then decide.
 
 use std::hash::{BuildHasher, RandomState};
+use std::rc::Rc;
 use std::time::SystemTime;
 
 use weir_protocol::error::ErrorCode;
 
+use crate::context::RouteContext;
 use crate::ended::Ended;
-use crate::route::Running;
 use crate::store::RouteRecord;
 
 /// The state of a group on the target.
@@ -29,9 +30,30 @@ enum Group {
     Denied,
 }
 
-impl Running {
-    pub fn identity(&self) -> String {
-        self.record().identity(&self.cluster, &self.settings.name)
+/// Chooses, saves and changes the identity of one route.
+pub(crate) struct Identity {
+    route: Rc<RouteContext>,
+    /// The source's cluster id.
+    cluster: String,
+    /// The token that marks this process's positions on the target, once it is saved.
+    token: Option<u64>,
+    /// The site's name in the identity of a route that has not saved a token yet.
+    proposed_site: Option<String>,
+}
+
+impl Identity {
+    pub fn new(route: Rc<RouteContext>) -> Identity {
+        let proposed_site = route.settings().site.clone();
+        Identity { route, cluster: String::new(), token: None, proposed_site }
+    }
+
+    /// Sets the source's cluster id, which is part of the identity.
+    pub fn set_cluster(&mut self, cluster: String) {
+        self.cluster = cluster;
+    }
+
+    pub fn transactional_id(&self) -> String {
+        self.record().identity(&self.cluster, &self.route.settings().name)
     }
 
     /// The value of the records' `weir.cluster` header.
@@ -40,36 +62,28 @@ impl Running {
     }
 
     /// Decides whether the identity of a route without a saved token includes the site's name.
-    pub async fn choose_identity(&mut self) -> Result<(), Ended> {
-        let saved = self.store.route().unwrap_or_default();
-        if self.settings.site.is_none() || !saved.tokens.is_empty() {
+    pub async fn choose(&mut self) -> Result<(), Ended> {
+        let saved = self.route.store().route().unwrap_or_default();
+        if self.route.settings().site.is_none() || !saved.tokens.is_empty() {
             return Ok(());
         }
-        let named = RouteRecord { site: self.settings.site.clone(), ..saved.clone() };
+        let named = RouteRecord { site: self.route.settings().site.clone(), ..saved.clone() };
         let is_named = match (self.group(&named).await?, self.group(&saved).await?) {
             (Group::HasPositions, _) => true,
             (_, Group::HasPositions) | (Group::Denied, Group::Empty) => false,
             _ => true,
         };
         self.proposed_site = named.site.filter(|_| is_named);
-        self.handle.update(|status| status.transactional_id = self.identity());
+        self.route.handle().update(|status| status.transactional_id = self.transactional_id());
         Ok(())
-    }
-
-    /// Reads the records that other gateways of the site have saved. On failure, the route
-    /// continues with its cached state.
-    pub async fn catch_up(&self) {
-        if let Err(error) = self.store.refresh().await {
-            log::debug!("mirror {}: {error}", self.settings.name);
-        }
     }
 
     /// Rereads the site's records after the target's positions were read, and restarts the session
     /// if the identity has changed. Another gateway of the site may have run the route until it was
     /// fenced just now, and would be mistaken for a copied card if its token were missed.
-    pub async fn confirm_identity(&self, fenced: &str) -> Result<(), Ended> {
-        self.catch_up().await;
-        if self.identity() == fenced { Ok(()) } else { Err(Ended::Again) }
+    pub async fn confirm(&self, fenced: &str) -> Result<(), Ended> {
+        catch_up(&self.route).await;
+        if self.transactional_id() == fenced { Ok(()) } else { Err(Ended::Again) }
     }
 
     /// Returns the token of this process, which is saved before its first use. `None` if it cannot
@@ -77,14 +91,14 @@ impl Running {
     pub async fn token(&mut self) -> Option<u64> {
         if self.token.is_none() {
             let token = random();
-            let before = self.store.route().unwrap_or_default();
+            let before = self.route.store().route().unwrap_or_default();
             let mut record = self.record();
             record.tokens.push(token);
-            self.store.set_route(record);
-            if self.save().await {
+            self.route.store().set_route(record);
+            if self.route.save().await {
                 self.token = Some(token);
             } else {
-                self.store.set_route(before);
+                self.route.store().set_route(before);
             }
         }
         self.token
@@ -93,24 +107,24 @@ impl Running {
     /// Switches to a new identity. After a restore, the suffix is that restore's epoch, so that
     /// restoring a backup made before this point leads to the same identity and finds its
     /// positions.
-    pub async fn renew_identity(&mut self, cause: &str) {
-        let old = self.identity();
-        let mut record = self.store.route().unwrap_or_default();
+    pub async fn renew(&mut self, cause: &str) {
+        let old = self.transactional_id();
+        let mut record = self.route.store().route().unwrap_or_default();
         let pending = &mut record.history.pending_restores;
         let restore = (!pending.is_empty()).then(|| pending.remove(0));
         record.suffix = format!(".{:08x}", restore.map_or(random() as u32, |epoch| epoch as u32));
-        self.store.set_route(record);
-        self.save().await;
+        self.route.store().set_route(record);
+        self.route.save().await;
         log::warn!(
             "mirror {}: {cause}. The route changes its identity from {old} to {}",
-            self.settings.name,
-            self.identity()
+            self.route.settings().name,
+            self.transactional_id()
         );
     }
 
     /// The saved record, with the proposed name while the choice is still open.
     fn record(&self) -> RouteRecord {
-        let mut record = self.store.route().unwrap_or_default();
+        let mut record = self.route.store().route().unwrap_or_default();
         if record.tokens.is_empty() {
             record.site.clone_from(&self.proposed_site);
         }
@@ -118,10 +132,10 @@ impl Running {
     }
 
     async fn group(&self, record: &RouteRecord) -> Result<Group, Ended> {
-        let group = record.identity(&self.cluster, &self.settings.name);
+        let group = record.identity(&self.cluster, &self.route.settings().name);
         // Do not require stable offsets: a transaction that an earlier process left open ends only
         // when its identity is fenced.
-        match self.target.committed(&group, None, false).await {
+        match self.route.remote().committed(&group, None, false).await {
             Ok(positions) if positions.is_empty() => Ok(Group::Empty),
             Ok(_) => Ok(Group::HasPositions),
             Err(error) if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
@@ -129,6 +143,14 @@ impl Running {
             }
             Err(error) => Err(Ended::Target(error)),
         }
+    }
+}
+
+/// Reads the records that other gateways of the site have saved. On failure, the route
+/// continues with its cached state.
+pub(crate) async fn catch_up(route: &RouteContext) {
+    if let Err(error) = route.store().refresh().await {
+        log::debug!("mirror {}: {error}", route.settings().name);
     }
 }
 

@@ -7,9 +7,9 @@
 use weir_client::{Bootstrap, Broker};
 use weir_protocol::wire::features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
+use crate::context::RouteContext;
 use crate::ended::Ended;
 use crate::position::Format;
-use crate::route::Running;
 use crate::settings::{LinkKind, Order};
 
 const FEATURE: &str = "weir.level";
@@ -18,41 +18,40 @@ const FORMAT_2_LEVEL: i16 = 10;
 /// `FeatureUpdate.UpgradeType`.
 const UPGRADE: i8 = 1;
 
-impl Running {
-    /// Returns the newest format that all gateways which may run the route can read.
-    pub async fn format(&self) -> Result<Format, Ended> {
-        let is_gateway = matches!(self.source.settings().bootstrap, Bootstrap::Local(_));
-        if !is_gateway || self.has_level().await? {
+/// Returns the newest format that all gateways which may run the route can read.
+/// `is_new` is true if no earlier release has run the route.
+pub(crate) async fn position_format(route: &RouteContext, is_new: bool) -> Result<Format, Ended> {
+    let is_gateway = matches!(route.local().settings().bootstrap, Bootstrap::Local(_));
+    if !is_gateway || has_level(route).await? {
+        return Ok(Format::Two);
+    }
+    let (order, link) = (route.settings().order, route.settings().link);
+    if is_new || order == Order::LiveFirst || link == LinkKind::Metered {
+        ask_for_level(route).await;
+        if has_level(route).await? {
             return Ok(Format::Two);
         }
-        let (order, link) = (self.settings.order, self.settings.link);
-        if self.is_new || order == Order::LiveFirst || link == LinkKind::Metered {
-            self.ask_for_level().await;
-            if self.has_level().await? {
-                return Ok(Format::Two);
-            }
-        }
-        Ok(Format::One)
     }
+    Ok(Format::One)
+}
 
-    async fn has_level(&self) -> Result<bool, Ended> {
-        // A connection caches the feature level from the time it was opened.
-        self.source.disconnect();
-        Ok(self.source.feature(FEATURE).await.map_err(Ended::Source)? >= Some(FORMAT_2_LEVEL))
-    }
+async fn has_level(route: &RouteContext) -> Result<bool, Ended> {
+    // A connection caches the feature level from the time it was opened.
+    route.local().disconnect();
+    Ok(route.local().feature(FEATURE).await.map_err(Ended::Source)? >= Some(FORMAT_2_LEVEL))
+}
 
-    /// Requests the feature level. The controller rejects this while a gateway is offline or runs
-    /// an earlier release.
-    async fn ask_for_level(&self) {
-        let update = FeatureUpdateKey {
-            feature: FEATURE.into(),
-            max_version_level: FORMAT_2_LEVEL,
-            upgrade_type: UPGRADE,
-            ..Default::default()
-        };
-        let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-        if let Err(error) = self.source.request(Broker::Controller, &request).await {
-            log::debug!("mirror {}: {error}", self.settings.name);
-        }
+/// Requests the feature level. The controller rejects this while a gateway is offline or runs
+/// an earlier release.
+async fn ask_for_level(route: &RouteContext) {
+    let update = FeatureUpdateKey {
+        feature: FEATURE.into(),
+        max_version_level: FORMAT_2_LEVEL,
+        upgrade_type: UPGRADE,
+        ..Default::default()
+    };
+    let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+    if let Err(error) = route.local().request(Broker::Controller, &request).await {
+        log::debug!("mirror {}: {error}", route.settings().name);
     }
 }

@@ -51,7 +51,9 @@ mod backfill;
 mod backfill_tests;
 mod backlog;
 mod backoff;
+mod batch_set;
 mod begin;
+mod context;
 mod discover;
 mod ended;
 pub mod fleet;
@@ -66,6 +68,7 @@ mod login;
 mod origin;
 mod partitioning;
 mod pattern;
+mod pipeline;
 mod placement;
 mod position;
 mod progress;
@@ -82,12 +85,15 @@ mod session;
 mod settings;
 #[cfg(test)]
 mod shared_tests;
+mod shutdown;
+mod statistics;
 mod status;
 mod store;
 mod target;
 #[cfg(test)]
 mod tests;
 mod thin;
+mod topics;
 mod turns;
 mod usage;
 mod writer;
@@ -107,9 +113,7 @@ pub use status::{
     Handle, MonthStatus, PartitionStatus, RefusedTopic, RouteStatus, State, Status, UnknownRoute,
 };
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_channel::Receiver;
 use futures_lite::FutureExt;
@@ -117,16 +121,15 @@ use weir_client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, joi
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 
 use crate::backlog::Backlog;
-use crate::inbound::{Inbound, Upward};
+use crate::context::RouteContext;
+use crate::inbound::Upward;
 use crate::route::Running;
+use crate::session::SessionState;
+use crate::shutdown::{STOP_WITHIN, Shutdown};
 use crate::status::RouteHandle;
 use crate::store::RouteStore;
-use crate::turns::Turns;
+use crate::turns::{Turn, Turns};
 use crate::usage::{Account, Usage};
-
-/// Time that a transaction in flight gets to finish when the mirror stops. An unfinished one is
-/// aborted by the next start, or by the target after a minute.
-const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 /// The mirror's connections to other features of the gateway.
 pub struct Gateway {
@@ -147,7 +150,7 @@ pub async fn run(
     handle: Handle,
     stop: Receiver<()>,
 ) -> Result<(), String> {
-    let (turns, stopping) = (Turns::default(), Stopping::default());
+    let (turns, shutdown) = (Turns::default(), Shutdown::default());
     let (mut running, mut downward, mut saving) = (Vec::new(), Vec::new(), Vec::new());
     let client = || {
         Client::new(Settings {
@@ -170,35 +173,33 @@ pub async fn run(
         let store = RouteStore::new(client(), &settings.name);
         holder.add(settings, &store, &handle);
         saving.push((store.clone(), handle.clone()));
+        let account = Account::new(&usage, index);
+        // Each part gets its own connection, because a long-polling fetch blocks later requests.
         if settings.direction == Direction::Down {
-            let (account, upward) =
-                (Account::new(&usage, index), Upward::new(settings, &routes, statuses));
-            let downlinks = gateway.downlinks.clone();
-            let parts =
-                inbound::Parts { local: client(), store, handle, account, upward, downlinks };
-            downward.push(Inbound::new(settings.clone(), filter, parts));
+            let route =
+                RouteContext::new(settings.clone(), filter, client(), store, handle, account);
+            let upward = Upward::new(settings, &routes, statuses);
+            route
+                .handle()
+                .update(|status| status.transactional_id = inbound::transactional_id(settings));
+            downward.push((route, upward));
             continue;
         }
-        let shared = Shared {
-            backlog: Backlog::new(client(), settings, &routes, store.clone(), handle.clone()),
-            store,
-            handle,
-            account: Account::new(&usage, index),
-            turns: turns.clone(),
-            stopping: stopping.clone(),
-            coverages: gateway.coverages,
-        };
+        let backlog = Backlog::new(client(), settings, &routes, store.clone(), handle.clone());
+        let turn = Turn::new(&turns, settings.priority);
+        let state = SessionState::new(settings, turn, shutdown.clone(), gateway.coverages);
         let settings = inbound::recognisable(settings, &routes);
-        // Each part gets its own connection, because a long-polling fetch blocks later requests.
-        running.push(Running::new(settings, filter, client(), shared));
+        let route = RouteContext::new(settings, filter, client(), store, handle, account);
+        running.push(Running::new(route, backlog, state));
     }
     let routes = async {
         let upward = join_all(running.into_iter().map(|it| Box::pin(it.run())));
-        let downward = join_all(downward.into_iter().map(|it| Box::pin(it.run())));
+        let run = |(route, upward)| inbound::run(route, upward, gateway.downlinks.clone());
+        let downward = join_all(downward.into_iter().map(run).map(Box::pin));
         futures_lite::future::zip(upward, downward).await;
         std::future::pending::<()>().await;
     };
-    let stopped = stopping.after(stop);
+    let stopped = shutdown.after(stop);
     Box::pin(routes).or(stopped).or(Box::pin(usage.watch())).or(Box::pin(holder.run())).await;
     let save = join_all(saving.iter().map(async |(store, handle)| save_last(store, handle).await));
     let timeout = async {
@@ -246,34 +247,4 @@ async fn save_last(store: &RouteStore, handle: &RouteHandle) {
     {
         log::warn!("mirror: cannot save the positions: {error}");
     }
-}
-
-/// Coordinates a graceful shutdown with the routes' transactions in flight.
-#[derive(Clone, Debug, Default)]
-struct Stopping {
-    wanted: Arc<AtomicBool>,
-    committing: Arc<AtomicUsize>,
-}
-
-impl Stopping {
-    /// Resolves after a stop request, once the transactions in flight have ended or timed out.
-    async fn after(&self, stop: Receiver<()>) {
-        let _ = stop.recv().await;
-        self.wanted.store(true, Ordering::Relaxed);
-        let start = Instant::now();
-        while self.committing.load(Ordering::Relaxed) > 0 && start.elapsed() < STOP_WITHIN {
-            smol::Timer::after(Duration::from_millis(10)).await;
-        }
-    }
-}
-
-/// The parts of a route that other routes or its observers also use.
-struct Shared {
-    store: RouteStore,
-    backlog: Backlog,
-    handle: RouteHandle,
-    account: Account,
-    turns: Turns,
-    stopping: Stopping,
-    coverages: fn() -> Box<dyn CoverageLookup>,
 }

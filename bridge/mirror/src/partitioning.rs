@@ -8,123 +8,99 @@
 //!
 //! A site creates a missing shared topic, but never changes an existing one.
 
-use weir_client::{Error, ErrorKind, LATEST, Topic, murmur2, partition_of_key};
-use weir_protocol::error::ErrorCode;
+use weir_client::{LATEST, Topic, murmur2, partition_of_key};
 
-use crate::discover::{TargetTopic, concerns_topic};
 use crate::ended::Ended;
+use crate::pipeline::Pipeline;
 use crate::placement::{Placement, SitePartition, differ};
-use crate::position::shared::{SOURCE_PARTITIONS_MAX, fits};
+use crate::position::Positions;
+use crate::position::shared::fits;
 use crate::progress::{Key, Lane};
-use crate::session::Session;
 use crate::store::{TopicRecord, is_another};
+use crate::topics::{TargetTopic, concerns_topic};
 
-/// The partitions of a shared topic that a site creates: about 30 sites each in a fleet of 1,000.
-pub(super) const SHARED_PARTITIONS: usize = 32;
-
-impl Session<'_> {
-    /// Returns a topic's placement for this session, keeping the parts of the saved one that are
-    /// still valid.
-    pub fn placement(&self, topic: &Topic, target: &TargetTopic) -> Placement {
-        let name = self.target_name(topic);
-        let mut saved = self.route.store.topic(&topic.name).unwrap_or_default();
-        if target.is_new
-            || is_another(saved.target_id, target.id)
-            || saved.placement.is_elsewhere(&name)
-        {
-            saved.placement = Placement::default();
-        }
-        let shared = self.route.settings.shared_site().map(|site| {
-            let site_hash = murmur2(site.as_bytes());
-            let written = self.writer.written.get(&(topic.name.as_str().into(), 0));
-            let current = written.map(|it| &it.position);
-            let current = current.or(self.committed.get(&(name.clone(), 0)));
-            let holds = |it: &SitePartition| {
-                it.site_hash == site_hash && (it.index as usize) < target.partitions
-            };
-            let chosen = [current.and_then(|it| it.shared), saved.placement.shared];
-            chosen.into_iter().flatten().find(holds).unwrap_or_else(|| {
-                let index = partition_of_key(site.as_bytes(), target.partitions as u32) as i32;
-                let route = &self.route.settings.name;
-                log::info!("mirror {route}: site {site} writes to partition {index} of {name}");
-                SitePartition { site_hash, index }
-            })
-        });
-        let mut placement = Placement { topic: name, shared, ..saved.placement };
-        if differ(saved.placement.shared, shared) {
-            placement.unconfirmed = Default::default();
-        }
-        if is_another(saved.source_id, topic.id) {
-            (placement.since, placement.unconfirmed) = Default::default();
-        }
-        placement
+/// Returns a topic's placement for this session, keeping the parts of the saved one that are
+/// still valid.
+pub(crate) fn choose_placement(
+    pipeline: &Pipeline<'_>,
+    committed: &Positions,
+    topic: &Topic,
+    target: &TargetTopic,
+) -> Placement {
+    let name = pipeline.route.target_name(&topic.name);
+    let mut saved = pipeline.route.store().topic(&topic.name).unwrap_or_default();
+    if target.is_new
+        || is_another(saved.target_id, target.id)
+        || saved.placement.is_elsewhere(&name)
+    {
+        saved.placement = Placement::default();
     }
-
-    /// Continues a partition in another partition of the target. The saved target offsets are those
-    /// of the old one, and are replaced.
-    pub async fn move_partition(
-        &self,
-        (topic, source): &Key,
-        record: &mut TopicRecord,
-        placement: &mut Placement,
-    ) -> Result<(), Ended> {
-        let (index, partition) = (*source as usize, placement.partition(*source));
-        let end = async |lane: Lane| {
-            let asked = [(lane.topic(&placement.topic), partition, LATEST)];
-            let found = self.writer.target.list_offsets(&asked).await;
-            found.map(|found| found.first().map_or(0, |end| end.offset))
+    let shared = pipeline.route.settings().shared_site().map(|site| {
+        let site_hash = murmur2(site.as_bytes());
+        let written = pipeline.writer.written.get(&(topic.name.as_str().into(), 0));
+        let current = written.map(|it| &it.position);
+        let current = current.or(committed.get(&(name.clone(), 0)));
+        let holds = |it: &SitePartition| {
+            it.site_hash == site_hash && (it.index as usize) < target.partitions
         };
-        record.places[index].target_next = end(Lane::Live).await.map_err(Ended::Target)?;
-        if let Some(backfill) = record.backfills.get_mut(source) {
-            backfill.target_start = match end(Lane::Backfill).await {
-                Err(error) if concerns_topic(&error) => 0,
-                found => found.map_err(Ended::Target)?,
-            };
-        }
-        let position = record.places[index].position;
-        placement.since.resize(placement.since.len().max(index + 1), 0);
-        placement.since[index] = position;
-        log::warn!(
-            "mirror {}: from offset {position} on, {topic}-{source} goes to partition {partition} \
-             of {}, because the route's partitioning or the site's name has changed. Consumers may \
-             read these records before earlier ones",
-            self.route.settings.name,
-            placement.topic
-        );
-        Ok(())
+        let chosen = [current.and_then(|it| it.shared), saved.placement.shared];
+        chosen.into_iter().flatten().find(holds).unwrap_or_else(|| {
+            let index = partition_of_key(site.as_bytes(), target.partitions as u32) as i32;
+            let route = &pipeline.route.settings().name;
+            log::info!("mirror {route}: site {site} writes to partition {index} of {name}");
+            SitePartition { site_hash, index }
+        })
+    });
+    let mut placement = Placement { topic: name, shared, ..saved.placement };
+    if differ(saved.placement.shared, shared) {
+        placement.unconfirmed = Default::default();
     }
-
-    /// The number of partitions that a lane's shared topic needs, and the number to create it with.
-    pub fn shared_partitions(&self, topic: &Topic, lane: Lane) -> (usize, usize) {
-        let needed = topic.partitions.len().div_ceil(SOURCE_PARTITIONS_MAX);
-        let saved = self.route.store.topic(&topic.name).unwrap_or_default();
-        let live = self.writer.written.get(&(topic.name.as_str().into(), 0));
-        match (lane, live) {
-            (Lane::Backfill, Some(live)) => {
-                (live.partition(0) as usize + 1, live.target_partitions)
-            }
-            (Lane::Backfill, None) => {
-                (saved.placement.partition(0) as usize + 1, SHARED_PARTITIONS)
-            }
-            (Lane::Live, _) => (needed, needed.max(SHARED_PARTITIONS)),
-        }
+    if is_another(saved.source_id, topic.id) {
+        (placement.since, placement.unconfirmed) = Default::default();
     }
-
-    /// Whether a topic's positions would still fit the commit metadata with `more` backlog ranges.
-    pub fn has_room_for_ranges(&self, topic: &Topic, more: usize) -> bool {
-        let (mut ranges, mut shared_partitions) = (more, None);
-        for (_, written) in self.writer.written.iter().filter(|(key, _)| *key.0 == *topic.name) {
-            ranges += written.position.progress.backlog.len();
-            shared_partitions = written.position.shared.map(|_| written.target_partitions);
-        }
-        shared_partitions.is_none_or(|count| fits(topic.partitions.len(), ranges, count))
-    }
+    placement
 }
 
-pub(super) fn too_few_partitions(topic: &str, found: usize, needed: usize) -> Error {
-    let context = format!(
-        "this site needs {needed} partitions in the shared topic {topic}, which has {found}. Add \
-         them at the centre, since a site never changes a shared topic"
+/// Continues a partition in another partition of the target. The saved target offsets are those
+/// of the old one, and are replaced.
+pub(crate) async fn move_partition(
+    pipeline: &Pipeline<'_>,
+    (topic, source): &Key,
+    record: &mut TopicRecord,
+    placement: &mut Placement,
+) -> Result<(), Ended> {
+    let (index, partition) = (*source as usize, placement.partition(*source));
+    let end = async |lane: Lane| {
+        let asked = [(lane.topic(&placement.topic), partition, LATEST)];
+        let found = pipeline.route.remote().list_offsets(&asked).await;
+        found.map(|found| found.first().map_or(0, |end| end.offset))
+    };
+    record.places[index].target_next = end(Lane::Live).await.map_err(Ended::Target)?;
+    if let Some(backfill) = record.backfills.get_mut(source) {
+        backfill.target_start = match end(Lane::Backfill).await {
+            Err(error) if concerns_topic(&error) => 0,
+            found => found.map_err(Ended::Target)?,
+        };
+    }
+    let position = record.places[index].position;
+    placement.since.resize(placement.since.len().max(index + 1), 0);
+    placement.since[index] = position;
+    log::warn!(
+        "mirror {}: from offset {position} on, {topic}-{source} goes to partition {partition} \
+         of {}, because the route's partitioning or the site's name has changed. Consumers may \
+         read these records before earlier ones",
+        pipeline.route.settings().name,
+        placement.topic
     );
-    Error::new(ErrorKind::Code(ErrorCode::INVALID_PARTITIONS), context)
+    Ok(())
+}
+
+/// Whether a topic's positions would still fit the commit metadata with `more` backlog ranges.
+pub(crate) fn has_room_for_ranges(pipeline: &Pipeline<'_>, topic: &Topic, more: usize) -> bool {
+    let (mut ranges, mut shared_partitions) = (more, None);
+    for (_, written) in pipeline.writer.written.iter().filter(|(key, _)| *key.0 == *topic.name) {
+        ranges += written.position.progress.backlog.len();
+        shared_partitions = written.position.shared.map(|_| written.target_partitions);
+    }
+    shared_partitions.is_none_or(|count| fits(topic.partitions.len(), ranges, count))
 }

@@ -12,6 +12,8 @@ use weir_client::{
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
+use crate::batch_set::{Load, LoadPart};
+use crate::context::RouteContext;
 use crate::gap::{Gap, Thinned};
 use crate::link::Link;
 use crate::origin::Origin;
@@ -23,49 +25,6 @@ pub(super) const IDLE_WAIT: Duration = Duration::from_secs(2);
 
 /// Delay before an unreadable partition is retried. The other partitions continue meanwhile.
 const BLOCKED_FOR: Duration = Duration::from_secs(30);
-
-/// The record batches of one read, from any number of partitions. They are sent in one transaction,
-/// or in several if the link is slow.
-#[derive(Debug, Default)]
-pub(super) struct Load {
-    pub lane: Lane,
-    /// Whether the size limit was reached, so that more records are probably waiting.
-    pub is_full: bool,
-    pub parts: Vec<LoadPart>,
-    /// Total size of the batches as they are sent.
-    pub bytes: usize,
-}
-
-#[derive(Debug)]
-pub(super) struct LoadPart {
-    pub key: Key,
-    pub pieces: Vec<Piece>,
-    /// The source position after the last batch.
-    pub next: i64,
-    /// The leader epoch of the batch that ends at `next`, if one does.
-    pub epoch: Option<i32>,
-    pub loops: u64,
-}
-
-impl LoadPart {
-    /// Counts the records and the gap markers before a source position.
-    pub fn arrived(&self, position: i64) -> (u64, u64) {
-        let (mut records, mut gaps) = (0, 0);
-        for piece in self.pieces.iter().filter(|piece| piece.last < position) {
-            match piece.is_marker {
-                true => gaps += u64::from(!piece.is_thinned),
-                false => records += piece.header.records_count as u64,
-            }
-        }
-        (records, gaps)
-    }
-
-    /// The offsets that were thinned, if their marker has arrived.
-    pub fn thinned(&self, position: i64) -> Option<Range<i64>> {
-        let marker = self.pieces.iter().find(|piece| piece.is_thinned && piece.last < position)?;
-        Some(marker.first..marker.last + 1)
-    }
-}
 
 /// A gap that starts at a partition's position.
 pub(super) struct Marker {
@@ -113,18 +72,18 @@ pub(super) struct Pace<'a> {
 
 #[derive(Clone)]
 pub(super) struct Reader {
-    pub lane: Lane,
-    pub source: Client,
-    pub cluster: Arc<str>,
-    pub target_cluster: Arc<str>,
+    lane: Lane,
+    source: Client,
+    cluster: Arc<str>,
+    target_cluster: Arc<str>,
     /// See [`Origin`].
-    pub site: Option<Arc<str>>,
-    pub is_shared: bool,
-    pub pass_through_bytes: usize,
+    site: Option<Arc<str>>,
+    is_shared: bool,
+    pass_through_bytes: usize,
     /// Provides the batch size limits.
-    pub link: Link,
+    link: Link,
     /// Prefix of the topic names on the target.
-    pub prefix: Arc<str>,
+    prefix: Arc<str>,
     /// In fetch order, which rotates so that no partition starves another.
     pub partitions: Vec<ReadPartition>,
     /// Whether a fetch found a topic deleted or recreated, so that the session must rediscover
@@ -135,6 +94,32 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Creates the live lane's reader, without partitions. `cluster` is the origin that it stamps
+    /// on records.
+    pub fn new(route: &RouteContext, link: Link, cluster: &str, target_cluster: &str) -> Reader {
+        let settings = route.settings();
+        let keeps_names = settings.prefix.is_empty();
+        Reader {
+            lane: Lane::Live,
+            source: route.local().clone(),
+            cluster: cluster.into(),
+            target_cluster: target_cluster.into(),
+            site: settings.site.as_deref().map(Into::into),
+            is_shared: route.is_shared(),
+            pass_through_bytes: if keeps_names { 0 } else { settings.pass_through_bytes },
+            link,
+            prefix: settings.prefix.as_str().into(),
+            partitions: Vec::new(),
+            is_outdated: false,
+            held: None,
+        }
+    }
+
+    /// Creates the backfill lane's reader for the same session, without partitions.
+    pub fn for_backfill(&self) -> Reader {
+        Reader { lane: Lane::Backfill, partitions: Vec::new(), ..self.clone() }
+    }
+
     /// Reads the next batch set, which is empty if no record came in time. Cancel safe: positions
     /// move only when it returns.
     pub async fn next_load(&mut self, pace: Pace<'_>) -> Result<Load> {
@@ -431,6 +416,24 @@ pub(super) async fn was_compacted(source: &Client, topic: &str) -> weir_client::
 }
 
 impl ReadPartition {
+    /// Starts reading a range of offsets, without errors or workarounds.
+    pub fn new(key: Key, topic_id: TopicId, leader_epoch: i32, offsets: Range<i64>) -> Self {
+        ReadPartition {
+            key,
+            position: offsets.start,
+            topic_id,
+            compacted: false,
+            refused: Refused::default(),
+            blocked_until: None,
+            error: None,
+            is_refused: false,
+            gap: None,
+            leader_epoch,
+            last_batch: None,
+            end: offsets.end,
+        }
+    }
+
     pub fn is_stuck(&self) -> bool {
         self.is_refused && self.blocked_until.is_some_and(|until| until > Instant::now())
     }

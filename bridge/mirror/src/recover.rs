@@ -16,13 +16,16 @@ use weir_client::{
     OwnedRecord, Result, decode_records,
 };
 
+use crate::ended::Ended;
 use crate::gap::{GAP, Gap, is_marker_key};
 use crate::origin::{HEADER_CLUSTER, HEADER_OFFSET, HEADER_PARTITION, HEADER_TOPIC, Origin};
+use crate::pipeline::Pipeline;
+use crate::progress::{Key, Lane};
 
 /// A partition is searched backwards from its end, in at most `STEPS` steps of `STEP_OFFSETS`.
 const STEPS: i64 = 20;
 const STEP_OFFSETS: i64 = 1_000;
-pub(super) const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
+const SEARCH_OFFSETS: i64 = STEPS * STEP_OFFSETS;
 
 /// Maximum wait for other sites' open transactions, which hide the records after them.
 const STABLE_WITHIN: Duration = Duration::from_secs(30);
@@ -30,9 +33,32 @@ const STABLE_WITHIN: Duration = Duration::from_secs(30);
 /// A topic at the target, and a partition of it.
 type Partition<'a> = (&'a str, i32);
 
+/// Searches a lane's topic, from an offset on, for the position after the route's last record.
+pub(crate) async fn recover_position(
+    pipeline: &Pipeline<'_>,
+    key: &Key,
+    lane: Lane,
+    from: i64,
+) -> std::result::Result<Option<i64>, Ended> {
+    let (target, origin) = (pipeline.route.remote(), pipeline.reader.origin(key));
+    let placement = pipeline.route.store().topic(&key.0).unwrap_or_default().placement;
+    let topic = lane.topic(&pipeline.route.target_name(&key.0));
+    let at = (topic.as_str(), placement.partition(key.1));
+    if placement.shared.is_none() {
+        return last_mirrored(target, at, &origin, from).await.map_err(Ended::Target);
+    }
+    let mut within = placement.unconfirmed[lane as usize].clone();
+    within.start = within.start.max(from);
+    if pipeline.rollback.is_some() {
+        // The range is as old as the backup, and later records follow it.
+        within.end += SEARCH_OFFSETS;
+    }
+    last_mirrored_within(target, at, &origin, within).await.map_err(Ended::Target)
+}
+
 /// Returns the source position after the last target record with this origin, searching the
 /// target's offsets from `from` on.
-pub(super) async fn last_mirrored(
+async fn last_mirrored(
     target: &Client,
     at: Partition<'_>,
     origin: &Origin,
@@ -43,7 +69,7 @@ pub(super) async fn last_mirrored(
 }
 
 /// Like [`last_mirrored`], but searches all of a range in a partition that other sites write too.
-pub(super) async fn last_mirrored_within(
+async fn last_mirrored_within(
     target: &Client,
     at: Partition<'_>,
     origin: &Origin,

@@ -1,14 +1,16 @@
 //! Handles batches that the target permanently rejects: finds the offending records and the reason.
 
+use std::collections::BTreeMap;
+
 use weir_client::Error;
 use weir_client::compress::{SECTION_BYTES_MAX, decompress};
 use weir_protocol::batch::{self, Codec};
 use weir_protocol::error::ErrorCode;
 
+use crate::context::RouteContext;
 use crate::origin::HEADER_OFFSET;
 use crate::progress::{Key, Lane};
 use crate::rebatch::{Piece, Refused};
-use crate::route::Running;
 
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
@@ -57,20 +59,32 @@ fn source_offsets(piece: &Piece) -> Vec<i64> {
     offsets.collect::<Option<_>>().unwrap_or_default()
 }
 
-impl Running {
+/// The workarounds for all partitions of a route. They outlive its sessions.
+#[derive(Default)]
+pub(crate) struct Rejections(BTreeMap<(Lane, Key), Refused>);
+
+impl Rejections {
     /// Returns the workarounds for one partition.
-    pub fn refused(&self, lane: Lane, key: &Key) -> Refused {
-        self.refused.get(&(lane, key.clone())).cloned().unwrap_or_default()
+    pub fn get(&self, lane: Lane, key: &Key) -> Refused {
+        self.0.get(&(lane, key.clone())).cloned().unwrap_or_default()
+    }
+
+    /// Drops a partition's workarounds if none of them applies from `position` on.
+    pub fn expire(&mut self, lane: Lane, key: &Key, position: i64) {
+        let entry = (lane, key.clone());
+        if self.0.get(&entry).is_some_and(|refused| refused.is_behind(position)) {
+            self.0.remove(&entry);
+        }
     }
 
     /// Chooses the next workaround for a rejected batch. In order: unpack it, send it uncompressed,
     /// split it, drop the provenance headers, and finally replace a single record with a gap
     /// marker.
-    pub fn refuse(&mut self, key: (Lane, Key), refusal: Refusal) {
+    pub fn add(&mut self, route: &RouteContext, key: (Lane, Key), refusal: Refusal) {
         let Refusal { piece, error, records } = refusal;
-        log::warn!("mirror {}: {error}", self.settings.name);
-        self.handle.update(|status| status.last_error = Some(error.to_string()));
-        let refused = self.refused.entry(key).or_default();
+        log::warn!("mirror {}: {error}", route.settings().name);
+        route.handle().update(|status| status.last_error = Some(error.to_string()));
+        let refused = self.0.entry(key).or_default();
         let until = piece.last + 1;
         if error.code() == Some(ErrorCode::INVALID_RECORD) && !records.is_empty() {
             let reason = |message| format!("refused by the target: {message}");
@@ -96,7 +110,7 @@ impl Running {
         } else if concerns_size(&error) && refused.bare.insert(piece.first) {
             // The record may fit without the provenance headers.
         } else {
-            let (name, at) = (&self.settings.name, piece.first);
+            let (name, at) = (&route.settings().name, piece.first);
             log::warn!("mirror {name}: skipped the record at source offset {at}: {error}");
             refused.records.push((at, format!("refused by the target: {error}")));
         }

@@ -20,11 +20,12 @@ use weir_client::{EARLIEST, EpochEnd, ErrorKind, Partition, Topic};
 use weir_protocol::types::TopicId;
 
 use crate::backlog::wanted;
+use crate::context::RouteContext;
 use crate::ended::Ended;
+use crate::identity::Identity;
 use crate::placement::{SitePartition, differ};
 use crate::position::{Position, Positions};
 use crate::progress::{Key, Progress};
-use crate::route::Running;
 use crate::store::{PartitionProgress, TopicHistory, TopicRecord, is_another};
 
 /// The differences between the source's history and the one that was mirrored to the target.
@@ -71,11 +72,14 @@ impl Found {
 
 impl Rollback {
     /// Compares the positions that the target has committed with the source's log.
-    pub async fn detect(route: &Running, committed: &Positions) -> Result<Option<Rollback>, Ended> {
-        let cluster = route.source.cluster(None).await.map_err(Ended::Source)?;
-        let topics = wanted(&route.filter, cluster);
+    pub async fn detect(
+        route: &RouteContext,
+        committed: &Positions,
+    ) -> Result<Option<Rollback>, Ended> {
+        let cluster = route.local().cluster(None).await.map_err(Ended::Source)?;
+        let topics = wanted(route.filter(), cluster);
         let (positions, has_lost_partitions) = positions(route, &topics, committed).await?;
-        let record = route.store.route().unwrap_or_default();
+        let record = route.store().route().unwrap_or_default();
         let is_foreign = match record.tokens.is_empty() {
             true => positions.values().any(Found::has_unknown_epoch),
             false => {
@@ -99,15 +103,15 @@ impl Rollback {
                         end_of(route, topic, partition, first - 1).await?.map(|it| it.offset)
                     }
                     // Without transactions nothing stops two clones from committing in turn.
-                    None if is_foreign && !route.settings.transactional => None,
+                    None if is_foreign && !route.settings().transactional => None,
                     None if is_foreign => {
                         saved_end(route, topic, partition, |it| &it.epochs).await?
                     }
                     None => Some(i64::MAX),
                 };
                 let shared = unless_trimmed(route, &key, shared).await?;
-                let saved = route.store.place(&topic.name, topic.id, partition.index);
-                let progress = route.store.progress(&topic.name, topic.id, partition.index);
+                let saved = route.store().place(&topic.name, topic.id, partition.index);
+                let progress = route.store().progress(&topic.name, topic.id, partition.index);
                 let is_behind = !is_foreign && position.is_some_and(Found::is_beyond_its_epoch);
                 let is_loss = restore_epoch.is_some() || is_behind;
                 forks.insert(key, Fork::new(shared, (saved, progress), position, is_loss));
@@ -128,13 +132,13 @@ impl Rollback {
     }
 
     /// Saves each partition's resume position, and gives the route a new identity.
-    pub async fn resume(self, route: &mut Running) {
+    pub async fn resume(self, route: &RouteContext, identity: &mut Identity) {
         for topic in &self.topics {
             let forks = topic.partitions.iter().filter_map(|partition| {
                 let key: Key = (topic.name.as_str().into(), partition.index);
                 Some((partition.index, self.forks.get(&key)?))
             });
-            let mut record = match route.store.topic(&topic.name) {
+            let mut record = match route.store().topic(&topic.name) {
                 Some(saved) if !is_another(saved.source_id, topic.id) => saved,
                 // Nothing has been sent of this recreated topic, so its own marker is still due.
                 Some(_) if forks.clone().all(|(_, fork)| fork.progress.position == 0) => continue,
@@ -158,7 +162,7 @@ impl Rollback {
             record.history.epochs.clear();
             let lost = forks.filter(|(_, fork)| fork.is_loss).map(|(index, _)| index);
             record.history.unmarked.extend(lost);
-            route.store.set_topic(&topic.name, record);
+            route.store().set_topic(&topic.name, record);
         }
         let cause = match self.restore_epoch {
             Some(_) => "this gateway was restored from a backup",
@@ -166,7 +170,7 @@ impl Rollback {
                 "the centre has records that this gateway lacks, as happens when a card is copied"
             }
         };
-        route.renew_identity(cause).await;
+        identity.renew(cause).await;
     }
 }
 
@@ -198,12 +202,12 @@ impl Fork {
 /// Discards a fork at the log start. Trimming also removes leader epochs, so the real fork may be
 /// lower, and records of the new history may have been deleted that need a gap marker.
 async fn unless_trimmed(
-    route: &Running,
+    route: &RouteContext,
     key: &Key,
     fork: Option<i64>,
 ) -> Result<Option<i64>, Ended> {
     let Some(offset) = fork.filter(|it| *it > 0 && *it < i64::MAX) else { return Ok(fork) };
-    let start = route.source.list_offsets(&[(key.0.to_string(), key.1, EARLIEST)]).await;
+    let start = route.local().list_offsets(&[(key.0.to_string(), key.1, EARLIEST)]).await;
     let start = start.map_err(Ended::Source)?;
     Ok(fork.filter(|_| start.iter().all(|start| start.offset < offset)))
 }
@@ -211,14 +215,14 @@ async fn unless_trimmed(
 /// The committed positions of the source's partitions, and whether there are positions of
 /// partitions that its topics do not have.
 async fn positions(
-    route: &Running,
+    route: &RouteContext,
     topics: &[Topic],
     committed: &Positions,
 ) -> Result<(BTreeMap<Key, Found>, bool), Ended> {
     let topics: BTreeMap<&str, &Topic> = topics.iter().map(|it| (it.name.as_str(), it)).collect();
     let (mut positions, mut has_lost_partitions) = (BTreeMap::new(), false);
     for ((target_topic, index), position) in committed {
-        let name = target_topic.strip_prefix(&route.settings.prefix);
+        let name = target_topic.strip_prefix(&route.settings().prefix);
         let Some(topic) = name.and_then(|name| topics.get(name)) else { continue };
         if is_another(position.topic_id, topic.id) {
             continue;
@@ -241,12 +245,12 @@ async fn positions(
 
 /// The end of one of the epochs that the site has saved for a partition.
 pub(super) async fn saved_end(
-    route: &Running,
+    route: &RouteContext,
     topic: &Topic,
     partition: &Partition,
     epochs: fn(&TopicHistory) -> &Vec<i32>,
 ) -> Result<Option<i64>, Ended> {
-    let saved = route.store.topic(&topic.name).filter(|it| !is_another(it.source_id, topic.id));
+    let saved = route.store().topic(&topic.name).filter(|it| !is_another(it.source_id, topic.id));
     let epoch = saved.and_then(|it| epochs(&it.history).get(partition.index as usize).copied());
     let Some(epoch) = epoch else { return Ok(None) };
     Ok(end_of(route, topic, partition, epoch).await?.map(|end| end.offset))
@@ -255,7 +259,7 @@ pub(super) async fn saved_end(
 /// Returns the end of a leader epoch at the source. `None` if the source does not support the
 /// request, or if the partition has no leader, which must not block the others for long.
 async fn end_of(
-    route: &Running,
+    route: &RouteContext,
     topic: &Topic,
     partition: &Partition,
     epoch: i32,
@@ -263,7 +267,7 @@ async fn end_of(
     if partition.leader < 0 && !route.is_starting() {
         return Ok(None);
     }
-    match route.source.epoch_end(&topic.name, partition.index, epoch).await {
+    match route.local().epoch_end(&topic.name, partition.index, epoch).await {
         Err(error) if error.kind == ErrorKind::Unsupported => Ok(None),
         answer => answer.map_err(Ended::Source),
     }

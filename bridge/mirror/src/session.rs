@@ -1,22 +1,28 @@
 //! One session of a route: from fencing and reading the committed positions to the first error.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use weir_client::{ErrorKind, TransactionalId};
+use weir_client::{CoverageLookup, ErrorKind, TransactionalId};
 
-use crate::backfill::Backfilling;
+use crate::backfill::{Backfilling, may_overtake};
+use crate::batch_set::Load;
+use crate::context::RouteContext;
+use crate::discover::{Discovered, Discovery};
 use crate::ended::Ended;
-use crate::position::Positions;
+use crate::identity::Identity;
+use crate::link::Link;
+use crate::pipeline::Pipeline;
 use crate::progress::{Key, Lane};
-use crate::reader::{IDLE_WAIT, Load, Pace, Reader};
+use crate::reader::{IDLE_WAIT, Pace, Reader};
+use crate::refusal::Rejections;
 use crate::rollback::Rollback;
-use crate::route::Running;
-use crate::settings::TRANSACTION_BYTES_MIN;
+use crate::settings::{Route, TRANSACTION_BYTES_MIN};
+use crate::shutdown::Shutdown;
+use crate::statistics::{Throughput, count_delivered};
 use crate::status::{RefusedTopic, State};
-use crate::thin::Thinning;
-use crate::turns::YIELD_MAX;
+use crate::thin::{Thinning, forget_floor};
+use crate::turns::{Turn, YIELD_MAX};
 use crate::writer::{Outcome, Writer};
 
 /// Interval at which unchanged positions are committed again. Kafka expires them after seven days.
@@ -27,90 +33,130 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(8);
 
-pub(super) struct Session<'a> {
-    pub route: &'a mut Running,
-    pub reader: Reader,
-    pub backfilling: Backfilling,
-    pub thinning: Thinning,
-    pub writer: Writer,
-    /// The group's committed positions. Each is removed when its partition is added.
-    pub committed: Positions,
-    pub topics_failed: BTreeMap<String, String>,
-    /// The token that marks positions as those of this process.
-    pub token: Option<u64>,
-    /// Set while the records from before a restore are sent under the old identity.
-    pub rollback: Option<Rollback>,
-    pub discover_due: Instant,
-    pub refresh_due: Instant,
-    pub sent_at: Instant,
+/// Size of the first batch set. It is small because the link's speed is still unknown.
+const FIRST_LOAD_BYTES: usize = 64 << 10;
+
+/// The state that each session of a route leaves for the next one.
+pub(crate) struct SessionState {
+    link: Link,
+    turn: Turn,
+    shutdown: Shutdown,
+    coverages: fn() -> Box<dyn CoverageLookup>,
+    throughput: Throughput,
+    /// Size limit of the next batch set, which follows the speed of the link.
+    load_bytes: usize,
+    /// Whether the records from before a restore have been sent, as far as the target accepts them.
+    is_drained: bool,
+    /// Whether no earlier release has run this route.
+    is_new: bool,
+    /// Whether the current session has sent a batch set without an error.
+    has_delivered: bool,
+}
+
+pub(crate) struct Session<'a> {
+    pipeline: Pipeline<'a>,
+    state: &'a mut SessionState,
+    discovery: Discovery,
+    backfilling: Backfilling,
+    thinning: Thinning,
+    refresh_due: Instant,
+    sent_at: Instant,
     /// Time that the last batch set took to send.
     took: Duration,
-    /// Time of the last check of the target's topics. `None` forces a check.
-    pub target_checked: Option<Instant>,
     /// Whether the next records have already waited, so that their batch set skips the linger.
-    pub is_late: bool,
+    is_late: bool,
+}
+
+impl SessionState {
+    pub fn new(
+        settings: &Route,
+        turn: Turn,
+        shutdown: Shutdown,
+        coverages: fn() -> Box<dyn CoverageLookup>,
+    ) -> SessionState {
+        SessionState {
+            link: Link::new(settings),
+            turn,
+            shutdown,
+            coverages,
+            throughput: Throughput::starting_now(),
+            load_bytes: FIRST_LOAD_BYTES.min(settings.transaction_bytes),
+            is_drained: false,
+            is_new: false,
+            has_delivered: false,
+        }
+    }
+
+    /// Releases the link after a session. Returns whether the session has delivered anything.
+    pub fn end_session(&mut self) -> bool {
+        self.turn.set_waiting(false);
+        std::mem::take(&mut self.has_delivered)
+    }
+
+    /// Shrinks the next batch set after a request has timed out.
+    pub fn note_timeout(&mut self) {
+        self.load_bytes = (self.load_bytes / 4).max(TRANSACTION_BYTES_MIN);
+    }
+
+    fn note_delivered(&mut self, route: &RouteContext, load: &Load, took: Duration) {
+        self.has_delivered = true;
+        if load.lane != Lane::Live || !load.is_full {
+            return;
+        }
+        if took < QUICK {
+            self.load_bytes = (self.load_bytes * 2).min(route.settings().transaction_bytes);
+        } else if took > SLOW {
+            self.load_bytes = (self.load_bytes / 2).max(TRANSACTION_BYTES_MIN);
+        }
+    }
 }
 
 impl<'a> Session<'a> {
     /// Connects to the target, fences the previous producer, and reads the committed positions.
-    pub async fn start(route: &'a mut Running) -> Result<Session<'a>, Ended> {
-        let target = route.target.clone();
+    pub async fn start(
+        route: &'a RouteContext,
+        identity: &mut Identity,
+        rejections: &'a mut Rejections,
+        state: &'a mut SessionState,
+    ) -> Result<Session<'a>, Ended> {
+        let target = route.remote().clone();
         let target_cluster = target.cluster(Some(&[])).await.map_err(Ended::Target)?.cluster_id;
-        route.choose_identity().await?;
-        let id = route.identity();
+        identity.choose().await?;
+        let id = identity.transactional_id();
         let transactional =
-            TransactionalId { id: id.clone(), timeout: route.link.transaction_timeout() };
-        let transactional = route.settings.transactional.then_some(&transactional);
-        let started = Writer::start(target, transactional, id.clone(), route.link.clone()).await;
+            TransactionalId { id: id.clone(), timeout: state.link.transaction_timeout() };
+        let transactional = route.settings().transactional.then_some(&transactional);
+        let started = Writer::start(target, transactional, id.clone(), state.link.clone()).await;
         let (mut writer, committed) = started.map_err(Ended::Target)?;
-        route.confirm_identity(&id).await?;
-        (writer.account, writer.store) = (Some(route.account.clone()), Some(route.store.clone()));
-        route.handle.update(|status| {
+        identity.confirm(&id).await?;
+        writer.attach(route.account().clone(), route.store().clone());
+        route.handle().update(|status| {
             status.target_cluster = target_cluster.clone();
             status.transactional_id = id;
         });
-        route.is_new |=
-            committed.is_empty() && route.store.route().is_none_or(|it| it.tokens.is_empty());
+        state.is_new |=
+            committed.is_empty() && route.store().route().is_none_or(|it| it.tokens.is_empty());
         let rollback = match Rollback::detect(route, &committed).await? {
-            Some(rollback) if route.is_drained || !rollback.has_backlog() => {
-                route.is_drained = false;
-                rollback.resume(route).await;
+            Some(rollback) if state.is_drained || !rollback.has_backlog() => {
+                state.is_drained = false;
+                rollback.resume(route, identity).await;
                 return Err(Ended::Again);
             }
             rollback => rollback,
         };
-        let (cluster, token) = (route.origin_cluster(), route.token().await);
-        let settings = &route.settings;
-        let keeps_names = settings.prefix.is_empty();
-        let reader = Reader {
-            lane: Lane::Live,
-            source: route.source.clone(),
-            cluster: cluster.into(),
-            target_cluster: target_cluster.unwrap_or_default().into(),
-            site: settings.site.as_deref().map(Into::into),
-            is_shared: settings.shared_site().is_some(),
-            pass_through_bytes: if keeps_names { 0 } else { settings.pass_through_bytes },
-            link: route.link.clone(),
-            prefix: settings.prefix.as_str().into(),
-            partitions: Vec::new(),
-            is_outdated: false,
-            held: None,
-        };
+        let (cluster, token) = (identity.origin_cluster(), identity.token().await);
+        let target_cluster = target_cluster.unwrap_or_default();
+        let reader = Reader::new(route, state.link.clone(), &cluster, &target_cluster);
+        let failed_topics = BTreeMap::new();
         Ok(Session {
-            thinning: Thinning::new((route.coverages)()),
-            route,
+            discovery: Discovery::new(committed, token, state.is_new),
             backfilling: Backfilling::new(&reader),
-            reader,
-            writer,
-            committed,
-            topics_failed: BTreeMap::new(),
-            token,
-            rollback,
-            discover_due: Instant::now(),
+            thinning: Thinning::new((state.coverages)()),
+            pipeline: Pipeline { route, reader, writer, rejections, rollback, failed_topics },
+            state,
             refresh_due: Instant::now(),
             sent_at: Instant::now(),
             took: Duration::ZERO,
-            target_checked: Some(Instant::now()),
             is_late: true,
         })
     }
@@ -118,13 +164,13 @@ impl<'a> Session<'a> {
     /// Streams until something fails or the route is paused.
     pub async fn run(&mut self) -> Ended {
         match self.stream().await {
-            Ok(()) if self.route.handle.paused() => Ended::Paused,
+            Ok(()) if self.pipeline.route.handle().paused() => Ended::Paused,
             Ok(()) => Ended::Again,
             Err(ended) => {
                 if let Ended::Target(error) = &ended
                     && matches!(error.kind, ErrorKind::Code(_))
                 {
-                    self.writer.abort().await;
+                    self.pipeline.writer.abort().await;
                 }
                 ended
             }
@@ -133,36 +179,36 @@ impl<'a> Session<'a> {
 
     async fn stream(&mut self) -> Result<(), Ended> {
         self.discover().await?;
-        self.forget_floor().await;
-        self.overtake().await?;
+        forget_floor(&self.pipeline).await;
+        self.backfilling.overtake(&mut self.pipeline).await?;
         let mut load = self.read(Lane::Live).await?;
         loop {
-            let due = Instant::now() >= self.discover_due || self.reader.is_outdated;
+            let due = self.discovery.is_due() || self.pipeline.reader.is_outdated;
             if due && !self.discover().await? {
                 return Ok(());
             }
             self.publish();
             // Only a new producer can have a shorter timeout.
-            if self.writer.has_outdated_timeout() {
+            if self.pipeline.writer.has_outdated_timeout() {
                 return Ok(());
             }
-            if self.rollback.is_some() && load.parts.is_empty() && self.is_at_end() {
-                self.route.is_drained = true;
+            if self.pipeline.rollback.is_some() && load.parts.is_empty() && self.is_at_end() {
+                self.state.is_drained = true;
                 return Ok(());
             }
             let all = self.is_refresh_due();
             if !self.turn(&load).await {
                 return Ok(());
             }
-            if self.route.store.is_due() {
-                self.route.save().await;
+            if self.pipeline.route.store().is_due() {
+                self.pipeline.route.save().await;
             }
             // A lagging live lane keeps the link.
             let lane =
                 if load.lane == Lane::Live && !load.is_full { Lane::Backfill } else { Lane::Live };
             let ahead = match load.parts.is_empty() && !all {
                 true => {
-                    self.note_load(false);
+                    self.thinning.note_load(&self.pipeline, false);
                     None
                 }
                 false => self.send(load, all).await?,
@@ -174,53 +220,75 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Runs a round of discovery. Returns false if the session must restart.
+    async fn discover(&mut self) -> Result<bool, Ended> {
+        let format = self.pipeline.writer.format;
+        let discovered = self.discovery.run(&mut self.pipeline, self.sent_at).await?;
+        if self.pipeline.writer.format != format {
+            self.refresh_due = Instant::now();
+        }
+        self.is_late |= discovered == Discovered::NewPartitions;
+        Ok(discovered != Discovered::Outdated)
+    }
+
     /// Reads the next batch set, from the preferred lane if that has records.
     async fn read(&mut self, preferred: Lane) -> Result<Load, Ended> {
-        if let Some(markers) = Box::pin(self.thin()).await {
+        let markers = Box::pin(self.thinning.next_markers(&mut self.pipeline)).await;
+        // Records that wait for the table's rows or for a marker must not linger as well.
+        self.is_late |= markers.is_some() || self.pipeline.reader.held.is_some();
+        if let Some(markers) = markers {
             return Ok(markers);
         }
         let mut idle = IDLE_WAIT;
-        if self.is_overtaking_due() {
-            self.overtake().await?;
+        if self.backfilling.is_overtaking_due(&self.pipeline) {
+            self.backfilling.overtake(&mut self.pipeline).await?;
         }
-        if self.writer.has_backlog() && preferred == Lane::Backfill {
-            let load = self.read_backfill(self.route.settings.transaction_bytes).await?;
+        if self.pipeline.writer.has_backlog() && preferred == Lane::Backfill {
+            let load = self.backfilling.read(&mut self.pipeline).await?;
             if !load.parts.is_empty() {
                 return Ok(load);
             }
-        } else if self.writer.has_backlog() {
+        } else if self.pipeline.writer.has_backlog() {
             (idle, self.is_late) = (Duration::ZERO, true);
         } else {
-            self.route.turns.set_waiting(self.route.turn, false);
+            self.state.turn.set_waiting(false);
         }
-        let (handle, linger) = (self.route.handle.clone(), self.linger());
+        let (handle, linger) = (self.pipeline.route.handle().clone(), self.linger());
         let is_hurried = || handle.was_woken() || handle.paused();
-        let pace = Pace { bytes: self.live_bytes(), idle, linger, is_hurried: &is_hurried };
-        self.reader.next_load(pace).await.map_err(Ended::Source)
+        let bytes = self.backfilling.live_bytes(&self.pipeline).unwrap_or(self.state.load_bytes);
+        let pace = Pace { bytes, idle, linger, is_hurried: &is_hurried };
+        self.pipeline.reader.next_load(pace).await.map_err(Ended::Source)
     }
 
     fn linger(&mut self) -> Duration {
         match std::mem::take(&mut self.is_late) {
             true => Duration::ZERO,
             // Records that came during the last transaction have already waited for that long.
-            false => self.route.account.linger().saturating_sub(self.took),
+            false => self.pipeline.route.account().linger().saturating_sub(self.took),
         }
     }
 
     /// Sends a batch set. Returns the next one if it was read ahead meanwhile.
     async fn send(&mut self, load: Load, all: bool) -> Result<Option<Load>, Ended> {
-        self.note_lost_rows(&load).await;
-        let thins_next = self.note_load(load.is_full);
+        self.thinning.note_lost_rows(&self.pipeline, &load).await;
+        let thins_next = self.thinning.note_load(&self.pipeline, load.is_full);
         // Only a backlog in strict order is read ahead: new records would go stale.
-        let reads_ahead =
-            load.is_full && !thins_next && !self.writer.has_backlog() && !self.may_overtake();
-        let (bytes, start) = (self.route.load_bytes, Instant::now());
-        let (reader, writer, route) = (&mut self.reader, &mut self.writer, &mut *self.route);
+        let reads_ahead = load.is_full
+            && !thins_next
+            && !self.pipeline.writer.has_backlog()
+            && !may_overtake(&self.pipeline);
+        let (bytes, start) = (self.state.load_bytes, Instant::now());
+        let Pipeline { route, reader, writer, rejections, .. } = &mut self.pipeline;
         let commit = async {
-            route.stopping.committing.fetch_add(1, Ordering::Relaxed);
-            let committed = route.account.until_stopped(writer.commit(&load, all)).await;
-            route.stopping.committing.fetch_sub(1, Ordering::Relaxed);
-            route.arrived(&load, writer, matches!(committed, Some(Ok(_))).then(|| start.elapsed()));
+            self.state.shutdown.start_commit();
+            let committed = route.account().until_stopped(writer.commit(&load, all)).await;
+            self.state.shutdown.end_commit();
+            let is_complete = matches!(committed, Some(Ok(_)));
+            if is_complete {
+                self.state.note_delivered(route, &load, start.elapsed());
+            }
+            confirm_positions(route, &load, writer, rejections);
+            count_delivered(route, &load, writer, is_complete);
             committed
         };
         let ahead = async {
@@ -240,13 +308,17 @@ impl<'a> Session<'a> {
         // progress.
         let passed = load.parts.iter().flat_map(|part| &part.pieces).any(|piece| piece.passed);
         if committed.as_ref().is_ok_and(|it| self.confirm_epochs(&load, it, all)) || passed {
-            self.route.save().await;
+            self.pipeline.route.save().await;
         }
         let outcomes = committed.map_err(Ended::Target)?;
         if all {
             self.refresh_due = Instant::now() + REFRESH_INTERVAL;
         }
-        self.backfilling.arrived(&load, self.took, self.route.settings.transaction_bytes);
+        self.backfilling.arrived(
+            &load,
+            self.took,
+            self.pipeline.route.settings().transaction_bytes,
+        );
         let mut ahead = ahead.transpose().map_err(Ended::Source)?;
         for (part, outcome) in load.parts.into_iter().zip(outcomes) {
             self.settle((load.lane, part.key), outcome, ahead.as_mut());
@@ -256,15 +328,15 @@ impl<'a> Session<'a> {
 
     /// Whether both lanes have read everything, apart from partitions that the target rejects.
     fn is_at_end(&self) -> bool {
-        let backfill = &self.backfilling.reader;
+        let backfill = self.backfilling.reader();
         let is_stuck = !backfill.partitions.is_empty() && backfill.is_stuck();
-        self.reader.is_at_end() && (!self.writer.has_backlog() || is_stuck)
+        self.pipeline.reader.is_at_end() && (!self.pipeline.writer.has_backlog() || is_stuck)
     }
 
     /// Whether all positions are to be committed again. Those of an old identity are left alone.
     fn is_refresh_due(&self) -> bool {
         let is_due = Instant::now() >= self.refresh_due;
-        is_due && !self.writer.written.is_empty() && self.rollback.is_none()
+        is_due && !self.pipeline.writer.written.is_empty() && self.pipeline.rollback.is_none()
     }
 
     /// Records the leader epochs of the partitions whose positions were committed with a batch set.
@@ -274,11 +346,16 @@ impl<'a> Session<'a> {
         let arrived = arrived.filter(|(_, outcome)| matches!(outcome, Outcome::Committed));
         let arrived: BTreeSet<&Key> = arrived.map(|(part, _)| &part.key).collect();
         let mut is_news = false;
-        for read in self.reader.partitions.iter().filter(|_| self.rollback.is_none()) {
+        for read in
+            self.pipeline.reader.partitions.iter().filter(|_| self.pipeline.rollback.is_none())
+        {
             let has_arrived = load.lane == Lane::Live && arrived.contains(&read.key);
             if all || has_arrived {
-                is_news |=
-                    self.route.store.confirm_epoch(&read.key, read.leader_epoch, has_arrived);
+                is_news |= self.pipeline.route.store().confirm_epoch(
+                    &read.key,
+                    read.leader_epoch,
+                    has_arrived,
+                );
             }
         }
         is_news
@@ -290,53 +367,59 @@ impl<'a> Session<'a> {
         let wait = match outcome {
             Outcome::Committed => return,
             Outcome::Refused(refusal) if refusal.piece.is_thinned => {
-                self.marker_refused(refusal.error.to_string());
+                self.thinning.marker_refused(&self.pipeline, refusal.error.to_string());
                 None
             }
             Outcome::Refused(refusal) => {
-                self.route.refuse((lane, key.clone()), refusal);
+                self.pipeline.rejections.add(self.pipeline.route, (lane, key.clone()), refusal);
                 None
             }
             Outcome::Later { error, wait } => {
                 log::warn!(
                     "mirror {}: {}-{} will be retried in {wait:.0?}: {error}",
-                    self.route.settings.name,
+                    self.pipeline.route.settings().name,
                     key.0,
                     key.1
                 );
-                self.route.handle.update(|status| status.last_error = Some(error.to_string()));
+                self.pipeline
+                    .route
+                    .handle()
+                    .update(|status| status.last_error = Some(error.to_string()));
                 // The topic may have been deleted.
-                self.target_checked = None;
+                self.discovery.force_target_check();
                 Some((error.to_string(), wait))
             }
         };
         if let Some(ahead) = ahead {
             ahead.parts.retain(|part| part.key != key);
         }
-        let reader =
-            if lane == Lane::Live { &mut self.reader } else { &mut self.backfilling.reader };
-        if let Some(written) = self.writer.written.get(&key) {
+        let reader = if lane == Lane::Live {
+            &mut self.pipeline.reader
+        } else {
+            self.backfilling.reader_mut()
+        };
+        if let Some(written) = self.pipeline.writer.written.get(&key) {
             let position = written.position.progress.reached(lane);
-            reader.read_again(&key, position, self.route.refused(lane, &key), wait);
+            reader.read_again(&key, position, self.pipeline.rejections.get(lane, &key), wait);
         }
     }
 
     /// Waits while routes with a higher priority use the link. Returns false if the route was
     /// paused.
     async fn turn(&mut self, load: &Load) -> bool {
-        let (route, start) = (&mut *self.route, Instant::now());
-        route.turns.set_waiting(route.turn, !load.parts.is_empty() || self.writer.has_backlog());
+        let (turn, start) = (&self.state.turn, Instant::now());
+        turn.set_waiting(!load.parts.is_empty() || self.pipeline.writer.has_backlog());
         loop {
-            if route.handle.paused() {
+            if self.pipeline.route.handle().paused() {
                 return false;
             }
-            if route.stopping.wanted.load(Ordering::Relaxed) {
+            if self.state.shutdown.is_requested() {
                 std::future::pending::<()>().await;
             }
             let has_yielded =
                 load.parts.is_empty() || !load.is_full && start.elapsed() >= YIELD_MAX;
-            if has_yielded || route.turns.may_send(route.turn, Instant::now()) {
-                route.turns.sent(route.turn, load.bytes);
+            if has_yielded || turn.may_send(Instant::now()) {
+                turn.sent(load.bytes);
                 return true;
             }
             smol::Timer::after(Duration::from_millis(20)).await;
@@ -346,15 +429,16 @@ impl<'a> Session<'a> {
     /// Publishes the errors of topics and partitions in the status. [`super::backlog`] publishes
     /// the lag.
     fn publish(&mut self) {
-        self.route.measure();
-        let mut refused = self.topics_failed.clone();
-        let both = self.reader.partitions.iter().chain(&self.backfilling.reader.partitions);
+        self.state.throughput.publish(self.pipeline.route.handle());
+        let mut refused = self.pipeline.failed_topics.clone();
+        let both =
+            self.pipeline.reader.partitions.iter().chain(&self.backfilling.reader().partitions);
         for read in both.filter(|read| read.is_refused) {
             refused.insert(read.key.0.to_string(), read.error.clone().unwrap_or_default());
         }
         let refused = refused.into_iter().map(|(topic, reason)| RefusedTopic { topic, reason });
         let refused: Vec<RefusedTopic> = refused.collect();
-        self.route.handle.update(|status| {
+        self.pipeline.route.handle().update(|status| {
             status.state = State::Streaming;
             if let Some(refused) = refused.first() {
                 status.last_error = Some(refused.reason.clone());
@@ -363,7 +447,7 @@ impl<'a> Session<'a> {
             for row in &mut status.partitions {
                 row.last_error = None;
             }
-            for read in self.reader.partitions.iter().filter(|read| read.error.is_some()) {
+            for read in self.pipeline.reader.partitions.iter().filter(|read| read.error.is_some()) {
                 let mut rows = status.partitions.iter_mut();
                 let row = rows.find(|row| *read.key.0 == *row.topic && read.key.1 == row.partition);
                 if let Some(row) = row {
@@ -374,13 +458,17 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Returns the size limit of the next batch set, given the duration of the last one.
-pub(super) fn next_load_bytes(bytes: usize, took: Duration, max: usize) -> usize {
-    if took < QUICK {
-        (bytes * 2).min(max)
-    } else if took > SLOW {
-        (bytes / 2).max(TRANSACTION_BYTES_MIN)
-    } else {
-        bytes
+/// Stores the positions that the writer has committed for a batch set, and drops the workarounds
+/// that they have passed.
+fn confirm_positions(
+    route: &RouteContext,
+    load: &Load,
+    writer: &Writer,
+    rejections: &mut Rejections,
+) {
+    for part in &load.parts {
+        let Some(written) = writer.written.get(&part.key) else { continue };
+        rejections.expire(load.lane, &part.key, written.position.progress.reached(load.lane));
+        route.store().confirm(&part.key, &written.position);
     }
 }

@@ -27,22 +27,47 @@ struct Share {
     decayed: Instant,
 }
 
+/// One route's access to the scheduler.
+pub(crate) struct Turn {
+    turns: Turns,
+    route: usize,
+}
+
+impl Turn {
+    /// Adds a route to the scheduler.
+    pub fn new(turns: &Turns, priority: i32) -> Turn {
+        Turn { turns: turns.clone(), route: turns.register(priority) }
+    }
+
+    pub fn set_waiting(&self, waiting: bool) {
+        self.turns.set_waiting(self.route, waiting);
+    }
+
+    pub fn may_send(&self, now: Instant) -> bool {
+        self.turns.may_send(self.route, now)
+    }
+
+    pub fn sent(&self, bytes: usize) {
+        self.turns.sent(self.route, bytes);
+    }
+}
+
 impl Turns {
     /// Adds a route, and returns its index.
-    pub fn register(&self, priority: i32) -> usize {
+    fn register(&self, priority: i32) -> usize {
         let mut shares = self.lock();
         shares.push(Share { priority, waiting: false, sent: 0.0, decayed: Instant::now() });
         shares.len() - 1
     }
 
     /// Sets whether a route has records to send.
-    pub fn set_waiting(&self, route: usize, waiting: bool) {
+    fn set_waiting(&self, route: usize, waiting: bool) {
         self.lock()[route].waiting = waiting;
     }
 
     /// Whether a route may send: no route with a higher priority is waiting, or this one has had
     /// less than its minimum share.
-    pub fn may_send(&self, route: usize, now: Instant) -> bool {
+    fn may_send(&self, route: usize, now: Instant) -> bool {
         let mut shares = self.lock();
         for share in shares.iter_mut() {
             share.decay(now);
@@ -56,7 +81,7 @@ impl Turns {
         shares[route].sent <= all * SHARE_MIN
     }
 
-    pub fn sent(&self, route: usize, bytes: usize) {
+    fn sent(&self, route: usize, bytes: usize) {
         self.lock()[route].sent += bytes as f64;
     }
 

@@ -11,10 +11,10 @@ use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 use weir_protocol::wire::ApiKey;
 
+use crate::batch_set::{Load, LoadPart};
 use crate::link::Link;
 use crate::position::Position;
 use crate::progress::{Key, Progress};
-use crate::reader::{Load, LoadPart};
 use crate::rebatch::Piece;
 use crate::settings::Route;
 use crate::writer::{Outcome, Writer, Written};

@@ -6,9 +6,9 @@ use weir_client::reserved::is_reserved;
 use weir_client::{Cluster, EARLIEST, LATEST, StartAt, Topic, TopicFilter};
 use weir_protocol::error::ErrorCode;
 
-use super::Ended;
 use super::positions::{Positions, Progress, Subscription};
 use super::session::Session;
+use super::state::Ended;
 use crate::pattern::literal;
 
 /// The approximate size of a topic and of a partition in a Metadata response.
@@ -24,17 +24,20 @@ impl Session<'_> {
     pub async fn discover(&mut self) -> Result<(), Ended> {
         let cluster = self.list().await?;
         self.centre = cluster.cluster_id.unwrap_or_else(|| "unknown".into());
-        if self.centre == self.inbound.site {
+        if self.centre == self.inbound.site() {
             return Err(Ended::Misconfigured("bootstrap names this site itself".into()));
         }
-        self.inbound.handle.update(|status| status.target_cluster = Some(self.centre.clone()));
+        self.inbound
+            .route()
+            .handle()
+            .update(|status| status.target_cluster = Some(self.centre.clone()));
         let (mut topics, mut changes) = (Vec::new(), Positions::default());
         self.unusable.clear();
         for topic in cluster.topics {
-            if topic.is_internal || !self.inbound.filter.matches(&topic.name) {
+            if topic.is_internal || !self.inbound.route().filter().matches(&topic.name) {
                 continue;
             }
-            let local = self.inbound.local_name(&topic.name);
+            let local = self.inbound.route().target_name(&topic.name);
             if is_reserved(&local) {
                 self.unusable.push((topic.name, format!("the name {local} is reserved")));
             } else if topic.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
@@ -54,16 +57,18 @@ impl Session<'_> {
     /// Requests all topics only if a pattern needs that, and less often on a centre with many
     /// topics.
     async fn list(&mut self) -> Result<Cluster, Ended> {
-        let patterns = &self.inbound.route.topics;
+        let patterns = &self.inbound.route().settings().topics;
         let exact = |it: &String| literal(it).filter(|_| !it.replace("\\.", "").contains('.'));
         let mut names: Option<Vec<String>> = patterns.iter().map(exact).collect();
         if names.is_none() && Instant::now() < self.list_all_at {
             names = Some(self.topics.keys().cloned().collect());
         }
         let names: Option<Vec<&str>> = names.as_ref().map(|it| it.iter().map(|it| &**it).collect());
-        let cluster = self.inbound.centre.cluster(names.as_deref()).await.map_err(Ended::Centre)?;
+        let cluster =
+            self.inbound.route().remote().cluster(names.as_deref()).await.map_err(Ended::Centre)?;
         if names.is_none() {
-            let others = cluster.topics.iter().filter(|it| !self.inbound.filter.matches(&it.name));
+            let others =
+                cluster.topics.iter().filter(|it| !self.inbound.route().filter().matches(&it.name));
             let bytes: usize = others.map(listed_bytes).sum();
             let seconds = bytes / self.inbound.pace().listing_bytes_per_second;
             let wait = Duration::from_secs(seconds as u64).min(LIST_ALL_WITHIN);
@@ -76,22 +81,23 @@ impl Session<'_> {
     /// fetched, or all readings would cross the link a second time only to be dropped. A topic
     /// that the route names exactly, or has already copied from, is filtered by record instead.
     async fn is_own(&self, topic: &Topic, changes: &mut Positions) -> Result<bool, Ended> {
-        let sources = self.inbound.upward.sources(&topic.name, &self.centre);
+        let sources = self.inbound.upward().sources(&topic.name, &self.centre);
         let is_named = |pattern: &String| literal(pattern).as_ref() == Some(&topic.name);
-        if sources.is_empty() || self.inbound.route.topics.iter().any(is_named) {
+        if sources.is_empty() || self.inbound.route().settings().topics.iter().any(is_named) {
             return Ok(false);
         }
         if let Some(progress) = self.writer.committed().of(topic) {
             return Ok(progress.is_own);
         }
-        let found = self.inbound.local.cluster(Some(&sources)).await.map_err(Ended::Local)?;
+        let found =
+            self.inbound.route().local().cluster(Some(&sources)).await.map_err(Ended::Local)?;
         let Some(source) = found.topics.iter().find(|it| !it.error_code.is_error()) else {
             return Ok(false);
         };
         log::info!(
             "mirror {}: {} is this site's own copy of {}, so it is not copied back. To receive \
              what others write to it, add its exact name to topics",
-            self.inbound.route.name,
+            self.inbound.route().settings().name,
             topic.name,
             source.name
         );
@@ -103,7 +109,7 @@ impl Session<'_> {
     /// Applies `start` to the topics that exist when the route first sees the centre with a pattern
     /// that matches them. Later topics and partitions are copied from offset 0.
     async fn apply_start(&self, topics: &[Topic], changes: &mut Positions) -> Result<(), Ended> {
-        let (route, committed) = (&self.inbound.route, self.writer.committed());
+        let (route, committed) = (self.inbound.route().settings(), self.writer.committed());
         let current = Subscription { cluster: self.centre.clone(), patterns: route.topics.clone() };
         if committed.subscription.as_ref() == Some(&current) {
             return Ok(());
@@ -115,7 +121,8 @@ impl Session<'_> {
         for topic in topics.iter().filter(is_new) {
             let partitions = topic.partitions.iter();
             let wanted: Vec<_> = partitions.map(|it| (topic.name.clone(), it.index, at)).collect();
-            let found = self.inbound.centre.list_offsets(&wanted).await.map_err(Ended::Centre)?;
+            let found =
+                self.inbound.route().remote().list_offsets(&wanted).await.map_err(Ended::Centre)?;
             let offsets = found.iter().map(|found| found.offset.max(0)).collect();
             let progress = Progress { id: topic.id, offsets, is_own: false };
             changes.topics.insert(topic.name.clone(), progress);
@@ -129,9 +136,9 @@ impl Session<'_> {
     /// record from someone else. Otherwise the two routes would add prefixes forever.
     async fn create_local_topics(&mut self) {
         for topic in self.topics.values() {
-            if self.inbound.upward.writers(&topic.name).next().is_none()
+            if self.inbound.upward().writers(&topic.name).next().is_none()
                 && let Err(error) =
-                    self.writer.prepare(&self.inbound.local_name(&topic.name), topic).await
+                    self.writer.prepare(&self.inbound.route().target_name(&topic.name), topic).await
             {
                 self.unusable.push((topic.name.clone(), format!("the gateway: {error}")));
             }

@@ -11,11 +11,11 @@ use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
-use super::Ended;
 use super::copy::{Copied, Copier};
 use super::expiry::{Clocks, lifetime};
 use super::positions::{Positions, Progress};
-use super::session::{Key, Session};
+use super::session::Session;
+use super::state::{Ended, Key};
 use super::writer::Writer;
 
 /// Time after connecting for which the route waits for a clock that is evidently behind to be set.
@@ -52,7 +52,7 @@ impl Session<'_> {
             }
         }
         let clocks = self.clocks(&with_records).await?;
-        self.inbound.downlinks.opened().await;
+        self.inbound.downlinks().opened().await;
         for fetched in &with_records {
             let key = (fetched.topic.clone(), fetched.partition);
             match self.copy(fetched, clocks).await {
@@ -68,13 +68,13 @@ impl Session<'_> {
         let copier = Copier {
             source: &self.topics[name],
             partition: fetched.partition,
-            local_topic: &inbound.local_name(name),
+            local_topic: &inbound.route().target_name(name),
             centre: &self.centre,
-            site: &inbound.site,
-            expire_after: inbound.route.expire_after,
+            site: inbound.site(),
+            expire_after: inbound.route().settings().expire_after,
             clocks,
-            has_plain_writer: inbound.upward.writers(name).any(|(up, _)| !up.transactional),
-            checks_timestamps: inbound.rejects_timestamps.contains(name),
+            has_plain_writer: inbound.upward().writers(name).any(|(up, _)| !up.transactional),
+            checks_timestamps: inbound.rejects_timestamps(name),
         };
         copier.copy(self.writer, fetched).await
     }
@@ -86,12 +86,13 @@ impl Session<'_> {
                 return Err(Ended::Local(error));
             }
             Some(ErrorCode::INVALID_TIMESTAMP) => {
-                self.inbound.rejects_timestamps.insert(key.0.clone());
+                self.inbound.note_rejected_timestamp(&key.0);
             }
             Some(_) => {}
         }
         self.inbound.check_site().await.map_err(|_| Ended::Local(error.clone()))?;
-        let writer = Writer::open(&self.inbound.local, &self.inbound.route).await;
+        let writer =
+            Writer::open(self.inbound.route().local(), self.inbound.route().settings()).await;
         *self.writer = writer.map_err(Ended::Local)?;
         self.block(key, format!("the gateway: {error}"), false);
         Ok(())
@@ -110,7 +111,7 @@ impl Session<'_> {
         }
         let has_moved = !changes.is_empty();
         self.writer.commit(changes).await.map_err(Ended::Local)?;
-        self.inbound.handle.update(|status| status.transactions += u64::from(has_moved));
+        self.inbound.route().handle().update(|status| status.transactions += u64::from(has_moved));
         for (key, copied) in results {
             self.report(&key, &copied);
             match copied.error {
@@ -122,7 +123,7 @@ impl Session<'_> {
     }
 
     fn report(&mut self, key: &Key, copied: &Copied) {
-        let (route, (topic, partition)) = (&self.inbound.route.name, key);
+        let (route, (topic, partition)) = (&self.inbound.route().settings().name, key);
         if copied.expired > 0 {
             log::warn!(
                 "mirror {route}: {} records of {topic}-{partition} before offset {} had expired \
@@ -137,9 +138,9 @@ impl Session<'_> {
         });
         if let Some(gap) = &gap {
             log::warn!("mirror {route}: {gap}");
-            *self.inbound.gaps.entry(key.clone()).or_default() += copied.gaps;
+            self.inbound.add_gaps(key, copied.gaps);
         }
-        self.inbound.handle.update(|status| {
+        self.inbound.route().handle().update(|status| {
             status.records += copied.records;
             status.loops += copied.loops;
             status.expired += copied.expired;
@@ -152,7 +153,7 @@ impl Session<'_> {
     async fn reposition(&self, topic: &Topic, partition: i32) -> Result<Copied, Error> {
         let from = self.writer.committed().offset(topic, partition);
         let wanted = [EARLIEST, LATEST].map(|at| (topic.name.clone(), partition, at));
-        let found = self.inbound.centre.list_offsets(&wanted).await?;
+        let found = self.inbound.route().remote().list_offsets(&wanted).await?;
         let (start, end) = (found[0].offset, found[1].offset);
         let mut copied = Copied { position: from, ..Copied::default() };
         if from < start {
@@ -192,7 +193,7 @@ impl Session<'_> {
                 log::warn!(
                     "mirror {}: the gateway's clock is more than an hour behind the records at \
                      the centre, so commands may expire too late. Set up NTP",
-                    self.inbound.route.name
+                    self.inbound.route().settings().name
                 );
                 return Ok(clocks);
             }
@@ -207,7 +208,8 @@ impl Session<'_> {
             let mut records = batch::records(&section, header.records_count).map_while(Result::ok);
             records.any(|record| lifetime(&record, None).is_some())
         };
-        self.inbound.route.expire_after.is_some() || Batches::new(fetched).flatten().any(has_expiry)
+        self.inbound.route().settings().expire_after.is_some()
+            || Batches::new(fetched).flatten().any(has_expiry)
     }
 
     /// The highest timestamp in a response, or at the end of the backlog after it. That end is
@@ -225,7 +227,7 @@ impl Session<'_> {
         let from = FetchFrom { topic: key.0.clone(), partition: key.1, offset: offset - 1 };
         let max_wait = Duration::ZERO;
         let limits = FetchLimits { max_wait, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
-        let tail = self.inbound.centre.fetch(&[from], limits).await?;
+        let tail = self.inbound.route().remote().fetch(&[from], limits).await?;
         let timestamp = tail.first().map_or(-1, |tail| extent(tail).1);
         self.tails.insert(key, (offset, timestamp));
         Ok(newest.max(timestamp))

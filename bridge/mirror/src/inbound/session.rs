@@ -12,8 +12,8 @@ use futures_lite::future::{self, BoxedLocal, FutureExt};
 use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
 use weir_protocol::types::TopicId;
 
+use super::state::{Ended, Inbound, Key};
 use super::writer::Writer;
-use super::{Ended, FETCH_BYTES_MIN, Inbound};
 use crate::status::{PartitionStatus, RefusedTopic, State};
 
 /// Interval between checks that this gateway should still run the route.
@@ -24,12 +24,6 @@ const ROUND_MIN: Duration = Duration::from_millis(200);
 
 /// The first delay for a partition that fails. It doubles with each failure.
 const BLOCKED_FIRST: Duration = Duration::from_millis(500);
-
-/// After a fetch that completes within this time, the next one may be larger.
-const QUICK: Duration = Duration::from_secs(2);
-
-/// A partition at the centre: topic and index.
-pub(super) type Key = (String, i32);
 
 pub(super) struct Session<'a> {
     pub inbound: &'a mut Inbound,
@@ -97,7 +91,7 @@ impl<'a> Session<'a> {
         loop {
             if self.is_outdated && !self.pending.is_empty() {
                 self.pending.clear();
-                self.inbound.centre.disconnect();
+                self.inbound.route().remote().disconnect();
             }
             if self.pending.is_empty() {
                 self.start_round().await?;
@@ -105,7 +99,7 @@ impl<'a> Session<'a> {
             self.send_fetches();
             let is_idle = self.pending.is_empty();
             let wake_at = if is_idle { check_at.min(self.round_ends) } else { check_at };
-            let handle = self.inbound.handle.clone();
+            let handle = self.inbound.route().handle().clone();
             let woken = async {
                 handle.woken().await;
                 check_at = Instant::now();
@@ -133,8 +127,8 @@ impl<'a> Session<'a> {
         let delay = delay.min(self.inbound.pace().blocked_max);
         if before.is_none_or(|before| before.reason != reason) {
             let message = format!("{}-{}: {reason}", key.0, key.1);
-            log::warn!("mirror {}: {message}; retrying", self.inbound.route.name);
-            self.inbound.handle.update(|status| status.last_error = Some(message));
+            log::warn!("mirror {}: {message}; retrying", self.inbound.route().settings().name);
+            self.inbound.route().handle().update(|status| status.last_error = Some(message));
         }
         self.blocked.insert(key, Blocked { until: Instant::now() + delay, delay, reason });
         self.is_outdated |= is_outdated;
@@ -150,12 +144,12 @@ impl<'a> Session<'a> {
             let position = self.writer.committed().offset(topic, partition);
             let end = self.ends.get(&key).map_or(position, |end| position.max(*end));
             PartitionStatus {
-                target_topic: self.inbound.local_name(&topic.name),
+                target_topic: self.inbound.route().target_name(&topic.name),
                 source_position: position,
                 source_end: end,
                 lag: end - position,
                 target_offset: -1,
-                gaps: self.inbound.gaps.get(&key).copied().unwrap_or(0),
+                gaps: self.inbound.gaps(&key),
                 last_error: self.blocked.get(&key).map(|blocked| blocked.reason.clone()),
                 topic: key.0,
                 partition,
@@ -168,7 +162,7 @@ impl<'a> Session<'a> {
         let errors = rows.iter().filter_map(|it| Some((it.topic.clone(), it.last_error.clone()?)));
         let refused: BTreeMap<_, _> = errors.chain(self.unusable.iter().cloned()).collect();
         let refused = refused.into_iter().map(|(topic, reason)| RefusedTopic { topic, reason });
-        self.inbound.handle.update(|status| {
+        self.inbound.route().handle().update(|status| {
             (status.state, status.refused) = (State::Streaming, refused.collect());
             status.partitions = rows;
             status.sum_up();
@@ -187,14 +181,11 @@ impl<'a> Session<'a> {
             self.ends.retain(|key, _| is_same(&key.0));
             self.tails.retain(|key, _| is_same(&key.0));
             self.blocked.retain(|key, _| is_same(&key.0));
-            // One change often follows another, so the interval is short after each.
-            let every = &mut self.inbound.list_every;
+
             let has_changed = !before.is_empty() && before != self.topics;
-            *every = if has_changed { Duration::ZERO } else { *every * 2 };
-            *every = (*every).clamp(pace.list_first, pace.hold * 2);
-            self.list_at = Instant::now() + *every;
+            self.list_at = Instant::now() + self.inbound.next_list_interval(has_changed);
             if self.topics.is_empty() {
-                self.inbound.backoff.reset();
+                self.inbound.reset_backoff();
             }
         }
         let now = Instant::now();
@@ -230,7 +221,7 @@ impl<'a> Session<'a> {
             let id = |it: &FetchFrom| Some((it.topic.clone(), self.topics.get(&it.topic)?.id));
             let ids: BTreeMap<String, TopicId> = from.iter().filter_map(id).collect();
             let partitions = from.iter().map(|it| (it.topic.clone(), it.partition)).collect();
-            let client = self.inbound.centre.clone();
+            let client = self.inbound.route().remote().clone();
             let max_bytes = self.inbound.fetch_bytes() as i32;
             let limits =
                 FetchLimits { max_wait, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
@@ -265,9 +256,7 @@ impl<'a> Session<'a> {
             Ok(fetched) => fetched,
             Err(error) => {
                 if error.kind == ErrorKind::TimedOut {
-                    self.inbound.fetch_bytes = FETCH_BYTES_MIN;
-                    // A longer hold also leaves more time for a large batch on a slow link.
-                    self.inbound.list_every = self.inbound.pace().hold;
+                    self.inbound.note_timeout();
                 }
                 if self.pending.is_empty() || error.kind == ErrorKind::Login {
                     return Err(Ended::Centre(error));
@@ -280,17 +269,14 @@ impl<'a> Session<'a> {
             }
         };
         let bytes: usize = fetched.iter().map(|it| it.records.len()).sum();
-        if took < QUICK && bytes * 2 >= self.inbound.fetch_bytes {
-            let bytes_max = self.inbound.route.transaction_bytes;
-            self.inbound.fetch_bytes = (self.inbound.fetch_bytes * 2).min(bytes_max);
-        }
-        self.inbound.handle.update(|status| status.bytes += bytes as u64);
+        self.inbound.note_response(bytes, took);
+        self.inbound.route().handle().update(|status| status.bytes += bytes as u64);
         let has_moved = self.store(fetched).await?;
-        self.inbound.backoff.reset();
+        self.inbound.reset_backoff();
         self.publish_status();
         // The next response is likely to be as large. The claim is not held during the fetch,
         // because an idle route would then block the rest of the budget for the others.
-        drop(self.inbound.account.admit(bytes.min(self.inbound.fetch_bytes())).await);
+        drop(self.inbound.route().account().admit(bytes.min(self.inbound.fetch_bytes())).await);
         if !has_moved {
             // Guards against a broker that does not hold fetches.
             smol::Timer::at(pending.sent + ROUND_MIN).await;

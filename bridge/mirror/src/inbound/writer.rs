@@ -191,7 +191,7 @@ impl Writer {
 }
 
 /// The same on all gateways of the site.
-pub(super) fn transactional_id(route: &Route) -> String {
+pub(crate) fn transactional_id(route: &Route) -> String {
     format!("weir.down.{}", route.name)
 }
 

@@ -32,12 +32,13 @@ use weir_client::{
     Batch, Batches, Client, CoverageLookup, FetchFrom, FetchLimits, Result, decode_records,
 };
 
-use self::plan::{Plan, Skip};
+use self::plan::{Plan, Planner, Skip, save_floor};
+use crate::batch_set::Load;
 use crate::floor::Floor;
 use crate::gap::{Gap, Thinned};
+use crate::pipeline::Pipeline;
 use crate::progress::Key;
-use crate::reader::{Load, Marker, ReadPartition};
-use crate::session::Session;
+use crate::reader::{Marker, ReadPartition};
 
 /// Interval between plans while the route lags, or while its table cannot be used.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
@@ -86,28 +87,26 @@ impl Thinning {
             && !is_sending_rows
             && self.planned_at.is_none_or(|at| at.elapsed() >= interval)
     }
-}
 
-impl Session<'_> {
-    /// Notes whether the last batch set was full. Returns whether [`Session::thin`] has work to do
-    /// before the next one is read.
-    pub fn note_load(&mut self, is_full: bool) -> bool {
-        self.thinning.is_behind = is_full;
-        self.may_thin() && (self.thinning.plan.is_some() || self.thinning.is_due())
+    /// Notes whether the last batch set was full. Returns whether [`Thinning::next_markers`] has
+    /// work to do before the next one is read.
+    pub fn note_load(&mut self, pipeline: &Pipeline<'_>, is_full: bool) -> bool {
+        self.is_behind = is_full;
+        may_thin(pipeline) && (self.plan.is_some() || self.is_due())
     }
 
     /// Advances the plan, and returns a batch set of markers if any are due. No batch set may be in
     /// flight. After any error here, the raw records are sent.
-    pub async fn thin(&mut self) -> Option<Load> {
-        self.reader.held = None;
-        if !self.may_thin() {
+    pub async fn next_markers(&mut self, pipeline: &mut Pipeline<'_>) -> Option<Load> {
+        pipeline.reader.held = None;
+        if !may_thin(pipeline) {
             return None;
         }
-        match self.step().await {
+        match self.step(pipeline).await {
             Ok(load) => load,
             Err(problem) => {
-                self.thinning.plan = None;
-                self.report(Some(problem));
+                self.plan = None;
+                self.report(pipeline, Some(problem));
                 None
             }
         }
@@ -115,42 +114,34 @@ impl Session<'_> {
 
     /// Call this before a batch set is sent: the loss of rows must be saved before their gap marker
     /// moves the table's position past them.
-    pub async fn note_lost_rows(&mut self, load: &Load) {
-        let Some(thin) = &self.route.settings.thin else { return };
+    pub async fn note_lost_rows(&mut self, pipeline: &Pipeline<'_>, load: &Load) {
+        let Some(thin) = &pipeline.route.settings().thin else { return };
         let parts = load.parts.iter().filter(|part| *part.key.0 == *thin.table);
         if parts.flat_map(|part| &part.pieces).any(|piece| piece.is_marker) {
             // The next plan raises the floor. After an outage, that would include its backlog.
-            (self.thinning.plan, self.thinning.planned_at) = (None, None);
-            self.save_floor(Floor::after_loss(&thin.table)).await;
+            (self.plan, self.planned_at) = (None, None);
+            save_floor(pipeline.route, Floor::after_loss(&thin.table)).await;
         }
     }
 
-    pub fn marker_refused(&mut self, problem: String) {
-        (self.thinning.plan, self.thinning.is_refused) = (None, true);
-        self.report(Some(problem));
+    pub fn marker_refused(&mut self, pipeline: &Pipeline<'_>, problem: String) {
+        (self.plan, self.is_refused) = (None, true);
+        self.report(pipeline, Some(problem));
     }
 
-    /// Forgets the floor of a table that the route no longer uses, as nothing keeps it current.
-    pub async fn forget_floor(&self) {
-        let table = self.route.settings.thin.as_ref().map(|thin| &thin.table);
-        if table != Some(&self.route.store.route().unwrap_or_default().floor.table) {
-            self.save_floor(Floor::default()).await;
+    async fn step(
+        &mut self,
+        pipeline: &mut Pipeline<'_>,
+    ) -> std::result::Result<Option<Load>, String> {
+        if self.is_due() {
+            let is_first = self.planned_at.replace(Instant::now()).is_none();
+            self.plan =
+                Planner::new(pipeline, &*self.coverages).plan(is_first || self.is_behind).await?;
+            self.report(pipeline, None);
         }
-    }
-
-    fn may_thin(&self) -> bool {
-        self.route.settings.thin.is_some() && self.rollback.is_none()
-    }
-
-    async fn step(&mut self) -> std::result::Result<Option<Load>, String> {
-        if self.thinning.is_due() {
-            let is_first = self.thinning.planned_at.replace(Instant::now()).is_none();
-            self.thinning.plan = self.plan(is_first || self.thinning.is_behind).await?;
-            self.report(None);
-        }
-        let Some(mut plan) = self.thinning.plan.take() else { return Ok(None) };
+        let Some(mut plan) = self.plan.take() else { return Ok(None) };
         if plan.rows_left > 0 {
-            let left = self.rows_left(&plan)?;
+            let left = rows_left(pipeline, &plan)?;
             if left < plan.rows_left {
                 (plan.rows_left, plan.moved_at) = (left, Instant::now());
             } else if plan.moved_at.elapsed() > ROWS_WITHIN {
@@ -159,86 +150,26 @@ impl Session<'_> {
         }
         let mut markers = Vec::new();
         if plan.rows_left > 0 {
-            self.reader.held = plan.skips.first().map(|skip| skip.key.0.clone());
-            self.is_late = true;
+            pipeline.reader.held = plan.skips.first().map(|skip| skip.key.0.clone());
         } else {
             // A skip stays in the plan until it is committed, because its marker may need
             // resending.
-            plan.skips.retain(|skip| self.position(&skip.key) < skip.offsets.end);
+            plan.skips.retain(|skip| pipeline.writer.position(&skip.key) < skip.offsets.end);
             for skip in &plan.skips {
-                let found = self.markers(skip, &plan.target_table).await;
+                let found = skip_markers(pipeline, skip, &plan.target_table).await;
                 markers.extend(found.map_err(|error| error.to_string())?);
             }
         }
-        self.thinning.plan = (!plan.skips.is_empty()).then_some(plan);
-        self.is_late |= !markers.is_empty();
-        Ok((!markers.is_empty()).then(|| self.reader.load_of_markers(markers)))
-    }
+        self.plan = (!plan.skips.is_empty()).then_some(plan);
 
-    /// The number of the table's offsets that the target needs before anything is skipped.
-    fn rows_left(&self, plan: &Plan) -> std::result::Result<i64, String> {
-        let mut left = 0;
-        for (key, end) in &plan.row_ends {
-            let read = self.reader.partitions.iter().find(|read| read.key == *key);
-            let (Some(read), Some(written)) = (read, self.writer.written.get(key)) else {
-                return Err(format!("partition {} of the table is not being mirrored", key.1));
-            };
-            let unsent = (end - written.position.progress.oldest_unsent()).max(0);
-            if let Some(error) = read.error.as_ref().filter(|_| read.is_refused && unsent > 0) {
-                return Err(error.clone());
-            }
-            left += unsent;
-        }
-        Ok(left)
-    }
-
-    /// The markers for a skip, or none while records before it are still to be sent.
-    async fn markers(&self, skip: &Skip, target_table: &str) -> Result<Vec<Marker>> {
-        let (key, position) = (&skip.key, self.position(&skip.key));
-        let is_free = |read: &ReadPartition| read.key == *key && !read.is_stuck();
-        let source = &self.reader.source;
-        if !self.reader.partitions.iter().any(is_free) {
-            return Ok(Vec::new());
-        }
-        let (from, to) = (skip.offsets.start.max(position), skip.offsets.end);
-        let mut markers = Vec::new();
-        if position < from {
-            if source.log_start(&key.0, key.1).await? < from {
-                return Ok(markers);
-            }
-            // The reader would report all deleted records as lost, including the covered ones.
-            let gap = Gap { from: position, to: from, reason: Gap::TRIMMED.into() };
-            markers.push(Marker { key: key.clone(), gap, thinned: None });
-        }
-        let last = times(source, key, (to - LAST_RECORD_OFFSETS).max(from)..to).await?;
-        let thinned = Thinned {
-            table: target_table.into(),
-            first_timestamp: times(source, key, from..to).await?.first().copied(),
-            last_timestamp: last.last().copied(),
-        };
-        let gap = Gap { from, to, reason: Gap::THINNED.into() };
-        markers.push(Marker { key: key.clone(), gap, thinned: Some(thinned) });
-        Ok(markers)
-    }
-
-    fn position(&self, key: &Key) -> i64 {
-        self.writer.written.get(key).map_or(i64::MAX, |it| it.position.progress.position)
-    }
-
-    async fn save_floor(&self, floor: Floor) {
-        let mut record = self.route.store.route().unwrap_or_default();
-        if record.floor != floor {
-            record.floor = floor;
-            self.route.store.set_route(record);
-            self.route.save().await;
-        }
+        Ok((!markers.is_empty()).then(|| pipeline.reader.load_of_markers(markers)))
     }
 
     /// Publishes the reason why the table cannot be used, and logs it when it changes.
-    fn report(&mut self, problem: Option<String>) {
-        self.thinning.has_problem = problem.is_some();
-        let table = self.route.settings.thin.as_ref().map_or("", |thin| &thin.table);
-        self.route.handle.update(|status| {
+    fn report(&mut self, pipeline: &Pipeline<'_>, problem: Option<String>) {
+        self.has_problem = problem.is_some();
+        let table = pipeline.route.settings().thin.as_ref().map_or("", |thin| &thin.table);
+        pipeline.route.handle().update(|status| {
             if let Some(problem) = problem.as_ref().filter(|_| problem != status.thin_error) {
                 log::warn!(
                     "mirror {}: cannot thin with {table}: {problem}; any backlog is sent in full",
@@ -248,6 +179,68 @@ impl Session<'_> {
             status.thin_error = problem;
         });
     }
+}
+
+/// Forgets the floor of a table that the route no longer uses, as nothing keeps it current.
+pub(crate) async fn forget_floor(pipeline: &Pipeline<'_>) {
+    let table = pipeline.route.settings().thin.as_ref().map(|thin| &thin.table);
+    if table != Some(&pipeline.route.store().route().unwrap_or_default().floor.table) {
+        save_floor(pipeline.route, Floor::default()).await;
+    }
+}
+
+fn may_thin(pipeline: &Pipeline<'_>) -> bool {
+    pipeline.route.settings().thin.is_some() && pipeline.rollback.is_none()
+}
+
+/// The number of the table's offsets that the target needs before anything is skipped.
+fn rows_left(pipeline: &Pipeline<'_>, plan: &Plan) -> std::result::Result<i64, String> {
+    let mut left = 0;
+    for (key, end) in &plan.row_ends {
+        let read = pipeline.reader.partitions.iter().find(|read| read.key == *key);
+        let (Some(read), Some(written)) = (read, pipeline.writer.written.get(key)) else {
+            return Err(format!("partition {} of the table is not being mirrored", key.1));
+        };
+        let unsent = (end - written.position.progress.oldest_unsent()).max(0);
+        if let Some(error) = read.error.as_ref().filter(|_| read.is_refused && unsent > 0) {
+            return Err(error.clone());
+        }
+        left += unsent;
+    }
+    Ok(left)
+}
+
+/// The markers for a skip, or none while records before it are still to be sent.
+async fn skip_markers(
+    pipeline: &Pipeline<'_>,
+    skip: &Skip,
+    target_table: &str,
+) -> Result<Vec<Marker>> {
+    let (key, position) = (&skip.key, pipeline.writer.position(&skip.key));
+    let is_free = |read: &ReadPartition| read.key == *key && !read.is_stuck();
+    let source = pipeline.route.local();
+    if !pipeline.reader.partitions.iter().any(is_free) {
+        return Ok(Vec::new());
+    }
+    let (from, to) = (skip.offsets.start.max(position), skip.offsets.end);
+    let mut markers = Vec::new();
+    if position < from {
+        if source.log_start(&key.0, key.1).await? < from {
+            return Ok(markers);
+        }
+        // The reader would report all deleted records as lost, including the covered ones.
+        let gap = Gap { from: position, to: from, reason: Gap::TRIMMED.into() };
+        markers.push(Marker { key: key.clone(), gap, thinned: None });
+    }
+    let last = times(source, key, (to - LAST_RECORD_OFFSETS).max(from)..to).await?;
+    let thinned = Thinned {
+        table: target_table.into(),
+        first_timestamp: times(source, key, from..to).await?.first().copied(),
+        last_timestamp: last.last().copied(),
+    };
+    let gap = Gap { from, to, reason: Gap::THINNED.into() };
+    markers.push(Marker { key: key.clone(), gap, thinned: Some(thinned) });
+    Ok(markers)
 }
 
 /// The timestamps of the records that one small fetch finds at the start of a range. There are none

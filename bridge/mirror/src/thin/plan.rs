@@ -3,13 +3,14 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use weir_client::{Coverage, Error, Topic};
+use weir_client::{Coverage, CoverageLookup, Error, Topic};
 use weir_net::runtime::wall_ms;
 
 use crate::backlog::sizes;
+use crate::context::RouteContext;
 use crate::floor::Floor;
+use crate::pipeline::Pipeline;
 use crate::progress::Key;
-use crate::session::Session;
 use crate::settings::Thin;
 
 pub(super) struct Plan {
@@ -48,16 +49,26 @@ impl From<Error> for Problem {
     }
 }
 
-impl Session<'_> {
+/// Plans the skips for the current state of a session.
+pub(super) struct Planner<'a> {
+    pipeline: &'a Pipeline<'a>,
+    coverages: &'a dyn CoverageLookup,
+}
+
+impl<'a> Planner<'a> {
+    pub fn new(pipeline: &'a Pipeline<'a>, coverages: &'a dyn CoverageLookup) -> Planner<'a> {
+        Planner { pipeline, coverages }
+    }
+
     /// Checks that the table can be used, and plans the skips if `is_behind`.
     pub(super) async fn plan(&self, is_behind: bool) -> Result<Option<Plan>, String> {
-        let Some(thin) = &self.route.settings.thin else { return Ok(None) };
+        let Some(thin) = &self.pipeline.route.settings().thin else { return Ok(None) };
         self.try_plan(thin, is_behind).await.map_err(|problem| problem.0)
     }
 
     async fn try_plan(&self, thin: &Thin, is_behind: bool) -> Result<Option<Plan>, Problem> {
-        let source = &self.reader.source;
-        let coverage = self.thinning.coverages.get(source, &thin.table).await?.map_err(Problem)?;
+        let source = self.pipeline.route.local();
+        let coverage = self.coverages.get(source, &thin.table).await?.map_err(Problem)?;
         self.check_topics(thin, &coverage).map_err(Problem)?;
         let (table, input) =
             (source.topic(&thin.table).await?, source.topic(&coverage.input).await?);
@@ -93,7 +104,7 @@ impl Session<'_> {
             let end = source.log_end(&table.name, partition.index).await?;
             row_ends.push(((table.name.as_str().into(), partition.index), end));
         }
-        let target_table = format!("{}{}", self.route.settings.prefix, table.name);
+        let target_table = format!("{}{}", self.pipeline.route.settings().prefix, table.name);
         let (rows_left, moved_at) = (i64::MAX, Instant::now());
         Ok(Some(Plan { skips, target_table, row_ends, rows_left, moved_at }))
     }
@@ -104,12 +115,12 @@ impl Session<'_> {
         if *output != thin.table {
             return Err(format!("its topic is {output}: create it without KAFKA_TOPIC"));
         }
-        if !self.route.filter.matches(input) {
+        if !self.pipeline.route.filter().matches(input) {
             return Err(format!("it reads {input}, which is not one of the mirror's topics"));
         }
         let find = |topic: &String| {
-            let found = self.reader.partitions.iter().find(|read| *read.key.0 == **topic);
-            let failure = self.topics_failed.get(topic).cloned();
+            let found = self.pipeline.reader.partitions.iter().find(|read| *read.key.0 == **topic);
+            let failure = self.pipeline.failed_topics.get(topic).cloned();
             found.ok_or_else(|| failure.unwrap_or(format!("{topic} is not being mirrored yet")))
         };
         if find(output)?.compacted {
@@ -123,13 +134,14 @@ impl Session<'_> {
 
     /// Brings the floor up to date, and returns its offsets.
     async fn floor(&self, table: &Topic, input: &Topic) -> Result<Vec<i64>, Error> {
-        let source = &self.reader.source;
-        let mut floor = self.route.store.route().unwrap_or_default().floor;
+        let source = self.pipeline.route.local();
+        let mut floor = self.pipeline.route.store().route().unwrap_or_default().floor;
         if floor.table != table.name {
             // Rows that were deleted before now may not have reached the target.
             floor = Floor { table: table.name.clone(), ..Floor::default() };
             for partition in &table.partitions {
-                let first = self.route.store.place(&table.name, table.id, partition.index).first;
+                let first =
+                    self.pipeline.route.store().place(&table.name, table.id, partition.index).first;
                 floor.is_outdated |=
                     first > 0 || source.log_start(&table.name, partition.index).await? > 0;
             }
@@ -141,16 +153,17 @@ impl Session<'_> {
             }
         }
         let offsets = if floor.input_id == input.id { floor.offsets.clone() } else { Vec::new() };
-        self.save_floor(floor).await;
+        save_floor(self.pipeline.route, floor).await;
         Ok(offsets)
     }
 
     async fn waiting(&self, thin: &Thin, input: &Topic) -> Result<Vec<Waiting>, Error> {
-        let source = &self.reader.source;
+        let source = self.pipeline.route.local();
         let sizes = sizes(source, std::slice::from_ref(input)).await;
         let mut waiting = Vec::new();
-        for read in self.reader.partitions.iter().filter(|read| *read.key.0 == *input.name) {
-            let (start, end) = self.reader.range(&read.key.0, read.key.1).await?;
+        for read in self.pipeline.reader.partitions.iter().filter(|read| *read.key.0 == *input.name)
+        {
+            let (start, end) = self.pipeline.reader.range(&read.key.0, read.key.1).await?;
             let mut recent = 0;
             if let Some(age) = thin.older_than {
                 let time = (wall_ms() - age.as_millis() as i64).max(0);
@@ -158,10 +171,19 @@ impl Session<'_> {
                 recent = found.first().map(|it| it.offset).filter(|at| *at >= 0).unwrap_or(end);
             }
             let bytes = sizes.get(&(input.name.clone(), read.key.1)).copied().unwrap_or(0);
-            let (key, position) = (read.key.clone(), self.position(&read.key));
+            let (key, position) = (read.key.clone(), self.pipeline.writer.position(&read.key));
             waiting.push(Waiting { key, position, log: start..end, bytes, recent });
         }
         Ok(waiting)
+    }
+}
+
+pub(super) async fn save_floor(route: &RouteContext, floor: Floor) {
+    let mut record = route.store().route().unwrap_or_default();
+    if record.floor != floor {
+        record.floor = floor;
+        route.store().set_route(record);
+        route.save().await;
     }
 }
 

@@ -30,11 +30,11 @@ use weir_protocol::error::ErrorCode;
 
 use self::slice::Slice;
 use crate::backoff::Backoff;
+use crate::batch_set::{Load, LoadPart};
 use crate::link::Link;
 use crate::position::group::decode_all;
 use crate::position::{Format, Position, Positions};
 use crate::progress::{Key, Lane};
-use crate::reader::{Load, LoadPart};
 use crate::refusal::{Refusal, concerns_codec, concerns_size};
 use crate::store::RouteStore;
 use crate::usage::Account;
@@ -74,7 +74,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_FAILING: Duration = Duration::from_millis(200);
 
 pub(super) struct Writer {
-    pub target: Client,
+    target: Client,
     /// `None` for a target without transactions.
     transaction: Option<Transaction>,
     /// The group that holds the positions.
@@ -97,8 +97,8 @@ pub(super) struct Writer {
     closed_on: BTreeMap<Key, (i64, u32)>,
     link: Link,
     /// The monthly budget, which admits each transaction.
-    pub account: Option<Account>,
-    pub store: Option<RouteStore>,
+    account: Option<Account>,
+    store: Option<RouteStore>,
 }
 
 /// The reason why a partition's records were not committed.
@@ -189,6 +189,21 @@ impl Writer {
             }
         }
         Ok(outcomes)
+    }
+
+    /// Makes the writer obey the route's budget, and save the offsets of records in shared topics.
+    pub fn attach(&mut self, account: Account, store: RouteStore) {
+        (self.account, self.store) = (Some(account), Some(store));
+    }
+
+    /// Whether any partition has records left for the backfill lane.
+    pub fn has_backlog(&self) -> bool {
+        self.written.values().any(|written| !written.position.progress.backlog.is_empty())
+    }
+
+    /// The live lane's position in a partition; `i64::MAX` if the partition is not mirrored.
+    pub fn position(&self, key: &Key) -> i64 {
+        self.written.get(key).map_or(i64::MAX, |it| it.position.progress.position)
     }
 
     /// Whether the link has become fast enough for a shorter transaction timeout.

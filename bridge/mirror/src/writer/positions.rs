@@ -6,9 +6,9 @@ use weir_client::{CommittedOffset, Error, ErrorKind, Result};
 use weir_protocol::error::ErrorCode;
 
 use super::{Writer, Written};
+use crate::batch_set::Load;
 use crate::position::{Position, Positions, shared};
 use crate::progress::Key;
-use crate::reader::Load;
 
 /// Number of offsets by which the saved range of unconfirmed offsets extends beyond the last
 /// record. A site on a quiet partition saves it rarely, and a search reads at most this many

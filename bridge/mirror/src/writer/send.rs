@@ -11,8 +11,8 @@ use weir_protocol::error::ErrorCode;
 
 use super::slice::Slice;
 use super::{Reason, Reasons, Writer, Written};
+use crate::batch_set::LoadPart;
 use crate::progress::{Key, Lane};
-use crate::reader::LoadPart;
 use crate::rebatch::Piece;
 use crate::refusal::{Refusal, concerns_codec};
 

@@ -1,6 +1,6 @@
 //! Divides a batch set into transactions that are sized for the link.
 
-use crate::reader::LoadPart;
+use crate::batch_set::LoadPart;
 use crate::rebatch::Piece;
 
 /// The range of a part's batches that belongs to one transaction.
@@ -45,12 +45,5 @@ impl<'a> Slice<'a> {
     pub fn is_done(&mut self) -> bool {
         self.from = self.to;
         self.to == self.part.pieces.len()
-    }
-}
-
-impl LoadPart {
-    /// The source position after the batch at an index.
-    pub(super) fn position_behind(&self, at: usize) -> i64 {
-        if at + 1 == self.pieces.len() { self.next } else { self.pieces[at].last + 1 }
     }
 }

@@ -1,0 +1,82 @@
+//! Updates an upward route's counters and rates in its status.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use crate::batch_set::Load;
+use crate::context::RouteContext;
+use crate::status::RouteHandle;
+use crate::writer::Writer;
+
+/// Minimum period over which rates are averaged.
+const RATE_WINDOW: Duration = Duration::from_secs(2);
+
+/// Derives a route's rates from its counters.
+pub(crate) struct Throughput {
+    since: Instant,
+    records: u64,
+    bytes: u64,
+}
+
+impl Throughput {
+    pub fn starting_now() -> Throughput {
+        Throughput { since: Instant::now(), records: 0, bytes: 0 }
+    }
+
+    /// Updates the rates in the status, unless the last update was too recent.
+    pub fn publish(&mut self, handle: &RouteHandle) {
+        let elapsed = self.since.elapsed();
+        if elapsed < RATE_WINDOW {
+            return;
+        }
+        handle.update(|status| {
+            status.records_per_second =
+                (status.records - self.records) as f64 / elapsed.as_secs_f64();
+            status.bytes_per_second = (status.bytes - self.bytes) as f64 / elapsed.as_secs_f64();
+            (self.since, self.records, self.bytes) = (Instant::now(), status.records, status.bytes);
+        });
+    }
+}
+
+/// Counts the part of a batch set that the writer has committed, and logs its gaps. `is_complete`
+/// is false if sending failed part way.
+pub(crate) fn count_delivered(
+    route: &RouteContext,
+    load: &Load,
+    writer: &Writer,
+    is_complete: bool,
+) {
+    route.handle().update(|status| {
+        status.bytes += if is_complete { load.bytes as u64 } else { 0 };
+        status.transactions += u64::from(is_complete);
+        for part in &load.parts {
+            let Some(written) = writer.written.get(&part.key) else { continue };
+            let (topic, partition) = &part.key;
+            let position = &written.position;
+            let reached = position.progress.reached(load.lane);
+            let (records, gaps) = part.arrived(reached);
+            if gaps > 0 {
+                log::warn!("mirror {}: a gap in {topic}-{partition}", route.settings().name);
+            }
+            if let Some(Range { start, end }) = part.thinned(reached) {
+                log::info!(
+                    "mirror {}: thinned offsets {start} to {} of {topic}-{partition}; the \
+                     target has the table's rows instead",
+                    route.settings().name,
+                    end - 1
+                );
+                status.thinned += (end - start) as u64;
+            }
+            status.records += records;
+            status.gaps += gaps;
+            status.loops += if reached >= part.next { part.loops } else { 0 };
+            let mut rows = status.partitions.iter_mut();
+            let row = rows.find(|row| *row.topic == **topic && row.partition == *partition);
+            if let Some(row) = row {
+                row.moved(&position.progress, position.target_next);
+                row.gaps += gaps;
+            }
+        }
+        status.sum_up();
+    });
+}

@@ -1,0 +1,92 @@
+//! Creates a route's topics on the target, and adds partitions to them.
+
+use weir_client::{Broker, Error, ErrorKind, NewTopic, Topic};
+use weir_protocol::error::ErrorCode;
+use weir_protocol::types::TopicId;
+
+use crate::context::RouteContext;
+use crate::pipeline::Pipeline;
+use crate::position::shared::SOURCE_PARTITIONS_MAX;
+use crate::progress::Lane;
+
+/// The metadata of a topic on the target.
+pub(super) struct TargetTopic {
+    /// `TopicId::NONE` from brokers older than Kafka 2.8.
+    pub id: TopicId,
+    /// Whether the topic has just been created.
+    pub is_new: bool,
+    pub partitions: usize,
+}
+
+/// The partitions of a shared topic that a site creates: about 30 sites each in a fleet of 1,000.
+const SHARED_PARTITIONS: usize = 32;
+
+/// Creates the topic on the target, or adds partitions until it has as many as the source. A
+/// shared topic is never changed.
+pub(crate) async fn ensure_target(
+    pipeline: &Pipeline<'_>,
+    topic: &Topic,
+    lane: Lane,
+) -> Result<TargetTopic, Error> {
+    let name = lane.topic(&pipeline.route.target_name(&topic.name));
+    let (needed, count) = match pipeline.route.is_shared() {
+        true => shared_partitions(pipeline, topic, lane),
+        false => (topic.partitions.len(), topic.partitions.len()),
+    };
+    let (found, is_new) = match pipeline.route.remote().topic(&name).await {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+            (create_target(pipeline.route, &name, count as i32).await?, true)
+        }
+        found => (found?, false),
+    };
+    let partitions = found.partitions.len();
+    if partitions < needed && pipeline.route.is_shared() {
+        return Err(too_few_partitions(&name, partitions, needed));
+    } else if partitions < needed {
+        pipeline.route.remote().create_partitions(&name, count as i32).await?;
+    }
+    Ok(TargetTopic { id: found.id, is_new, partitions: partitions.max(needed) })
+}
+
+async fn create_target(route: &RouteContext, name: &str, count: i32) -> Result<Topic, Error> {
+    let target = route.remote();
+    let new = NewTopic {
+        name: name.into(),
+        partitions: count,
+        replication_factor: route.settings().replication_factor,
+        configs: Vec::new(),
+    };
+    match target.create_topic(&new).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
+        other => other?,
+    }
+    log::info!("mirror {}: created topic {name}", route.settings().name);
+    // The new topic may take a moment to appear in the brokers' metadata.
+    target.retry(Broker::Leader(name, 0), async || target.topic(name).await).await
+}
+
+/// The number of partitions that a lane's shared topic needs, and the number to create it with.
+fn shared_partitions(pipeline: &Pipeline<'_>, topic: &Topic, lane: Lane) -> (usize, usize) {
+    let needed = topic.partitions.len().div_ceil(SOURCE_PARTITIONS_MAX);
+    let saved = pipeline.route.store().topic(&topic.name).unwrap_or_default();
+    let live = pipeline.writer.written.get(&(topic.name.as_str().into(), 0));
+    match (lane, live) {
+        (Lane::Backfill, Some(live)) => (live.partition(0) as usize + 1, live.target_partitions),
+        (Lane::Backfill, None) => (saved.placement.partition(0) as usize + 1, SHARED_PARTITIONS),
+        (Lane::Live, _) => (needed, needed.max(SHARED_PARTITIONS)),
+    }
+}
+
+fn too_few_partitions(topic: &str, found: usize, needed: usize) -> Error {
+    let context = format!(
+        "this site needs {needed} partitions in the shared topic {topic}, which has {found}. Add \
+         them at the centre, since a site never changes a shared topic"
+    );
+    Error::new(ErrorKind::Code(ErrorCode::INVALID_PARTITIONS), context)
+}
+
+/// Whether the target rejects a topic, rather than the link having failed. Some targets have no
+/// CreateTopics or CreatePartitions.
+pub(super) fn concerns_topic(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Code(_) | ErrorKind::Unsupported)
+}
