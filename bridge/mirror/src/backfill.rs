@@ -10,6 +10,7 @@
 use std::time::{Duration, Instant};
 
 use weir_client::{EARLIEST, LATEST, Topic};
+use weir_net::runtime;
 
 use crate::backlog::{offsets, sizes, wanted};
 use crate::batch_set::Load;
@@ -81,7 +82,7 @@ impl Backfilling {
         let least = if load.is_full { TRANSACTION_BYTES_MIN } else { FIRST_LOAD_BYTES.min(*bytes) };
         *bytes = ((*bytes as f64 * factor) as usize).max(least).min(bytes_max);
         if load.lane == Lane::Live {
-            let since = self.behind_since.unwrap_or_else(|| Instant::now() - took);
+            let since = self.behind_since.unwrap_or_else(|| runtime::now() - took);
             self.behind_since = load.is_full.then_some(since);
         }
     }
@@ -122,7 +123,7 @@ impl Backfilling {
         let written = pipeline.writer.written.values();
         let ranges = written.map(|it| it.position.progress.backlog.len() as u32).max().unwrap_or(0);
         let since = self.behind_since.filter(|_| may_overtake(pipeline));
-        since.is_some_and(|since| since.elapsed() >= BEHIND_FOR * (1 + ranges * ranges))
+        since.is_some_and(|since| runtime::elapsed(since) >= BEHIND_FOR * (1 + ranges * ranges))
     }
 
     /// Size limit of the live lane's next batch set, if new records may overtake a backlog.

@@ -3,13 +3,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::{
     Batch, Batches, Broker, Client, Cluster, EARLIEST, FetchFrom, FetchLimits, LATEST, Result,
     Topic, TopicFilter,
 };
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::wire::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -95,14 +95,14 @@ impl Backlog {
     /// Keeps the status up to date. Never returns.
     pub async fn watch(&self) {
         loop {
-            let start = Instant::now();
+            let start = runtime::now();
             if self.handle.is_ours()
                 && let Err(error) = self.look().await
             {
                 log::debug!("mirror: measuring the backlog: {error}");
             }
-            let wait = (start.elapsed() * LOOK_SHARE).max(LOOK_INTERVAL);
-            smol::Timer::after(wait).await;
+            let wait = (runtime::elapsed(start) * LOOK_SHARE).max(LOOK_INTERVAL);
+            runtime::sleep(wait).await;
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use weir_client::{Client, TopicFilter};
+use weir_net::runtime;
 
 use crate::settings::Route;
 use crate::status::RouteHandle;
@@ -43,7 +44,7 @@ impl RouteContext {
             store,
             handle,
             account,
-            started: Instant::now(),
+            started: runtime::now(),
         }
     }
 
@@ -89,7 +90,7 @@ impl RouteContext {
 
     /// Whether the route still waits for partitions that have no leader.
     pub fn is_starting(&self) -> bool {
-        self.started.elapsed() < LEADERS_WITHIN
+        runtime::elapsed(self.started) < LEADERS_WITHIN
     }
 
     /// Saves the route's unsaved state. Returns false on failure; the next call tries again.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weir_client::{Client, LATEST, Partition, Topic};
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
@@ -64,12 +65,12 @@ pub(crate) enum Discovered {
 
 impl Discovery {
     pub fn new(committed: Positions, token: Option<u64>, is_new_route: bool) -> Discovery {
-        let now = Instant::now();
+        let now = runtime::now();
         Discovery { committed, token, is_new_route, due: now, target_checked: Some(now) }
     }
 
     pub fn is_due(&self) -> bool {
-        Instant::now() >= self.due
+        runtime::now() >= self.due
     }
 
     /// Makes the next round check the target's topics.
@@ -84,7 +85,7 @@ impl Discovery {
         pipeline: &mut Pipeline<'_>,
         sent_at: Instant,
     ) -> Result<Discovered, Ended> {
-        self.due = Instant::now() + DISCOVER_INTERVAL;
+        self.due = runtime::now() + DISCOVER_INTERVAL;
         pipeline.reader.is_outdated = false;
         let cluster = pipeline.route.local().cluster(None).await.map_err(Ended::Source)?;
         if !cluster.is_first(&pipeline.route.local().settings().bootstrap) {
@@ -145,8 +146,8 @@ impl Discovery {
         pipeline: &Pipeline<'_>,
         sent_at: Instant,
     ) -> Result<bool, Ended> {
-        let since = self.target_checked.map_or(Duration::MAX, |at| at.elapsed());
-        let idle = sent_at.elapsed();
+        let since = self.target_checked.map_or(Duration::MAX, |at| runtime::elapsed(at));
+        let idle = runtime::elapsed(sent_at);
         let is_due = match pipeline.route.settings().link {
             LinkKind::Unmetered => {
                 since >= CHECK_INTERVAL || (CHECK_AFTER_SENDING..since).contains(&idle)
@@ -156,7 +157,7 @@ impl Discovery {
         if pipeline.writer.written.is_empty() || !is_due && self.target_checked.is_some() {
             return Ok(true);
         }
-        self.target_checked = Some(Instant::now());
+        self.target_checked = Some(runtime::now());
         let names: BTreeMap<&str, &Key> =
             pipeline.writer.written.iter().map(|(key, w)| (w.target_topic.as_str(), key)).collect();
         let asked: Vec<&str> = names.keys().copied().collect();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weir_client::{Bootstrap, Client, LocalNode, Result, Settings, Topic, TopicFilter};
+use weir_net::runtime;
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 use weir_protocol::holds::{Holds, RouteHolds};
 use weir_protocol::types::Offset;
@@ -110,9 +111,9 @@ impl Holder {
             return std::future::pending().await;
         };
         loop {
-            let start = Instant::now();
+            let start = runtime::now();
             let pause = match self.report(&*node).await {
-                Ok(()) => start.elapsed() * REPORT_SHARE,
+                Ok(()) => runtime::elapsed(start) * REPORT_SHARE,
                 Err(error) => {
                     log::debug!("mirror: reporting the unsent records: {error}");
                     Duration::ZERO
@@ -121,7 +122,7 @@ impl Holder {
             // Waiting for the node or the site to start is no reason to slow down.
             let is_settled = self.routes.iter().all(|route| route.forecast.has_samples());
             let pause = if is_settled { pause } else { Duration::ZERO };
-            smol::Timer::after(pause.clamp(REPORT_INTERVAL, REPORT_INTERVAL_MAX)).await;
+            runtime::sleep(pause.clamp(REPORT_INTERVAL, REPORT_INTERVAL_MAX)).await;
         }
     }
 
@@ -155,9 +156,9 @@ impl HeldRoute {
             }
             &self.running
         } else {
-            if self.read_at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
+            if self.read_at.is_none_or(|at| runtime::elapsed(at) >= READ_INTERVAL) {
                 match self.saved.refresh().await {
-                    Ok(()) => self.read_at = Some(Instant::now()),
+                    Ok(()) => self.read_at = Some(runtime::now()),
                     Err(error) if self.read_at.is_none() => return Err(error),
                     // Older positions still cover new topics and the other routes.
                     Err(error) => log::debug!("mirror {}: {error}", self.settings.name),

@@ -118,6 +118,7 @@ use std::time::Duration;
 use async_channel::Receiver;
 use futures_lite::FutureExt;
 use weir_client::{Bootstrap, Client, CoverageLookup, DownlinkGate, Settings, join_all};
+use weir_net::runtime;
 use weir_protocol::client_ids::MIRROR_CLIENT_ID;
 
 use crate::backlog::Backlog;
@@ -203,7 +204,7 @@ pub async fn run(
     Box::pin(routes).or(stopped).or(Box::pin(usage.watch())).or(Box::pin(holder.run())).await;
     let save = join_all(saving.iter().map(async |(store, handle)| save_last(store, handle).await));
     let timeout = async {
-        smol::Timer::after(STOP_WITHIN).await;
+        runtime::sleep(STOP_WITHIN).await;
         (Vec::new(), ())
     };
     futures_lite::future::zip(save, usage.close()).or(timeout).await;

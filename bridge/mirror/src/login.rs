@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use weir_client::Sasl;
+use weir_net::runtime;
 
 use crate::settings::Route;
 
@@ -32,7 +33,7 @@ pub(super) fn is_readable(route: &Route) -> bool {
 pub(super) async fn corrected(route: &Route) {
     let before = changed(route);
     while changed(route) == before {
-        smol::Timer::after(LOOK).await;
+        runtime::sleep(LOOK).await;
     }
 }
 

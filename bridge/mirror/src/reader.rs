@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use weir_client::{
     Batch, Batches, Client, EARLIEST, FetchFrom, FetchLimits, Fetched, LATEST, Result,
 };
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
 
@@ -131,7 +132,7 @@ impl Reader {
             let wait = match deadline {
                 None if open.is_empty() => pace.idle,
                 Some(deadline) if !(pace.is_hurried)() => {
-                    deadline.saturating_duration_since(Instant::now()).min(IDLE_WAIT)
+                    deadline.saturating_duration_since(runtime::now()).min(IDLE_WAIT)
                 }
                 _ => Duration::ZERO,
             };
@@ -146,7 +147,7 @@ impl Reader {
             // Records that the target rejected have waited already.
             let again = self.partitions.iter().any(|p| p.refused.is_pending(p.position));
             let linger = if again { Duration::ZERO } else { pace.linger };
-            deadline.get_or_insert(Instant::now() + linger);
+            deadline.get_or_insert(runtime::now() + linger);
         }
         // A fetch returns only complete batches, so it falls a little short of the limit.
         Ok(Load { is_full: read >= pace.bytes / 4 * 3, ..self.seal(open) })
@@ -177,7 +178,7 @@ impl Reader {
     ) -> Result<usize> {
         let from = self.wanted(open);
         if from.is_empty() {
-            smol::Timer::after(max_wait.min(Duration::from_secs(1))).await;
+            runtime::sleep(max_wait.min(Duration::from_secs(1))).await;
             return Ok(0);
         }
         let limits = FetchLimits {
@@ -200,7 +201,7 @@ impl Reader {
     }
 
     fn wanted(&mut self, open: &BTreeMap<Key, Rebatcher>) -> Vec<FetchFrom> {
-        let now = Instant::now();
+        let now = runtime::now();
         let free = |p: &&ReadPartition| {
             p.blocked_until.is_none_or(|until| until <= now) && self.held.as_ref() != Some(&p.key.0)
         };
@@ -317,7 +318,7 @@ impl Reader {
         let Some(partition) = partition else { return };
         (partition.position, partition.refused) = (position, refused);
         if let Some((reason, time)) = wait {
-            partition.blocked_until = Some(Instant::now() + time);
+            partition.blocked_until = Some(runtime::now() + time);
             (partition.error, partition.is_refused) = (Some(reason), true);
         }
     }
@@ -435,11 +436,11 @@ impl ReadPartition {
     }
 
     pub fn is_stuck(&self) -> bool {
-        self.is_refused && self.blocked_until.is_some_and(|until| until > Instant::now())
+        self.is_refused && self.blocked_until.is_some_and(|until| until > runtime::now())
     }
 
     fn block(&mut self, reason: &str, time: Duration) {
-        self.blocked_until = Some(Instant::now() + time);
+        self.blocked_until = Some(runtime::now() + time);
         (self.error, self.is_refused) = (Some(format!("cannot be read: {reason}")), false);
     }
 }

@@ -9,12 +9,13 @@
 //! commits them ([`super::placement::Placement::unconfirmed`]), and only that range is searched.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::{
     Batch, Batches, Client, EARLIEST, Error, ErrorKind, FetchFrom, FetchLimits, LATEST,
     OwnedRecord, Result, decode_records,
 };
+use weir_net::runtime;
 
 use crate::ended::Ended;
 use crate::gap::{GAP, Gap, is_marker_key};
@@ -78,7 +79,7 @@ async fn last_mirrored_within(
     if within.is_empty() {
         return Ok(None);
     }
-    let (started, mut stable) = (Instant::now(), offsets(target, at).await?);
+    let (started, mut stable) = (runtime::now(), offsets(target, at).await?);
     let from = [FetchFrom { topic: at.0.into(), partition: at.1, offset: stable.end }];
     let limits =
         FetchLimits { max_wait: Duration::ZERO, partition_max_bytes: 1, ..FetchLimits::default() };
@@ -86,11 +87,11 @@ async fn last_mirrored_within(
     let end = fetched.first().map_or(stable.end, |it| it.high_watermark.max(stable.end));
     let end = end.min(within.end);
     while stable.end < end {
-        if started.elapsed() > STABLE_WITHIN {
+        if runtime::elapsed(started) > STABLE_WITHIN {
             let context = format!("an open transaction hides the end of {}-{}", at.0, at.1);
             return Err(Error::new(ErrorKind::TimedOut, context));
         }
-        smol::Timer::after(Duration::from_secs(1)).await;
+        runtime::sleep(Duration::from_secs(1)).await;
         stable = offsets(target, at).await?;
     }
     search(target, at, origin, within.start.max(stable.start)..end).await

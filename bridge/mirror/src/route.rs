@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt;
 use weir_client::{Cluster, EARLIEST, Error, ErrorKind, LATEST, StartAt, Topic, TopicFilter};
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
 use crate::backlog::{Backlog, offsets, wanted};
@@ -133,10 +134,7 @@ impl Running {
             Ended::OverBudget => self.route.account().wait().await,
             Ended::Paused => {
                 self.route.handle().update(|status| status.state = State::Paused);
-                let timer = async {
-                    smol::Timer::after(PAUSED_WAIT).await;
-                };
-                timer.or(self.route.handle().woken()).await;
+                runtime::sleep(PAUSED_WAIT).or(self.route.handle().woken()).await;
             }
             Ended::NotFirst => {
                 if self.route.handle().is_ours() {
@@ -149,7 +147,7 @@ impl Running {
                     status.partitions.clear();
                     status.sum_up();
                 });
-                smol::Timer::after(STANDBY_WAIT).await;
+                runtime::sleep(STANDBY_WAIT).await;
             }
             Ended::Source(error) => self.source_failed(error).await,
             Ended::Target(error) => self.target_failed(error).await,
@@ -277,7 +275,7 @@ impl Running {
             self.route.handle().update(|status| status.last_error = Some(reason));
             self.retry.source_seen = false;
         }
-        smol::Timer::after(wait).await;
+        runtime::sleep(wait).await;
     }
 
     async fn target_failed(&mut self, error: Error) {
@@ -317,7 +315,7 @@ impl Running {
             status.state = State::BackingOff { reason, retry_ms };
         });
         let timer = async {
-            smol::Timer::after(wait).await;
+            runtime::sleep(wait).await;
         };
         let corrected = async {
             match is_login {

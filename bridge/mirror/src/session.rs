@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use weir_client::{CoverageLookup, ErrorKind, TransactionalId};
+use weir_net::runtime;
 
 use crate::backfill::{Backfilling, may_overtake};
 use crate::batch_set::Load;
@@ -154,8 +155,8 @@ impl<'a> Session<'a> {
             thinning: Thinning::new((state.coverages)()),
             pipeline: Pipeline { route, reader, writer, rejections, rollback, failed_topics },
             state,
-            refresh_due: Instant::now(),
-            sent_at: Instant::now(),
+            refresh_due: runtime::now(),
+            sent_at: runtime::now(),
             took: Duration::ZERO,
             is_late: true,
         })
@@ -225,7 +226,7 @@ impl<'a> Session<'a> {
         let format = self.pipeline.writer.format;
         let discovered = self.discovery.run(&mut self.pipeline, self.sent_at).await?;
         if self.pipeline.writer.format != format {
-            self.refresh_due = Instant::now();
+            self.refresh_due = runtime::now();
         }
         self.is_late |= discovered == Discovered::NewPartitions;
         Ok(discovered != Discovered::Outdated)
@@ -277,7 +278,7 @@ impl<'a> Session<'a> {
             && !thins_next
             && !self.pipeline.writer.has_backlog()
             && !may_overtake(&self.pipeline);
-        let (bytes, start) = (self.state.load_bytes, Instant::now());
+        let (bytes, start) = (self.state.load_bytes, runtime::now());
         let Pipeline { route, reader, writer, rejections, .. } = &mut self.pipeline;
         let commit = async {
             self.state.shutdown.start_commit();
@@ -285,7 +286,7 @@ impl<'a> Session<'a> {
             self.state.shutdown.end_commit();
             let is_complete = matches!(committed, Some(Ok(_)));
             if is_complete {
-                self.state.note_delivered(route, &load, start.elapsed());
+                self.state.note_delivered(route, &load, runtime::elapsed(start));
             }
             confirm_positions(route, &load, writer, rejections);
             count_delivered(route, &load, writer, is_complete);
@@ -302,7 +303,7 @@ impl<'a> Session<'a> {
         };
         let (committed, ahead) = futures_lite::future::zip(commit, ahead).await;
         let committed = committed.ok_or(Ended::OverBudget)?;
-        (self.sent_at, self.took) = (Instant::now(), start.elapsed());
+        (self.sent_at, self.took) = (runtime::now(), runtime::elapsed(start));
         self.is_late |= load.is_full && self.took >= QUICK;
         // Pass-through records have no origin headers, so only the saved position shows their
         // progress.
@@ -312,7 +313,7 @@ impl<'a> Session<'a> {
         }
         let outcomes = committed.map_err(Ended::Target)?;
         if all {
-            self.refresh_due = Instant::now() + REFRESH_INTERVAL;
+            self.refresh_due = runtime::now() + REFRESH_INTERVAL;
         }
         self.backfilling.arrived(
             &load,
@@ -335,7 +336,7 @@ impl<'a> Session<'a> {
 
     /// Whether all positions are to be committed again. Those of an old identity are left alone.
     fn is_refresh_due(&self) -> bool {
-        let is_due = Instant::now() >= self.refresh_due;
+        let is_due = runtime::now() >= self.refresh_due;
         is_due && !self.pipeline.writer.written.is_empty() && self.pipeline.rollback.is_none()
     }
 
@@ -407,7 +408,7 @@ impl<'a> Session<'a> {
     /// Waits while routes with a higher priority use the link. Returns false if the route was
     /// paused.
     async fn turn(&mut self, load: &Load) -> bool {
-        let (turn, start) = (&self.state.turn, Instant::now());
+        let (turn, start) = (&self.state.turn, runtime::now());
         turn.set_waiting(!load.parts.is_empty() || self.pipeline.writer.has_backlog());
         loop {
             if self.pipeline.route.handle().paused() {
@@ -417,12 +418,12 @@ impl<'a> Session<'a> {
                 std::future::pending::<()>().await;
             }
             let has_yielded =
-                load.parts.is_empty() || !load.is_full && start.elapsed() >= YIELD_MAX;
-            if has_yielded || turn.may_send(Instant::now()) {
+                load.parts.is_empty() || !load.is_full && runtime::elapsed(start) >= YIELD_MAX;
+            if has_yielded || turn.may_send(runtime::now()) {
                 turn.sent(load.bytes);
                 return true;
             }
-            smol::Timer::after(Duration::from_millis(20)).await;
+            runtime::sleep(Duration::from_millis(20)).await;
         }
     }
 

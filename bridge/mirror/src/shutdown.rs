@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_channel::Receiver;
+use weir_net::runtime;
 
 /// Time that a transaction in flight gets to finish when the mirror stops. An unfinished one is
 /// aborted by the next start, or by the target after a minute.
@@ -22,9 +23,9 @@ impl Shutdown {
     pub async fn after(&self, stop: Receiver<()>) {
         let _ = stop.recv().await;
         self.is_requested.store(true, Ordering::Relaxed);
-        let start = Instant::now();
-        while self.committing.load(Ordering::Relaxed) > 0 && start.elapsed() < STOP_WITHIN {
-            smol::Timer::after(Duration::from_millis(10)).await;
+        let start = runtime::now();
+        while self.committing.load(Ordering::Relaxed) > 0 && runtime::elapsed(start) < STOP_WITHIN {
+            runtime::sleep(Duration::from_millis(10)).await;
         }
     }
 

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use weir_net::runtime;
+
 use crate::batch_set::Load;
 use crate::context::RouteContext;
 use crate::status::RouteHandle;
@@ -20,12 +22,12 @@ pub(crate) struct Throughput {
 
 impl Throughput {
     pub fn starting_now() -> Throughput {
-        Throughput { since: Instant::now(), records: 0, bytes: 0 }
+        Throughput { since: runtime::now(), records: 0, bytes: 0 }
     }
 
     /// Updates the rates in the status, unless the last update was too recent.
     pub fn publish(&mut self, handle: &RouteHandle) {
-        let elapsed = self.since.elapsed();
+        let elapsed = runtime::elapsed(self.since);
         if elapsed < RATE_WINDOW {
             return;
         }
@@ -33,7 +35,7 @@ impl Throughput {
             status.records_per_second =
                 (status.records - self.records) as f64 / elapsed.as_secs_f64();
             status.bytes_per_second = (status.bytes - self.bytes) as f64 / elapsed.as_secs_f64();
-            (self.since, self.records, self.bytes) = (Instant::now(), status.records, status.bytes);
+            (self.since, self.records, self.bytes) = (runtime::now(), status.records, status.bytes);
         });
     }
 }

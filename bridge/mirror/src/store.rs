@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use weir_client::{Acks, Client, Error, ErrorKind, NewTopic, OwnedRecord, Result};
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
@@ -308,7 +308,7 @@ impl RouteStore {
     /// Whether there are unsaved changes and [`SAVE_INTERVAL`] has passed.
     pub fn is_due(&self) -> bool {
         let saved_at = self.0.state.borrow().saved_at;
-        self.has_unsaved() && saved_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL)
+        self.has_unsaved() && saved_at.is_none_or(|at| runtime::elapsed(at) >= SAVE_INTERVAL)
     }
 
     /// Changes the route's own record in memory; [`RouteStore::save`] writes it.
@@ -331,7 +331,7 @@ impl RouteStore {
         }
         let (names, records) = {
             let mut state = self.0.state.borrow_mut();
-            state.saved_at = Some(Instant::now());
+            state.saved_at = Some(runtime::now());
             let names = std::mem::take(&mut state.unsaved);
             let record = |name: &String| {
                 let topic = state.topics.get(name)?;

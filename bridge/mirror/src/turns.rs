@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use weir_net::runtime;
+
 /// Share of the bytes that a route keeps while one with a higher priority has records to send, so
 /// that it never starves.
 const SHARE_MIN: f64 = 0.1;
@@ -56,7 +58,7 @@ impl Turns {
     /// Adds a route, and returns its index.
     fn register(&self, priority: i32) -> usize {
         let mut shares = self.lock();
-        shares.push(Share { priority, waiting: false, sent: 0.0, decayed: Instant::now() });
+        shares.push(Share { priority, waiting: false, sent: 0.0, decayed: runtime::now() });
         shares.len() - 1
     }
 

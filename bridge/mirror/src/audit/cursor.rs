@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
     Batch, Batches, Broker, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, open_section,
 };
+use weir_net::runtime;
 use weir_protocol::batch::{self, Header};
 use weir_protocol::error::ErrorCode;
 
@@ -81,15 +82,15 @@ impl<'a> Cursor<'a> {
 
     /// Extends the cursor over the transactions that are open now. Returns false if one stays open.
     pub async fn wait_until_stable(&mut self) -> Result<bool> {
-        let (started, mut fetched) = (Instant::now(), self.fetch(self.offsets.end).await?);
+        let (started, mut fetched) = (runtime::now(), self.fetch(self.offsets.end).await?);
         let written = fetched.high_watermark;
         // Brokers without transactions report no last stable offset.
         while (0..written).contains(&fetched.last_stable_offset) {
             self.offsets.end = self.offsets.end.max(fetched.last_stable_offset);
-            if started.elapsed() >= STABLE_WITHIN {
+            if runtime::elapsed(started) >= STABLE_WITHIN {
                 return Ok(false);
             }
-            smol::Timer::after(PAUSE).await;
+            runtime::sleep(PAUSE).await;
             fetched = self.fetch(written).await?;
         }
         self.offsets.end = self.offsets.end.max(written);
@@ -127,7 +128,7 @@ impl<'a> Cursor<'a> {
                 continue;
             }
             if empty_fetches > 0 {
-                smol::Timer::after(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
             empty_fetches += 1;
             if empty_fetches > EMPTY_FETCHES_MAX {

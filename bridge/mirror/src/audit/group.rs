@@ -1,9 +1,10 @@
 //! Moves a consumer group. Nothing is committed unless every partition can be translated.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::CommittedOffset;
+use weir_net::runtime;
 
 use super::checkpoint;
 use super::report::{Destination, Moved, OffsetPair};
@@ -83,7 +84,7 @@ async fn to_centre(
     moved: &mut Moved,
 ) -> Result<()> {
     let of = |partition: &Mirrored| committed.get(&(partition.topic().into(), partition.index()));
-    let started = Instant::now();
+    let started = runtime::now();
     let partitions = loop {
         let (mut partitions, mut ahead) = (Vec::new(), Vec::new());
         for partition in sides.partitions(&request.topics).await? {
@@ -104,7 +105,7 @@ async fn to_centre(
         if ahead.is_empty() {
             break partitions;
         }
-        if started.elapsed() >= CATCH_UP_WITHIN {
+        if runtime::elapsed(started) >= CATCH_UP_WITHIN {
             return Err(format!(
                 "group {} is ahead of the mirror: {}. At the centre it would read records again, \
                  so nothing was moved. Try again when `weir mirror status` shows no lag",
@@ -112,7 +113,7 @@ async fn to_centre(
                 ahead[..ahead.len().min(5)].join("; ")
             ));
         }
-        smol::Timer::after(CATCH_UP_PAUSE).await;
+        runtime::sleep(CATCH_UP_PAUSE).await;
     };
     for (index, (partition, own)) in partitions.iter().enumerate() {
         sides.report_progress(index, partitions.len());

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use weir_client::{Acks, Client, Error, ErrorKind, LATEST, Meter, NewTopic, Settings};
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 use weir_protocol::error::ErrorCode;
 
@@ -49,7 +49,7 @@ impl Link {
             idle_max: Duration::MAX,
             ..target::client(route, meter.clone()).settings().clone()
         });
-        let (replication_factor, used) = (route.replication_factor, Instant::now());
+        let (replication_factor, used) = (route.replication_factor, runtime::now());
         let stays_open = interval <= STAYS_OPEN_UP_TO;
         Link { client, meter, replication_factor, stays_open, has_topic: false, used }
     }
@@ -81,7 +81,7 @@ impl Link {
         batch.push(wall_ms(), Some(report.key.as_bytes()), Some(&report.value), &headers);
         let batch = batch.build(None).into();
         let produced = self.client.produce_once(None, TOPIC, 0, batch, Acks::All).await;
-        self.used = Instant::now();
+        self.used = runtime::now();
         self.has_topic = produced.is_ok();
         if !self.stays_open {
             self.close();
@@ -91,8 +91,11 @@ impl Link {
 
     /// Keeps an open connection from being closed as idle. Never opens one.
     pub async fn keep_open(&mut self) {
-        if self.has_topic && self.used.elapsed() >= PING_AFTER && self.meter.has_connections() {
-            self.used = Instant::now();
+        if self.has_topic
+            && runtime::elapsed(self.used) >= PING_AFTER
+            && self.meter.has_connections()
+        {
+            self.used = runtime::now();
             if let Err(error) = self.client.list_offsets(&[(TOPIC.into(), 0, LATEST)]).await {
                 log::debug!("fleet: {error}");
             }

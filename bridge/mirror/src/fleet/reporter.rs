@@ -88,7 +88,7 @@ impl Reporter {
         }
         let due = self.run.as_ref().map(|run| run.schedule.due());
         match due.filter(|_| self.handle.state() != State::OverBudget) {
-            Some(due) => due.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL),
+            Some(due) => due.saturating_duration_since(runtime::now()).min(CHECK_INTERVAL),
             None => CHECK_INTERVAL,
         }
     }
@@ -100,11 +100,12 @@ impl Reporter {
             self.link.close();
         }
         self.handle.update(|status| (status.state, status.error) = (State::Standby, None));
-        let is_stale = self.identity_read.is_none_or(|at| at.elapsed() >= STANDBY_READ_INTERVAL);
+        let is_stale =
+            self.identity_read.is_none_or(|at| runtime::elapsed(at) >= STANDBY_READ_INTERVAL);
         if (is_stale || self.identities.current().is_none())
             && self.identities.refresh().await.is_ok()
         {
-            self.identity_read = Some(Instant::now());
+            self.identity_read = Some(runtime::now());
         }
         CHECK_INTERVAL / 2
     }
@@ -142,7 +143,7 @@ impl Reporter {
             .routes
             .iter()
             .any(|route| route.name == self.route.name && route.state == mirror::State::Connecting);
-        let (Some(run), now) = (&mut self.run, Instant::now()) else { return Ok(()) };
+        let (Some(run), now) = (&mut self.run, runtime::now()) else { return Ok(()) };
         let is_silenced = if report.over_budget {
             run.within_budget_since = None;
             is_announced || run.attempts_over_budget >= LAST_ATTEMPTS
@@ -178,7 +179,7 @@ impl Reporter {
         self.run = Some(Run {
             id: id.iter().take(6).map(|byte| format!("{byte:02x}")).collect(),
             sequence: 0,
-            schedule: Schedule::new(self.settings.interval, Instant::now()),
+            schedule: Schedule::new(self.settings.interval, runtime::now()),
             first_acknowledged: None,
             last: None,
             within_budget_since: None,
@@ -202,7 +203,7 @@ impl Reporter {
             labels: self.settings.labels.clone(),
             run: run.id.clone(),
             sequence: run.sequence,
-            run_ms: run.first_acknowledged.map_or(0, |at| at.elapsed().as_millis() as u64),
+            run_ms: run.first_acknowledged.map_or(0, |at| runtime::elapsed(at).as_millis() as u64),
             since_ms: identity.since_ms,
             next_seconds: next.as_millis().div_ceil(1_000) as u64,
             clock_ms,
@@ -210,7 +211,7 @@ impl Reporter {
         };
         let key = SiteKey::from_seed(&identity.seed);
         let centre_ms = self.link.send(&key.sign(report.clone())).await?;
-        run.first_acknowledged.get_or_insert_with(Instant::now);
+        run.first_acknowledged.get_or_insert_with(runtime::now);
         run.schedule.succeeded();
         let is_over_budget = run.last.insert(report).over_budget;
         self.succeeded(key.fingerprint(), is_over_budget);
@@ -232,7 +233,7 @@ impl Reporter {
     fn failed(&mut self, Failure { cause, message }: Failure) {
         self.handle.update(|status| status.failures += 1);
         if let Some(run) = &mut self.run {
-            run.schedule.failed(cause, Instant::now());
+            run.schedule.failed(cause, runtime::now());
             // A dropped connection or a new topic without a leader is not worth a warning.
             if cause == Cause::Unavailable && run.schedule.failures() <= 2 {
                 return log::debug!("fleet: {message}");

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use weir_net::runtime::lock;
+use weir_net::runtime::{self, lock};
 
 /// The `[fleet]` section of a named site.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Handle {
             mirror: settings.mirror.clone(),
             interval_seconds: settings.interval.as_secs(),
             state: if settings.mirror.is_some() { status.state } else { State::Off },
-            last_report_seconds: reported.map(|at| at.elapsed().as_secs()),
+            last_report_seconds: reported.map(|at| runtime::elapsed(at).as_secs()),
             ..status
         }
     }
@@ -92,7 +92,7 @@ impl Handle {
     pub(super) fn reported(&self, fingerprint: String) {
         let (status, reported) = &mut *lock(&self.0);
         (status.state, status.error) = (State::Reporting, None);
-        (status.fingerprint, *reported) = (Some(fingerprint), Some(Instant::now()));
+        (status.fingerprint, *reported) = (Some(fingerprint), Some(runtime::now()));
         status.reports += 1;
     }
 }

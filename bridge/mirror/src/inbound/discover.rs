@@ -1,9 +1,10 @@
 //! Finds the topics of a downward route at the centre, and decides where new ones start.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::reserved::is_reserved;
 use weir_client::{Cluster, EARLIEST, LATEST, StartAt, Topic, TopicFilter};
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
 use super::positions::{Positions, Progress, Subscription};
@@ -60,7 +61,7 @@ impl Session<'_> {
         let patterns = &self.inbound.route().settings().topics;
         let exact = |it: &String| literal(it).filter(|_| !it.replace("\\.", "").contains('.'));
         let mut names: Option<Vec<String>> = patterns.iter().map(exact).collect();
-        if names.is_none() && Instant::now() < self.list_all_at {
+        if names.is_none() && runtime::now() < self.list_all_at {
             names = Some(self.topics.keys().cloned().collect());
         }
         let names: Option<Vec<&str>> = names.as_ref().map(|it| it.iter().map(|it| &**it).collect());
@@ -72,7 +73,7 @@ impl Session<'_> {
             let bytes: usize = others.map(listed_bytes).sum();
             let seconds = bytes / self.inbound.pace().listing_bytes_per_second;
             let wait = Duration::from_secs(seconds as u64).min(LIST_ALL_WITHIN);
-            self.list_all_at = Instant::now() + wait;
+            self.list_all_at = runtime::now() + wait;
         }
         Ok(cluster)
     }

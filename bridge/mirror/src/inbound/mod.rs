@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt;
 use weir_client::{DownlinkGate, ErrorKind};
+use weir_net::runtime;
 
 use self::session::Session;
 use self::state::{Ended, Inbound};
@@ -134,8 +135,5 @@ async fn back_off(inbound: &mut Inbound, reason: String, is_login: bool) {
 
 /// Waits, but returns early when the route is paused or resumed.
 async fn sleep(inbound: &Inbound, time: Duration) {
-    let timer = async {
-        smol::Timer::after(time).await;
-    };
-    timer.or(inbound.route().handle().woken()).await;
+    runtime::sleep(time).or(inbound.route().handle().woken()).await;
 }

@@ -6,7 +6,7 @@ use weir_client::compress::SECTION_BYTES_MAX;
 use weir_client::{
     Batch, Batches, EARLIEST, Error, FetchFrom, FetchLimits, Fetched, LATEST, Topic, open_section,
 };
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::TopicId;
@@ -186,7 +186,7 @@ impl Session<'_> {
             if !clocks.is_gateway_behind() {
                 return Ok(clocks);
             }
-            if self.started.elapsed() >= CLOCK_SET_WITHIN {
+            if runtime::elapsed(self.started) >= CLOCK_SET_WITHIN {
                 if std::mem::replace(&mut self.has_warned_of_clock, true) {
                     return Ok(clocks);
                 }
@@ -197,7 +197,7 @@ impl Session<'_> {
                 );
                 return Ok(clocks);
             }
-            smol::Timer::after(CLOCK_POLL).await;
+            runtime::sleep(CLOCK_POLL).await;
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{self, BoxedLocal, FutureExt};
 use weir_client::{ErrorKind, FetchFrom, FetchLimits, Fetched, Result as ClientResult, Topic};
+use weir_net::runtime;
 use weir_protocol::types::TopicId;
 
 use super::state::{Ended, Inbound, Key};
@@ -65,7 +66,7 @@ struct Pending {
 
 impl<'a> Session<'a> {
     pub fn new(inbound: &'a mut Inbound, writer: &'a mut Writer) -> Session<'a> {
-        let now = Instant::now();
+        let now = runtime::now();
         Session {
             inbound,
             writer,
@@ -87,7 +88,7 @@ impl<'a> Session<'a> {
     }
 
     pub async fn run(&mut self) -> Result<std::convert::Infallible, Ended> {
-        let mut check_at = Instant::now() + CHECK_EVERY;
+        let mut check_at = runtime::now() + CHECK_EVERY;
         loop {
             if self.is_outdated && !self.pending.is_empty() {
                 self.pending.clear();
@@ -102,20 +103,20 @@ impl<'a> Session<'a> {
             let handle = self.inbound.route().handle().clone();
             let woken = async {
                 handle.woken().await;
-                check_at = Instant::now();
+                check_at = runtime::now();
                 None
             };
             let timer = async {
-                smol::Timer::at(wake_at).await;
+                runtime::sleep_until(wake_at).await;
                 None
             };
             if let Some((pending, response)) = woken.or(self.next_response()).or(timer).await {
                 self.handle_response(pending, response).await?;
             }
-            if Instant::now() >= check_at {
+            if runtime::now() >= check_at {
                 self.inbound.check_site().await?;
                 self.inbound.measure_rates();
-                check_at = Instant::now() + CHECK_EVERY;
+                check_at = runtime::now() + CHECK_EVERY;
             }
         }
     }
@@ -130,7 +131,7 @@ impl<'a> Session<'a> {
             log::warn!("mirror {}: {message}; retrying", self.inbound.route().settings().name);
             self.inbound.route().handle().update(|status| status.last_error = Some(message));
         }
-        self.blocked.insert(key, Blocked { until: Instant::now() + delay, delay, reason });
+        self.blocked.insert(key, Blocked { until: runtime::now() + delay, delay, reason });
         self.is_outdated |= is_outdated;
     }
 
@@ -171,7 +172,7 @@ impl<'a> Session<'a> {
 
     async fn start_round(&mut self) -> Result<(), Ended> {
         let pace = self.inbound.pace();
-        if self.is_outdated || Instant::now() + ROUND_MIN >= self.list_at {
+        if self.is_outdated || runtime::now() + ROUND_MIN >= self.list_at {
             let before = self.topics.clone();
             self.discover().await?;
             self.is_outdated = false;
@@ -183,12 +184,12 @@ impl<'a> Session<'a> {
             self.blocked.retain(|key, _| is_same(&key.0));
 
             let has_changed = !before.is_empty() && before != self.topics;
-            self.list_at = Instant::now() + self.inbound.next_list_interval(has_changed);
+            self.list_at = runtime::now() + self.inbound.next_list_interval(has_changed);
             if self.topics.is_empty() {
                 self.inbound.reset_backoff();
             }
         }
-        let now = Instant::now();
+        let now = runtime::now();
         let retries = self.blocked.values().map(|it| it.until).filter(|until| *until > now);
         self.round_ends = retries.fold(self.list_at.min(now + pace.hold), Instant::min);
         Ok(())
@@ -196,7 +197,7 @@ impl<'a> Session<'a> {
 
     /// Sends a fetch to each leader that has none.
     fn send_fetches(&mut self) {
-        let now = Instant::now();
+        let now = runtime::now();
         let max_wait = self.round_ends.saturating_duration_since(now);
         if max_wait < ROUND_MIN {
             return;
@@ -251,7 +252,7 @@ impl<'a> Session<'a> {
         pending: Pending,
         response: ClientResult<Vec<Fetched>>,
     ) -> Result<(), Ended> {
-        let took = pending.sent.elapsed();
+        let took = runtime::elapsed(pending.sent);
         let fetched = match response {
             Ok(fetched) => fetched,
             Err(error) => {
@@ -279,7 +280,7 @@ impl<'a> Session<'a> {
         drop(self.inbound.route().account().admit(bytes.min(self.inbound.fetch_bytes())).await);
         if !has_moved {
             // Guards against a broker that does not hold fetches.
-            smol::Timer::at(pending.sent + ROUND_MIN).await;
+            runtime::sleep_until(pending.sent + ROUND_MIN).await;
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use weir_client::{DownlinkGate, Error};
+use weir_net::runtime;
 
 use super::upward::Upward;
 use crate::backoff::Backoff;
@@ -93,7 +94,7 @@ impl Inbound {
             list_every: Duration::ZERO,
             rejects_timestamps: BTreeSet::new(),
             gaps: BTreeMap::new(),
-            measured: (Instant::now(), 0, 0),
+            measured: (runtime::now(), 0, 0),
         }
     }
 
@@ -135,11 +136,11 @@ impl Inbound {
 
     pub fn measure_rates(&mut self) {
         let (since, records, bytes) = self.measured;
-        let seconds = since.elapsed().as_secs_f64().max(1.0);
+        let seconds = runtime::elapsed(since).as_secs_f64().max(1.0);
         self.route.handle().update(|status| {
             status.records_per_second = (status.records - records) as f64 / seconds;
             status.bytes_per_second = (status.bytes - bytes) as f64 / seconds;
-            self.measured = (Instant::now(), status.records, status.bytes);
+            self.measured = (runtime::now(), status.records, status.bytes);
         });
     }
 

@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 use weir_client::{
     Batch, Batches, Client, CoverageLookup, FetchFrom, FetchLimits, Result, decode_records,
 };
+use weir_net::runtime;
 
 use self::plan::{Plan, Planner, Skip, save_floor};
 use crate::batch_set::Load;
@@ -85,7 +86,7 @@ impl Thinning {
         let is_sending_rows = self.plan.as_ref().is_some_and(|plan| plan.rows_left > 0);
         !self.is_refused
             && !is_sending_rows
-            && self.planned_at.is_none_or(|at| at.elapsed() >= interval)
+            && self.planned_at.is_none_or(|at| runtime::elapsed(at) >= interval)
     }
 
     /// Notes whether the last batch set was full. Returns whether [`Thinning::next_markers`] has
@@ -134,7 +135,7 @@ impl Thinning {
         pipeline: &mut Pipeline<'_>,
     ) -> std::result::Result<Option<Load>, String> {
         if self.is_due() {
-            let is_first = self.planned_at.replace(Instant::now()).is_none();
+            let is_first = self.planned_at.replace(runtime::now()).is_none();
             self.plan =
                 Planner::new(pipeline, &*self.coverages).plan(is_first || self.is_behind).await?;
             self.report(pipeline, None);
@@ -143,8 +144,8 @@ impl Thinning {
         if plan.rows_left > 0 {
             let left = rows_left(pipeline, &plan)?;
             if left < plan.rows_left {
-                (plan.rows_left, plan.moved_at) = (left, Instant::now());
-            } else if plan.moved_at.elapsed() > ROWS_WITHIN {
+                (plan.rows_left, plan.moved_at) = (left, runtime::now());
+            } else if runtime::elapsed(plan.moved_at) > ROWS_WITHIN {
                 return Err(format!("no row has been sent for {ROWS_WITHIN:?}"));
             }
         }

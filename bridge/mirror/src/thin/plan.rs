@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use weir_client::{Coverage, CoverageLookup, Error, Topic};
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 
 use crate::backlog::sizes;
 use crate::context::RouteContext;
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
             row_ends.push(((table.name.as_str().into(), partition.index), end));
         }
         let target_table = format!("{}{}", self.pipeline.route.settings().prefix, table.name);
-        let (rows_left, moved_at) = (i64::MAX, Instant::now());
+        let (rows_left, moved_at) = (i64::MAX, runtime::now());
         Ok(Some(Plan { skips, target_table, row_ends, rows_left, moved_at }))
     }
 

@@ -35,9 +35,9 @@ pub(super) use shared::Usage;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_lite::{FutureExt, StreamExt};
-use smol::Timer;
+use futures_lite::FutureExt;
 use weir_client::{Meter, Result};
+use weir_net::runtime;
 
 use self::ledger::{Stage, Verdict};
 use crate::status::State;
@@ -101,13 +101,15 @@ impl Account {
         &self,
         work: impl Future<Output = T>,
     ) -> impl Future<Output = Option<T>> {
-        let (mut work, mut timer) = (Box::pin(work), Timer::interval(CHECK_INTERVAL));
+        let (mut work, mut timer) = (Box::pin(work), Box::pin(runtime::sleep(CHECK_INTERVAL)));
         std::future::poll_fn(move |context| {
             let polled = work.as_mut().poll(context);
             if polled.is_ready() || !self.usage.route(self.index).has_budget {
                 return polled.map(Some);
             }
-            while timer.poll_next(context).is_ready() {}
+            while timer.as_mut().poll(context).is_ready() {
+                timer.set(runtime::sleep(CHECK_INTERVAL));
+            }
             match self.usage.update().stage(self.index) {
                 Stage::Stopped => Poll::Ready(None),
                 _ => Poll::Pending,
@@ -147,10 +149,7 @@ impl Account {
             status.state = State::OverBudget;
             (status.records_per_second, status.bytes_per_second) = (0.0, 0.0);
         });
-        let timer = async {
-            Timer::after(STOPPED_WAIT).await;
-        };
-        timer.or(handle.woken()).await;
+        runtime::sleep(STOPPED_WAIT).or(handle.woken()).await;
     }
 
     /// Lets the count share a flush with other records of `__mirrors`. `write` gets the key and
@@ -172,8 +171,8 @@ impl Account {
                     Box::pin(self.usage.save()).await;
                     break;
                 }
-                Verdict::Wait | Verdict::Stop => Timer::after(CONTENDED_WAIT).await,
-            };
+                Verdict::Wait | Verdict::Stop => runtime::sleep(CONTENDED_WAIT).await,
+            }
         }
         permit
     }

@@ -5,10 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use smol::Timer;
 use smol::lock::Mutex;
 use weir_client::{Acks, Client, Meter, OwnedRecord, Result};
-use weir_net::runtime::wall_ms;
+use weir_net::runtime::{self, wall_ms};
 use weir_protocol::batch::Builder;
 
 use super::ledger::{Ledger, Snapshot, Stage};
@@ -85,7 +84,7 @@ impl Usage {
             handle: handle.clone(),
             routes: routes.iter().enumerate().map(metered).collect(),
             ledger: RefCell::new(ledger),
-            advanced: Cell::new(Instant::now()),
+            advanced: Cell::new(runtime::now()),
             offset: Mutex::new(None),
             failed_at: Cell::new(None),
         }))
@@ -95,15 +94,16 @@ impl Usage {
     pub async fn watch(&self) {
         let mut read_at: Option<Instant> = None;
         loop {
-            let is_stale = |at: Instant| !self.is_ours() && at.elapsed() >= STANDBY_READ_INTERVAL;
+            let is_stale =
+                |at: Instant| !self.is_ours() && runtime::elapsed(at) >= STANDBY_READ_INTERVAL;
             if read_at.is_none_or(is_stale) && self.refresh().await.is_ok() {
-                read_at = Some(Instant::now());
+                read_at = Some(runtime::now());
             }
             self.publish();
             if self.is_ours() {
                 self.save().await;
             }
-            Timer::after(TICK).await;
+            runtime::sleep(TICK).await;
         }
     }
 
@@ -127,7 +127,7 @@ impl Usage {
     /// Returns the ledger after bringing it up to date with the meters and the clocks.
     pub(super) fn update(&self) -> RefMut<'_, Ledger> {
         let mut ledger = self.ledger();
-        let elapsed_ms = self.0.advanced.get().elapsed().as_millis() as u64;
+        let elapsed_ms = runtime::elapsed(self.0.advanced.get()).as_millis() as u64;
         self.0.advanced.set(self.0.advanced.get() + Duration::from_millis(elapsed_ms));
         ledger.advance(wall_ms() / 1_000, elapsed_ms);
         for (index, route) in self.0.routes.iter().enumerate() {
@@ -145,7 +145,7 @@ impl Usage {
         let has_budget = self.0.routes.iter().any(|route| route.has_budget);
         for attempt in 1..=LOAD_ATTEMPTS {
             match self.refresh().await {
-                Err(_) if has_budget && attempt < LOAD_ATTEMPTS => Timer::after(TICK).await,
+                Err(_) if has_budget && attempt < LOAD_ATTEMPTS => runtime::sleep(TICK).await,
                 Err(error) if has_budget => {
                     return log::warn!(
                         "mirror: cannot read this month's traffic, so the budget may be \
@@ -153,17 +153,17 @@ impl Usage {
                     );
                 }
                 _ => return,
-            };
+            }
         }
     }
 
     /// Saves the counts and new reservations, if a budget depends on it.
     pub(super) async fn save(&self) {
-        if self.0.failed_at.get().is_some_and(|at| at.elapsed() < SAVE_RETRY) {
+        if self.0.failed_at.get().is_some_and(|at| runtime::elapsed(at) < SAVE_RETRY) {
             return;
         }
         let saved = self.save_if(Ledger::must_save, Ledger::snapshot).await;
-        let failed_before = self.0.failed_at.replace(saved.is_err().then(Instant::now));
+        let failed_before = self.0.failed_at.replace(saved.is_err().then(runtime::now));
         if let (Err(error), None) = (saved, failed_before) {
             log::warn!(
                 "mirror: cannot save this month's traffic: {error}. The budget still applies, but \

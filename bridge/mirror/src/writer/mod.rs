@@ -23,9 +23,10 @@ mod slice;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::{Client, Error, ErrorKind, PartitionError, Result, Transaction, TransactionalId};
+use weir_net::runtime;
 use weir_protocol::error::ErrorCode;
 
 use self::slice::Slice;
@@ -167,11 +168,11 @@ impl Writer {
                     Some(account) => Some(account.admit(bytes).await),
                     None => None,
                 };
-                let (mut reasons, opened) = (Reasons::new(), Instant::now());
+                let (mut reasons, opened) = (Reasons::new(), runtime::now());
                 let attempt = self.attempt(&mut left, &renewed, patience, &mut reasons).await;
                 let committed = attempt.inspect_err(|error| self.learn(error, bytes))?;
                 if committed && self.transaction.is_some() {
-                    self.link.transaction_arrived(bytes, opened.elapsed());
+                    self.link.transaction_arrived(bytes, runtime::elapsed(opened));
                 }
                 left.retain_mut(|slice| {
                     !(reasons.contains_key(&slice.part.key) || committed && slice.is_done())

@@ -1,11 +1,12 @@
 //! Sends the batches of one transaction, in requests that are sized for the link and the target.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weir_client::{
     Asked, Error, ErrorKind, Handling, LATEST, ProduceTimes, Produced, Result, ToPartition,
 };
+use weir_net::runtime;
 use weir_protocol::batch::{Codec, seal};
 use weir_protocol::error::ErrorCode;
 
@@ -39,7 +40,7 @@ impl Writer {
         next: &mut BTreeMap<Key, Written>,
         patience: Duration,
     ) -> Result<Reasons> {
-        let (mut failed, start) = (Reasons::new(), Instant::now());
+        let (mut failed, start) = (Reasons::new(), runtime::now());
         let mut slices = all.to_vec();
         slices.retain(|slice| slice.goes() && !refused.contains_key(&slice.part.key));
         for Slice { part, from, to } in &slices {
@@ -57,7 +58,7 @@ impl Writer {
             if slices.is_empty() {
                 break;
             }
-            if self.transaction.is_some() && self.link.is_overdue(start.elapsed()) {
+            if self.transaction.is_some() && self.link.is_overdue(runtime::elapsed(start)) {
                 for slice in all.iter_mut() {
                     let unsent = slices.iter().find(|it| it.part.key == slice.part.key);
                     slice.to = unsent.map_or(slice.to, |it| it.from);
@@ -163,7 +164,7 @@ impl Writer {
         }
         let repeat_for = if bytes > EVENT_HUBS_BYTES_MAX { Duration::ZERO } else { patience };
         let times = ProduceTimes { repeat_for, carry: self.link.allowance(bytes) };
-        let start = Instant::now();
+        let start = runtime::now();
         let answers = match &self.transaction {
             Some(transaction) => transaction.produce(&batches, times).await,
             None => self.target.produce_many(None, &batches, times).await,
@@ -175,7 +176,7 @@ impl Writer {
         let errors = || answers.iter().filter_map(|answer| answer.as_ref().err());
         let hangs = errors().find(|error| error.kind == ErrorKind::TimedOut);
         if hangs.is_some() {
-            self.link.timed_out(bytes, start.elapsed());
+            self.link.timed_out(bytes, runtime::elapsed(start));
         }
         let is_lost = |answer: &&Result<Produced>| {
             answer.as_ref().is_err_and(|e| e.kind == ErrorKind::Network)
@@ -191,7 +192,7 @@ impl Writer {
         }
         if answers.iter().all(Result::is_ok) {
             // A delay that a quota imposes counts as a slow link.
-            self.link.carried(bytes, start.elapsed() + self.target.silent_for());
+            self.link.carried(bytes, runtime::elapsed(start) + self.target.silent_for());
         }
         Ok(answers)
     }
