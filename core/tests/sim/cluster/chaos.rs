@@ -9,7 +9,7 @@ use weir_core::node::Input;
 use weir_core::peer::VERSION;
 use weir_protocol::types::Nanos;
 
-/// The time that a healed site has to converge.
+/// The time within which a healed site must converge.
 const HEAL_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]

@@ -47,8 +47,8 @@ pub struct Gateway {
     expire_at: Time,
     tick_at: Option<Time>,
     fetched: Option<Result<Batches, FetchError>>,
-    /// The key of each offset that was appended, by partition. A restart drops those that were not
-    /// durable.
+    /// The key at each appended offset, by partition. A restart drops the keys of undurable
+    /// records.
     keys: BTreeMap<PartitionNumber, Vec<u64>>,
 }
 
