@@ -21,7 +21,7 @@
 //! |---|---|
 //! | `api`, `policy`, `stats` | settings, requests, events and statistics |
 //! | `store` | the data on flash, and how it is written, found and read |
-//! | `upkeep` | background jobs: retention, cleaning, compaction, repair |
+//! | `maintenance` | background jobs: retention, cleaning, compaction, repair |
 //! | `inspect` | inspection and repair of a log that no node has open |
 
 #![no_std]
@@ -41,7 +41,7 @@ mod stats;
 mod store;
 #[cfg(test)]
 mod tests;
-mod upkeep;
+mod maintenance;
 
 pub use api::*;
 #[cfg(feature = "faults")]
@@ -49,7 +49,7 @@ pub use faults::Fault;
 pub use faults::Faults;
 pub use policy::{Cleanup, Compaction, Hold, Policy, Rank, Retention, RetentionClass};
 pub use stats::*;
-pub use store::copy::SlotUse;
+pub use store::backup::SlotUse;
 pub use store::writer::moves::MOVE_BYTES_MAX;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -57,7 +57,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use store::Store;
 use store::writer::moves::RewriteReason;
-use upkeep::Jobs;
+use maintenance::Jobs;
 use weir_protocol::holds::Outlook;
 use weir_protocol::types::{LeaderEpoch, Offset, OpId, PartitionNumber, Time, WallTime};
 
@@ -135,7 +135,7 @@ impl Log {
     /// Estimates when a mirror's unsent records will be deleted, given its first unsent offset in
     /// each partition and the rank of its holds.
     pub fn outlook(&self, unsent: &BTreeMap<PartitionNumber, Offset>, rank: Rank) -> Outlook {
-        let mut outlook = upkeep::outlook::outlook(&self.store, unsent, rank);
+        let mut outlook = maintenance::outlook::outlook(&self.store, unsent, rank);
         if self.jobs.retention.is_losing(&self.store, unsent, rank) {
             outlook.room_bytes = 0;
         }
@@ -314,9 +314,9 @@ impl Log {
 
     /// Sets the scrub plan, and the card's endurance and wear so far. Until this is called, the
     /// wear governor does not limit flushes.
-    pub fn set_upkeep(&mut self, now: Time, upkeep: Upkeep) {
-        self.set_scrub(now, upkeep.scrub);
-        self.jobs.set_card(now, &mut self.store, upkeep.card, upkeep.life);
+    pub fn set_upkeep(&mut self, now: Time, maintenance: Upkeep) {
+        self.set_scrub(now, maintenance.scrub);
+        self.jobs.set_card(now, &mut self.store, maintenance.card, maintenance.life);
     }
 
     /// Stops starting cleaning and compaction, so that the log becomes idle. They resume after the

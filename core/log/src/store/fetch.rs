@@ -18,7 +18,7 @@ use crate::store::disk::Purpose;
 use crate::store::index::runs::Run;
 use crate::store::layout::frame_seed;
 use crate::store::layout::group::SlotPosition;
-use crate::store::reader::questions::{Found, INDEX, Question, Waiting};
+use crate::store::reader::requests::{Found, INDEX, Question, Waiting};
 use crate::store::reader::span::Span;
 use crate::store::reader::walk::{Hit, Walk};
 use crate::store::{Notice, Phase, Store};

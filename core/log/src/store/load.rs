@@ -8,7 +8,7 @@ use crate::store::disk::Purpose;
 use crate::store::layout::footer::SlotIndex;
 use crate::store::layout::frame_seed;
 use crate::store::reader::footers::Load;
-use crate::store::reader::questions::INDEX;
+use crate::store::reader::requests::INDEX;
 use crate::store::reader::scan::{Seen, outlines};
 use crate::store::reader::slot::{SlotRead, SlotReader};
 use bytes::Bytes;

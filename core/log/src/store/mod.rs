@@ -1,7 +1,7 @@
 //! The store: the data on flash, and how it is written, found and read.
 //!
 //! [`Store`] is a state machine without I/O: it requests disk operations, accepts their results,
-//! and reports what happened in [`Notice`]s. Its fields are private: `upkeep` reads the index but
+//! and reports what happened in [`Notice`]s. Its fields are private: `maintenance` reads the index but
 //! changes it only through the operations below.
 //!
 //! | part | contents |
@@ -15,13 +15,13 @@
 //! | operations | |
 //! |---|---|
 //! | `append`, `trim`, `truncate`, `delete`, `replace` | changes of partitions |
-//! | `room` | reserving the last free slots, and freeing slots |
+//! | `reserve` | reserving the last free slots, and freeing slots |
 //! | `write`, `commit` | closing and completing a commit |
 //! | `fetch`, `search`, `load` | reads, searches by timestamp, and the footers that they need |
 //! | `start` | from recovery to a running store |
 //! | `transactions` | partitions whose transactions must be read again |
 //! | `damage` | quarantine of lost offsets, repair of headers and footers |
-//! | `copy` | the slots for a backup |
+//! | `backup` | the slots for a backup |
 
 pub mod disk;
 pub mod index;
@@ -32,13 +32,13 @@ pub mod writer;
 
 mod append;
 mod commit;
-pub mod copy;
+pub mod backup;
 mod damage;
 mod delete;
 mod fetch;
 mod load;
 pub mod replace;
-pub mod room;
+pub mod reserve;
 mod search;
 mod start;
 mod transactions;
@@ -57,7 +57,7 @@ use crate::store::index::partition::Partition;
 use crate::store::index::space::{Rejected, Space};
 use crate::store::layout::Geometry;
 use crate::store::reader::footers::Footers;
-use crate::store::reader::questions::Questions;
+use crate::store::reader::requests::Questions;
 use crate::store::reader::tail::Tail;
 use crate::store::recovery::Recovery;
 use crate::store::writer::checkpoint::Checkpointer;

@@ -7,7 +7,7 @@
 //!
 //! Frames wait until a commit has space for them. A commit includes at most [`MOVE_BYTES_MAX`] of
 //! them, and none if it takes a checkpoint, which needs the whole commit to be reflected in memory.
-//! They may use reserved slots: see `room`.
+//! They may use reserved slots: see `reserve`.
 //!
 //! # Rewriting a partition (key compaction)
 //!

@@ -6,7 +6,7 @@
 
 use crate::api::{Answer, FetchError, IoResult, Ticket, TimestampHit};
 use crate::store::Store;
-use crate::store::reader::questions::{Found, Question};
+use crate::store::reader::requests::{Found, Question};
 use crate::store::reader::walk::Walk;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 

@@ -10,7 +10,7 @@ mod deleting;
 mod durable;
 mod footers;
 mod forge;
-mod gathering;
+mod defrag;
 mod holds;
 mod large_commits;
 mod malformed;

@@ -11,7 +11,7 @@
 //! If a value does not fit (a timestamp after 2109, an offset above 10^12), all runs of the
 //! partition use 24 bytes each.
 //!
-//! All runs are held in memory; `gather` limits their number. Spare capacity is at most 50 %, so a
+//! All runs are held in memory; `defrag` limits their number. Spare capacity is at most 50 %, so a
 //! log whose few partitions each had many runs at different times uses no more memory than one
 //! whose runs are spread evenly.
 

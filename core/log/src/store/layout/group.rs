@@ -157,7 +157,7 @@ pub enum Found {
 }
 
 /// Looks for a group of `slot` at the start of `bytes`, in segment `seg_seq` or, if that is `None`,
-/// in any segment. `room` is the distance to the end of the slot.
+/// in any segment. `reserve` is the distance to the end of the slot.
 pub fn find(bytes: &Bytes, room: usize, slot: u32, seg_seq: Option<u64>, seed: u32) -> Found {
     let Some(header) = GroupHeader::peek(bytes) else { return Found::Nothing };
     let ours = header.slot == slot && seg_seq.is_none_or(|seg_seq| seg_seq == header.seg_seq);

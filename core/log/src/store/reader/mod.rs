@@ -1,7 +1,7 @@
 //! The read path: slot scans, pending reads and caches.
 
 pub mod footers;
-pub mod questions;
+pub mod requests;
 pub mod scan;
 pub mod slot;
 pub mod span;

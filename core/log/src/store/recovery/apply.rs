@@ -3,7 +3,7 @@
 //! Groups are applied in `group_seq` order across all lanes, because a partition may change lanes
 //! and a replace frame supersedes everything before it. The outline of each group from the visit
 //! step is normally enough. Groups whose outlines did not fit in memory are read again, one chunk
-//! per lane at a time, as are groups that will be copied (see `carry`).
+//! per lane at a time, as are groups that will be copied (see `evacuate`).
 //!
 //! Without a checkpoint, most slots are applied from their footers, in the same order: see
 //! `by_footers`.

@@ -7,28 +7,28 @@
 //! - Checkpoint: read the root and parts of the newest intact checkpoint.
 //! - Visit: visit every slot that was not sealed at the checkpoint. A visit reads the footer, which
 //!   records where the slot ends, and then the groups. Without a checkpoint, a valid footer is
-//!   enough. Then search the next free slot, whose header may have been lost (see `unmarked`).
+//!   enough. Then search the next free slot, whose header may have been lost (see `hidden_segments`).
 //! - Validate: select the valid groups (see `accept`) and apply them (see `apply`).
 //! - Seal: flush, write a footer to each slot that lacks one, and flush again. Nothing is ever
 //!   appended to those slots.
 //!
 //! Recovery reads the superblocks, 4.2 KiB per slot, the checkpoint, and the slots written after
 //! it. The last is bounded regardless of the log's size: see `checkpoint`. Everything is read once,
-//! except for batches that are copied (see `carry`) and groups whose outlines do not fit in memory.
+//! except for batches that are copied (see `evacuate`) and groups whose outlines do not fit in memory.
 
 pub mod accept;
 mod apply;
 mod arrivals;
 mod by_footers;
-pub mod carry;
+pub mod evacuate;
 mod checkpoint_search;
-mod medium;
-mod pieces;
+mod device;
+mod fragments;
 pub mod replay;
 pub mod resume;
 pub mod salvage;
 pub mod steps;
-mod unmarked;
+mod hidden_segments;
 pub mod visit;
 
 use crate::api::{IoResult, OpenError, Settings, Start};

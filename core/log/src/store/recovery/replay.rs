@@ -16,7 +16,7 @@ use crate::store::layout::group::GroupHeader;
 use crate::store::layout::pad;
 use crate::store::layout::slot::SlotHeader;
 use crate::store::reader::scan::Outline;
-use crate::store::recovery::pieces::{
+use crate::store::recovery::fragments::{
     Piece, Pieces, build_runs, drop_stale, overlay, trim_to_first,
 };
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@
 //! | `retention`, `age` | expires records by age, by size, and when the disk budget runs out |
 //! | `measure` | reads runs whose size is an estimate, before retention counts them |
 //! | `cleaner` | frees slots that are mostly dead, by copying their live records |
-//! | `gather` | defragments partitions to keep the index within its limit |
+//! | `defrag` | defragments partitions to keep the index within its limit |
 //! | `compaction` | key compaction |
 //! | `probe` | determines which offsets are lost around a failed read |
 //! | `transactions` | reads partitions again whose transaction state is incomplete |
@@ -18,21 +18,21 @@
 //! | `pressure` | tracks and reports how much of the disk budget is left |
 //!
 //! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
-//! `relief` decides which job reclaims space.
+//! `reclaim` decides which job reclaims space.
 
 mod age;
 mod cleaner;
 mod compaction;
-mod gather;
+mod defrag;
 mod measure;
 pub mod outlook;
 mod pressure;
 mod probe;
-mod relief;
+mod reclaim;
 mod retention;
 pub mod rewrite;
 mod scrub;
-mod shortage;
+mod reclaim_schedule;
 mod transactions;
 mod verify;
 mod wear;
@@ -42,17 +42,17 @@ use crate::faults::Fault;
 use crate::stats::{Card, Life, Pressure, Stats};
 use crate::store::replace::Copies;
 use crate::store::{Committed, Notice, Store};
-use crate::upkeep::cleaner::Cleaner;
-use crate::upkeep::compaction::{Compactor, Urgency};
-use crate::upkeep::gather::Gatherer;
-use crate::upkeep::measure::Measurer;
-use crate::upkeep::probe::Prober;
-use crate::upkeep::retention::Expiry;
-use crate::upkeep::rewrite::{Got, Worker};
-use crate::upkeep::scrub::Scrub;
-use crate::upkeep::shortage::Relief;
-use crate::upkeep::transactions::TransactionReader;
-use crate::upkeep::wear::Wear;
+use crate::maintenance::cleaner::Cleaner;
+use crate::maintenance::compaction::{Compactor, Urgency};
+use crate::maintenance::defrag::Gatherer;
+use crate::maintenance::measure::Measurer;
+use crate::maintenance::probe::Prober;
+use crate::maintenance::retention::Expiry;
+use crate::maintenance::rewrite::{Got, Worker};
+use crate::maintenance::scrub::Scrub;
+use crate::maintenance::reclaim_schedule::Relief;
+use crate::maintenance::transactions::TransactionReader;
+use crate::maintenance::wear::Wear;
 use weir_protocol::types::{Offset, PartitionNumber, Time, WallTime};
 
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use crate::policy::Rank;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
-use crate::upkeep::age::OldestRun;
+use crate::maintenance::age::OldestRun;
 use alloc::collections::BTreeMap;
 use weir_protocol::holds::Outlook;
 use weir_protocol::types::{Offset, PartitionNumber};

@@ -54,7 +54,7 @@ use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
 use crate::store::writer::pending::Pending;
-use crate::upkeep::rewrite::{Got, Task, Want};
+use crate::maintenance::rewrite::{Got, Task, Want};
 use alloc::vec::Vec;
 use core::ops::Bound;
 use weir_protocol::types::{Offset, PartitionNumber};

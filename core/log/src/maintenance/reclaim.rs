@@ -23,9 +23,9 @@
 //! warning is logged.
 
 use crate::store::Store;
-use crate::upkeep::compaction::Urgency;
-use crate::upkeep::shortage::Survey;
-use crate::upkeep::{Jobs, cleaner, pressure};
+use crate::maintenance::compaction::Urgency;
+use crate::maintenance::reclaim_schedule::Survey;
+use crate::maintenance::{Jobs, cleaner, pressure};
 use weir_protocol::types::Time;
 
 impl Jobs {

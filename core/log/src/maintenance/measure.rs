@@ -6,7 +6,7 @@
 
 use crate::api::{FetchError, FetchSpec};
 use crate::store::Store;
-use crate::upkeep::rewrite::{Got, Task, Want};
+use crate::maintenance::rewrite::{Got, Task, Want};
 use core::ops::Range;
 use weir_protocol::batch::Header;
 use weir_protocol::types::{Offset, PartitionNumber};

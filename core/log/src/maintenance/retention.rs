@@ -18,7 +18,7 @@ use crate::policy::Rank;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
-use crate::upkeep::age::{Ages, candidates};
+use crate::maintenance::age::{Ages, candidates};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;

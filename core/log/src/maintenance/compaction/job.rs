@@ -10,7 +10,7 @@
 //! contiguous.
 //!
 //! Compaction keeps the newest record for each key; tombstones until `delete.retention.ms` after
-//! this gateway first saw them, and until the mirrors have sent them; [pinned](verdict::is_pinned)
+//! this gateway first saw them, and until the mirrors have sent them; [pinned](selection::is_pinned)
 //! batches, emptied if necessary; and all records beyond the map.
 //!
 //! A batch that cannot be read, or has more records than fit in the map, is kept intact. So are all
@@ -22,15 +22,15 @@
 //! removed and supersede nothing. A marker is kept while records of its transaction remain, because
 //! readers need it; after that it is removed like a tombstone.
 
-mod verdict;
+mod selection;
 
 use crate::api::{FetchSpec, Replacement};
 use crate::policy::Compaction;
 use crate::stats::CompactionStats;
 use crate::store::index::partition::Partition;
 use crate::store::layout::frame::FRAME_HEADER_BYTES;
-use crate::upkeep::compaction::map::OffsetMap;
-use crate::upkeep::rewrite::Want;
+use crate::maintenance::compaction::map::OffsetMap;
+use crate::maintenance::rewrite::Want;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -336,7 +336,7 @@ impl Job {
         if header.is_transactional() && header.records_count > 0 {
             self.in_transaction.insert(header.producer_id);
         }
-        let is_pinned = verdict::is_pinned(&header, partition);
+        let is_pinned = selection::is_pinned(&header, partition);
         if is_aborted(&header, partition) {
             match is_pinned {
                 _ if header.records_count == 0 => self.keep(open),

@@ -8,7 +8,7 @@ use crate::flip;
 use crate::store::index::partition::Partition;
 use crate::store::index::runs::Run;
 use crate::store::layout::arrivals::Mark;
-use crate::upkeep::rewrite::Want;
+use crate::maintenance::rewrite::Want;
 use crate::{Compaction, Replacement, RetentionClass};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -23,7 +23,7 @@ use crate::api::Event;
 use crate::stats::{Part, ScrubPlan, ScrubStats};
 use crate::store::Store;
 use crate::store::index::space::SlotState;
-use crate::upkeep::verify::Verify;
+use crate::maintenance::verify::Verify;
 use bytes::Bytes;
 use weir_protocol::types::{Nanos, Offset, PartitionNumber, Time};
 

@@ -17,7 +17,7 @@
 
 use crate::api::{Answer, Batches, Event, FetchError, FetchSpec, Ticket};
 use crate::store::Store;
-use crate::store::reader::questions::READ_BYTES_MAX;
+use crate::store::reader::requests::READ_BYTES_MAX;
 use alloc::collections::BTreeMap;
 use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::types::{Offset, PartitionNumber};

@@ -1,4 +1,4 @@
-//! Tracks when `relief` must next try to reclaim space, and the result of its last attempt.
+//! Tracks when `reclaim` must next try to reclaim space, and the result of its last attempt.
 
 use crate::store::Store;
 use weir_protocol::types::{Nanos, Time};
