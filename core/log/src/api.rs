@@ -26,8 +26,8 @@ pub enum Io {
     /// like a write, but correctness does not depend on it.
     Zero { op: OpId, at: u64, len: u32 },
     /// Decompresses a batch's records and returns the complete uncompressed batch
-    /// ([`weir_protocol::batch::repack`]). Fails if the data is invalid or expands beyond `bytes_max`.
-    /// Unordered, like a read.
+    /// ([`weir_protocol::batch::repack`]). Fails if the data is invalid or expands beyond
+    /// `bytes_max`. Unordered, like a read.
     Unpack { op: OpId, batch: Bytes, bytes_max: usize },
     /// Compresses the records of an uncompressed batch and returns the complete batch.
     Pack { op: OpId, batch: Bytes, codec: Codec },

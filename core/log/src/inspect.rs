@@ -135,7 +135,9 @@ pub fn geometry(read: Read<'_>) -> Result<Geometry, OpenError> {
         Ok(geometry) => Ok(geometry),
         Err(superblock::Bad::Newer(found)) => Err(newer(found)),
         Err(bad) => superblock::copies()
-            .filter_map(|place| at(place)?.ok().filter(|g| u64::from(g.slot_bytes) == place))
+            .filter_map(|position| {
+                at(position)?.ok().filter(|g| u64::from(g.slot_bytes) == position)
+            })
             .next()
             .ok_or(match bad {
                 superblock::Bad::Blank => OpenError::Blank,
@@ -146,8 +148,8 @@ pub fn geometry(read: Read<'_>) -> Result<Geometry, OpenError> {
 
 /// Recovers the log as a node would, without changing the device.
 pub fn overview(medium_bytes: u64, read: Read<'_>) -> Result<Overview, OpenError> {
-    let mut medium = Overlay { read, written: Vec::new() };
-    Ok(describe(&open(medium_bytes, &mut |io| medium.perform(io))?))
+    let mut device = Overlay { read, written: Vec::new() };
+    Ok(describe(&open(medium_bytes, &mut |io| device.perform(io))?))
 }
 
 #[derive(Debug)]
@@ -163,8 +165,8 @@ pub fn check(
     read: Read<'_>,
     visit: &mut dyn FnMut(Checked<'_>),
 ) -> Result<Overview, OpenError> {
-    let mut medium = Overlay { read, written: Vec::new() };
-    repair(medium_bytes, &mut |io| medium.perform(io), visit)
+    let mut device = Overlay { read, written: Vec::new() };
+    repair(medium_bytes, &mut |io| device.perform(io), visit)
 }
 
 /// Like [`check`], but also quarantines the damage, so that readers get a definite error and the
@@ -309,7 +311,8 @@ pub fn walk(
 }
 
 fn slot_items(geometry: &Geometry, slot: u32, read: Read<'_>) -> Result<Vec<Item>, OpenError> {
-    let mut at = |at: u32, len: u32| read(geometry.place(slot, at), len).ok_or(OpenError::Device);
+    let mut at =
+        |at: u32, len: u32| read(geometry.position(slot, at), len).ok_or(OpenError::Device);
     let block = at(0, BLOCK)?;
     let Some(header) = SlotHeader::parse(&block, &geometry.store, slot) else {
         let empty = block.iter().all(|&byte| byte == 0);
@@ -320,7 +323,7 @@ fn slot_items(geometry: &Geometry, slot: u32, read: Read<'_>) -> Result<Vec<Item
     let mut reader = SlotReader::new(geometry, slot, Some(seg_seq));
     let (mut items, mut footer, mut expected) = (Vec::new(), None, BLOCK);
     loop {
-        let (begin, len) = reader.wants();
+        let (begin, len) = reader.next_read();
         let read = reader.feed(&at(begin, len)?, |seen| {
             let Seen::Group(group, at, bytes) = seen else { return };
             if footer.as_ref().is_some_and(|footer: &SlotIndex| group.group_seq > footer.last_seq) {

@@ -36,12 +36,12 @@ mod faults;
 #[cfg(feature = "testing")]
 pub mod flip;
 pub mod inspect;
+mod maintenance;
 mod policy;
 mod stats;
 mod store;
 #[cfg(test)]
 mod tests;
-mod maintenance;
 
 pub use api::*;
 #[cfg(feature = "faults")]
@@ -55,9 +55,9 @@ pub use store::writer::moves::MOVE_BYTES_MAX;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use maintenance::Jobs;
 use store::Store;
 use store::writer::moves::RewriteReason;
-use maintenance::Jobs;
 use weir_protocol::holds::Outlook;
 use weir_protocol::types::{LeaderEpoch, Offset, OpId, PartitionNumber, Time, WallTime};
 
@@ -121,7 +121,7 @@ impl Log {
     pub fn set_partition(&mut self, number: PartitionNumber, policy: Policy) {
         if self.store.set_partition(number, policy) {
             // Apply a shorter retention or newly enabled compaction immediately.
-            self.jobs.retention.look_again();
+            self.jobs.retention.recheck();
         }
     }
 

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_come_back_as_they_were_written() {
+    fn varints_round_trip() {
         for shift in 0..64 {
             for value in [1i64 << shift, -(1i64 << (shift % 63)), (1i64 << shift).wrapping_sub(1)] {
                 let mut out = Vec::new();

@@ -23,16 +23,16 @@ pub struct RouteHolds {
     pub unsent: BTreeMap<TopicId, Vec<Offset>>,
 }
 
-/// The prospects of the records that one mirror has not delivered.
+/// An estimate of how close a mirror's unsent records are to being deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
     /// Whether there are unsent records in a partition whose policy lets them be deleted.
     pub is_at_risk: bool,
-    /// The least time for which the oldest of them has waited.
+    /// A lower bound on the age of the oldest unsent record.
     pub waiting_ms: u64,
     /// Bytes of the records that are deleted no earlier than the unsent ones, including those.
     pub kept_bytes: u64,
-    /// How far `kept_bytes` can grow before unsent records are deleted.
+    /// The amount by which `kept_bytes` can grow before unsent records are deleted.
     pub room_bytes: u64,
     /// The time until retention deletes unsent records, if it does not wait for them.
     pub expires_in_ms: Option<u64>,

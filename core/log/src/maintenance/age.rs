@@ -1,6 +1,6 @@
 //! Finds the oldest records, which a full log deletes first.
 //!
-//! The order in which slots were opened does not say which those are: cleaning, gathering and
+//! The order in which slots were opened does not say which those are: cleaning, defragmentation and
 //! compaction move old records to new slots, and a quiet lane adds new records to an old slot.
 //! Three things do limit how recently a record can have arrived:
 //!
@@ -22,7 +22,7 @@ use weir_protocol::limits::kept_tail_bytes;
 use weir_protocol::types::{Offset, PartitionNumber};
 
 /// The records that a partition would lose next if the disk budget runs out.
-pub(super) struct Candidate {
+pub(super) struct ExpiryCandidate {
     pub number: PartitionNumber,
     pub rank: Rank,
     pub end: Offset,
@@ -59,7 +59,7 @@ pub(super) struct Ages(BTreeMap<PartitionNumber, Option<OldestRun>>);
 
 /// A sort key that puts the oldest first. Moved records sort before the slot that bounds their age.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct SortKey {
     written_by: u64,
     is_in_order: bool,
     last_seq: u64,
@@ -68,22 +68,22 @@ struct Place {
 impl Ages {
     /// Keeps the oldest candidates, which share a slot. Returns whether they were moved there from
     /// an older one, in which case the slot may hold newer records too.
-    pub fn retain_oldest(&mut self, store: &Store, candidates: &mut Vec<Candidate>) -> bool {
+    pub fn retain_oldest(&mut self, store: &Store, candidates: &mut Vec<ExpiryCandidate>) -> bool {
         // Marks are up to a fifth of a partition's history apart.
         let copies = candidates.iter().filter(|it| it.may_be_copied);
         let age_max = copies.map(|it| it.age_ms).max().unwrap_or(0);
         candidates.retain(|it| it.age_ms >= age_max / 4 * 3);
-        let oldest = candidates.iter().map(|it| self.place(store, it)).min();
-        candidates.retain(|it| Some(self.place(store, it)) == oldest);
-        oldest.is_some_and(|place| !place.is_in_order)
+        let oldest = candidates.iter().map(|it| self.sort_key(store, it)).min();
+        candidates.retain(|it| Some(self.sort_key(store, it)) == oldest);
+        oldest.is_some_and(|sort_key| !sort_key.is_in_order)
     }
 
-    fn place(&mut self, store: &Store, candidate: &Candidate) -> Place {
-        let &Candidate { number, end, last_seq, .. } = candidate;
+    fn sort_key(&mut self, store: &Store, candidate: &ExpiryCandidate) -> SortKey {
+        let &ExpiryCandidate { number, end, last_seq, .. } = candidate;
         let find = || OldestRun::find(store, &store.partitions()[&number], end);
         let later = self.0.entry(number).or_insert_with(find).filter(|it| it.base_offset >= end);
         let written_by = later.map_or(last_seq, |run| run.last_seq.min(last_seq));
-        Place { written_by, is_in_order: written_by == last_seq, last_seq }
+        SortKey { written_by, is_in_order: written_by == last_seq, last_seq }
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) fn kept_tail(store: &Store, partition: &Partition) -> usize {
     first
 }
 
-pub(super) fn candidates(store: &Store) -> Vec<Candidate> {
+pub(super) fn candidates(store: &Store) -> Vec<ExpiryCandidate> {
     let candidate = |(&number, partition): (&PartitionNumber, &Partition)| {
         if !partition.policy.retention.yields_to_pressure {
             return None;
@@ -121,7 +121,8 @@ pub(super) fn candidates(store: &Store) -> Vec<Candidate> {
         let may_be_copied = lane == RetentionClass::Compacted as u8 || lane != partition.lane as u8;
         let arrived = partition.arrivals.by(end).unwrap_or(i64::MAX);
         let age_ms = store.clock().open_ms.saturating_sub(arrived).max(0);
-        let candidate = Candidate { number, rank, end, bytes, last_seq, age_ms, may_be_copied };
+        let candidate =
+            ExpiryCandidate { number, rank, end, bytes, last_seq, age_ms, may_be_copied };
         (end <= partition.final_end()).then_some(candidate)
     };
     store.partitions().iter().filter_map(candidate).collect()

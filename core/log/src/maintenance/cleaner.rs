@@ -33,6 +33,8 @@
 //! oldest records expire early where policies allow it; failing that, slots up to 7/8 live are
 //! cleaned. Damaged slots are skipped: see `salvage`.
 
+use crate::maintenance::age::kept_tail;
+use crate::maintenance::rewrite::{Request, Response, Task};
 use crate::policy::{Rank, RetentionClass};
 use crate::store::Store;
 use crate::store::index::space::{Rejected, SlotState};
@@ -41,8 +43,6 @@ use crate::store::layout::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::store::layout::{BLOCK, frame_seed};
 use crate::store::reserve::IdleSlot;
 use crate::store::writer::pending::Pending;
-use crate::maintenance::age::kept_tail;
-use crate::maintenance::rewrite::{Got, Task, Want};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -105,7 +105,7 @@ pub struct Cleaner {
     pub slots_cleaned: u64,
 }
 
-/// The log has recently made room by deleting its oldest records.
+/// The log has recently freed space by deleting its oldest records.
 #[derive(Clone, Copy, Debug)]
 struct Wrapping {
     until_seg_seq: u64,
@@ -151,7 +151,7 @@ impl Cleaner {
     }
 
     /// Allows another choice, because records may have expired since the last one.
-    pub fn look_again(&mut self) {
+    pub fn recheck(&mut self) {
         self.nothing = None;
     }
 
@@ -221,7 +221,7 @@ impl Cleaner {
         let wrapping = self.wrapping.filter(|it| share_max <= HARD && it.applies(store, &slots));
         let slack = store.space().free().saturating_sub(store.space().reserve());
         let lasts_ms = (u64::from(slack) * slot_bytes * 1000).checked_div(self.rate).unwrap_or(0);
-        let room = store.move_room_bytes() as u64;
+        let room = store.move_space_bytes() as u64;
         let mut best: Option<(u64, u32)> = None;
         for (number, slot) in store.space().iter() {
             let contents = slots[number as usize];
@@ -252,18 +252,18 @@ impl Cleaner {
         best.map(|(_, slot)| slot)
     }
 
-    fn exclude(&mut self, cleaned: Segment) -> Want {
+    fn exclude(&mut self, cleaned: Segment) -> Request {
         self.excluded.insert(cleaned.slot, cleaned.seg_seq);
-        Want::Nothing
+        Request::Nothing
     }
 
-    fn copy(&mut self, store: &Store, bytes: Option<Bytes>) -> Want {
+    fn copy(&mut self, store: &Store, bytes: Option<Bytes>) -> Request {
         let State::Reading { slot: cleaned, at, mut live } = core::mem::take(&mut self.state)
         else {
-            return Want::Nothing;
+            return Request::Nothing;
         };
         if !holds_records(store, cleaned) {
-            return Want::Nothing;
+            return Request::Nothing;
         }
         let slot = cleaned.slot;
         let Some(bytes) = bytes else { return self.exclude(cleaned) };
@@ -284,7 +284,7 @@ impl Cleaner {
                 let here = partition.into_iter().flat_map(|partition| partition.runs_in(slot));
                 runs = (Some(live.partition), here.collect());
                 if store.is_rewriting(live.partition) {
-                    return Want::Nothing;
+                    return Request::Nothing;
                 }
             }
             let within = (live.at - at) as usize..(live.at - at + live.bytes) as usize;
@@ -300,16 +300,16 @@ impl Cleaner {
             return self.exclude(cleaned);
         }
         self.state = State::Copying(cleaned);
-        Want::Copy { frames: copies, commits: true }
+        Request::Copy { frames: copies, commits: true }
     }
 }
 
 impl Task for Cleaner {
-    fn next(&mut self, store: &Store) -> Want {
-        let State::Chosen(cleaned) = self.state else { return Want::Nothing };
+    fn next(&mut self, store: &Store) -> Request {
+        let State::Chosen(cleaned) = self.state else { return Request::Nothing };
         let slot = cleaned.slot;
         if store.index_of(slot).is_none() {
-            return Want::Index(slot);
+            return Request::Index(slot);
         }
         self.state = State::Idle;
         let Some((from, until, live)) = next_live(store, slot) else {
@@ -317,34 +317,34 @@ impl Task for Cleaner {
         };
         log::debug!("cleaning slot {slot}: {} ranges, {from} to {until}", live.len());
         self.state = State::Reading { slot: cleaned, at: from, live };
-        Want::Slot { slot, at: from, len: until - from }
+        Request::Slot { slot, at: from, len: until - from }
     }
 
-    fn take(&mut self, store: &Store, got: Got) -> Want {
-        match (got, &self.state) {
-            (Got::Slot(bytes), _) => self.copy(store, bytes),
-            (Got::Index, &State::Chosen(cleaned)) => {
+    fn on_response(&mut self, store: &Store, response: Response) -> Request {
+        match (response, &self.state) {
+            (Response::Slot(bytes), _) => self.copy(store, bytes),
+            (Response::Index, &State::Chosen(cleaned)) => {
                 if holds_records(store, cleaned) && store.index_of(cleaned.slot).is_some() {
                     return self.next(store);
                 }
                 self.state = State::Idle;
                 self.exclude(cleaned)
             }
-            _ => Want::Nothing,
+            _ => Request::Nothing,
         }
     }
 }
 
-/// An open slot that would make room for rejected appends if it were sealed, because it could then
+/// An open slot that would free space for rejected appends if it were sealed, because it could then
 /// be freed, cleaned or expired.
 pub fn worth_sealing(store: &Store, rejected: Rejected) -> Option<IdleSlot> {
     let slots = slot_contents(store);
     let half = u64::from(store.geometry().slot_bytes) / 2;
     let live = |slot: u32| store.space().framed(slot, slots[slot as usize].live);
-    let is_meta_full = rejected.internal.is_some_and(|bytes| !store.has_room_for_internal(bytes));
+    let is_meta_full = rejected.internal.is_some_and(|bytes| !store.has_space_for_internal(bytes));
     let is_worth = |idle: &IdleSlot| {
         let (live, stays) = (live(idle.slot), slots[idle.slot as usize].stays);
-        let can_clean = live <= half && live < store.move_room_bytes() as u64;
+        let can_clean = live <= half && live < store.move_space_bytes() as u64;
         // These two lanes need a new slot immediately, so they gain only the dead bytes. Require a
         // quarter of a slot, beyond the new slot's header and first padding.
         let has_dead = u64::from(idle.used_bytes) >= live + half / 2 + 2 * u64::from(BLOCK);

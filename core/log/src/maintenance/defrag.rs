@@ -50,17 +50,17 @@
 
 use crate::api::{Batches, FetchSpec};
 use crate::faults::Fault;
+use crate::maintenance::rewrite::{Request, Response, Task};
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
 use crate::store::writer::pending::Pending;
-use crate::maintenance::rewrite::{Got, Task, Want};
 use alloc::vec::Vec;
 use core::ops::Bound;
 use weir_protocol::types::{Offset, PartitionNumber};
 
 /// The initial number of slots that are defragmented together.
-const SLOTS_AT_ONCE: usize = 16;
+const WINDOW_SLOTS_MIN: usize = 16;
 
 /// The offsets that remain to be copied from adjacent small runs of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,17 +84,17 @@ struct Work {
 #[derive(Clone, Copy, Debug)]
 struct Round {
     runs: u64,
-    runs_wanted: u64,
+    runs_requested: u64,
 }
 
 impl Round {
     fn may_follow(self, last: Round) -> bool {
-        self.runs < last.runs || self.runs_wanted != last.runs_wanted
+        self.runs < last.runs || self.runs_requested != last.runs_requested
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Gatherer {
+pub struct Defragmenter {
     /// Whether copies are in flight. The job resumes once they are durable.
     pub is_copying: bool,
     work: Option<Work>,
@@ -104,7 +104,7 @@ pub struct Gatherer {
     /// Whether the warning about a full index has been logged.
     is_full: bool,
     /// The number of runs that have been merged.
-    pub gathered: u64,
+    pub runs_merged: u64,
 }
 
 /// The effect of defragmenting a window of slots.
@@ -115,7 +115,7 @@ struct Gain {
     bytes: u64,
 }
 
-impl Gatherer {
+impl Defragmenter {
     /// Discards the read in progress for a partition that is being rewritten or truncated.
     pub fn abort(&mut self, number: PartitionNumber) {
         if let Some(work) = &mut self.work {
@@ -143,7 +143,8 @@ impl Gatherer {
     /// Starts a round with the slots that save the most runs per byte copied.
     fn begin(&mut self, store: &Store) {
         let opened = store.space().next_seg_seq;
-        let round = Round { runs: store.space().runs, runs_wanted: store.space().runs_wanted() };
+        let round =
+            Round { runs: store.space().runs, runs_requested: store.space().runs_requested() };
         let is_futile = self.last_round.is_some_and(|last| !round.may_follow(last));
         if is_futile || self.fruitless_at == Some(opened) {
             return;
@@ -151,7 +152,7 @@ impl Gatherer {
         let slots = store.space().iter().filter(|(_, slot)| slot.state == SlotState::Sealed);
         let mut order: Vec<(u64, u32)> = slots.map(|(n, slot)| (slot.seg_seq, n)).collect();
         order.sort_unstable();
-        let mut width = SLOTS_AT_ONCE;
+        let mut width = WINDOW_SLOTS_MIN;
         loop {
             let last = width >= order.len();
             if let Some(chosen) = best_window(store, &order, width, last) {
@@ -174,12 +175,12 @@ impl Gatherer {
     }
 
     /// Queues copies of the stretch's batches, and holes for the offsets between them.
-    fn copy(&mut self, store: &Store, batches: Batches) -> Want {
-        let Some(work) = &mut self.work else { return Want::Nothing };
-        let Some(mut stretch) = work.stretch.take() else { return Want::Nothing };
+    fn copy(&mut self, store: &Store, batches: Batches) -> Request {
+        let Some(work) = &mut self.work else { return Request::Nothing };
+        let Some(mut stretch) = work.stretch.take() else { return Request::Nothing };
         let number = stretch.number;
         let mut copies: Vec<Pending> = Vec::new();
-        let Some(partition) = store.partitions().get(&number) else { return Want::Nothing };
+        let Some(partition) = store.partitions().get(&number) else { return Request::Nothing };
         let put_hole = |from: Offset, until: Offset, copies: &mut Vec<Pending>| {
             if from < until {
                 copies.extend(Pending::holes(number, partition, from, until));
@@ -191,7 +192,7 @@ impl Gatherer {
             let base = frame.header.base_offset;
             // The partition has changed since the read was requested, so copy nothing.
             if base < stretch.from || frame.end_offset() > stretch.end {
-                return Want::Nothing;
+                return Request::Nothing;
             }
             put_hole(stretch.from, base, &mut copies);
             stretch.from = frame.end_offset();
@@ -208,12 +209,12 @@ impl Gatherer {
         }
         work.moved |= !copies.is_empty();
         work.stretch = Some(stretch).filter(|stretch| stretch.from < stretch.end);
-        Want::Copy { frames: copies, commits: false }
+        Request::Copy { frames: copies, commits: false }
     }
 }
 
-impl Task for Gatherer {
-    fn next(&mut self, store: &Store) -> Want {
+impl Task for Defragmenter {
+    fn next(&mut self, store: &Store) -> Request {
         while !self.is_copying {
             if self.work.is_none() && store.space().runs * 4 >= store.runs_max() * 3 {
                 self.begin(store);
@@ -222,7 +223,7 @@ impl Task for Gatherer {
             let bytes_max = store.move_bytes_max();
             if store.copy_bytes() >= bytes_max {
                 self.is_copying = true;
-                return Want::Commit;
+                return Request::Commit;
             }
             let Some(stretch) = work.stretch.or_else(|| next_stretch(store, work)) else {
                 if !work.moved {
@@ -231,30 +232,36 @@ impl Task for Gatherer {
                 self.work = None;
                 self.is_copying = store.is_copying();
                 if store.copy_bytes() > 0 {
-                    return Want::Commit;
+                    return Request::Commit;
                 }
                 continue;
             };
             let Stretch { number: partition, from, end } = stretch;
             if work.stretch.is_none() {
                 let runs = &store.partitions()[&partition].runs;
-                self.gathered += (runs.below(end) - runs.below(from)) as u64;
+                self.runs_merged += (runs.below(end) - runs.below(from)) as u64;
                 work.done = (partition, end);
             }
             work.stretch = Some(stretch);
-            return Want::Read(FetchSpec { partition, from, end, bytes_max, at_least_one: true });
+            return Request::Read(FetchSpec {
+                partition,
+                from,
+                end,
+                bytes_max,
+                at_least_one: true,
+            });
         }
-        Want::Nothing
+        Request::Nothing
     }
 
-    fn take(&mut self, store: &Store, got: Got) -> Want {
-        if let Got::Batches(Ok(batches)) = got {
+    fn on_response(&mut self, store: &Store, response: Response) -> Request {
+        if let Response::Batches(Ok(batches)) = response {
             return self.copy(store, batches);
         }
         if let Some(work) = &mut self.work {
             work.stretch = None;
         }
-        Want::Nothing
+        Request::Nothing
     }
 }
 
@@ -335,7 +342,7 @@ mod tests {
     /// The sizes come from a crowded log that never became idle: seed 1579 of the simulation.
     #[test]
     fn rounds_without_appends_end_when_the_index_stops_shrinking() {
-        let mut last = Round { runs: 41, runs_wanted: 7 };
+        let mut last = Round { runs: 41, runs_requested: 7 };
         let mut begun = alloc::vec![];
         for runs in [39, 40, 37, 41, 39, 40, 37] {
             let round = Round { runs, ..last };
@@ -345,6 +352,6 @@ mod tests {
             }
         }
         assert_eq!(begun, [39, 37]);
-        assert!(Round { runs: 41, runs_wanted: 8 }.may_follow(last));
+        assert!(Round { runs: 41, runs_requested: 8 }.may_follow(last));
     }
 }

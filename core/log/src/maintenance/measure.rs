@@ -5,8 +5,8 @@
 //! accounted for. Records that cannot be read count as nothing, which at worst delays expiry.
 
 use crate::api::{FetchError, FetchSpec};
+use crate::maintenance::rewrite::{Request, Response, Task};
 use crate::store::Store;
-use crate::maintenance::rewrite::{Got, Task, Want};
 use core::ops::Range;
 use weir_protocol::batch::Header;
 use weir_protocol::types::{Offset, PartitionNumber};
@@ -66,23 +66,23 @@ impl Measurer {
 }
 
 impl Task for Measurer {
-    fn next(&mut self, store: &Store) -> Want {
-        let Some(Job { number, unread, .. }) = &mut self.job else { return Want::Nothing };
+    fn next(&mut self, store: &Store) -> Request {
+        let Some(Job { number, unread, .. }) = &mut self.job else { return Request::Nothing };
         let Some(partition) = store.partitions().get(number).filter(|it| it.sizes.is_measuring())
         else {
             unread.start = unread.end;
-            return Want::Nothing;
+            return Request::Nothing;
         };
         unread.start = unread.start.max(partition.log_start);
         // A run that is not durable yet is read after the next commit.
         if unread.is_empty() || unread.end > partition.durable_end {
-            return Want::Nothing;
+            return Request::Nothing;
         }
         if self.turn_bytes >= TURN_BYTES {
             self.turn_bytes = 0;
-            return Want::Turn;
+            return Request::Yield;
         }
-        Want::Read(FetchSpec {
+        Request::Read(FetchSpec {
             partition: *number,
             from: unread.start,
             end: unread.end,
@@ -91,8 +91,10 @@ impl Task for Measurer {
         })
     }
 
-    fn take(&mut self, _: &Store, got: Got) -> Want {
-        let (Some(job), Got::Batches(result)) = (&mut self.job, got) else { return Want::Nothing };
+    fn on_response(&mut self, _: &Store, response: Response) -> Request {
+        let (Some(job), Response::Batches(result)) = (&mut self.job, response) else {
+            return Request::Nothing;
+        };
         job.unread.start = match result {
             Ok(batches) => {
                 let mut next = job.unread.end;
@@ -110,6 +112,6 @@ impl Task for Measurer {
             Err(FetchError::OutOfRange) => job.unread.start,
             Err(FetchError::Device | FetchError::UnknownPartition) => job.unread.end,
         };
-        Want::Nothing
+        Request::Nothing
     }
 }

@@ -14,7 +14,7 @@
 //! | `transactions` | reads partitions again whose transaction state is incomplete |
 //! | `scrub`, `verify` | reads all slots in use periodically, to find bit rot |
 //! | `wear` | limits flushes, to extend the card's lifetime |
-//! | `outlook` | estimates the room that is left for records that a mirror has not sent |
+//! | `outlook` | estimates the space that is left for records that a mirror has not sent |
 //! | `pressure` | tracks and reports how much of the disk budget is left |
 //!
 //! The three jobs that rewrite records share one mechanism: see `rewrite`. When free slots are low,
@@ -29,30 +29,30 @@ pub mod outlook;
 mod pressure;
 mod probe;
 mod reclaim;
+mod reclaim_schedule;
 mod retention;
 pub mod rewrite;
 mod scrub;
-mod reclaim_schedule;
 mod transactions;
 mod verify;
 mod wear;
 
 use crate::api::{Event, Ticket};
 use crate::faults::Fault;
+use crate::maintenance::cleaner::Cleaner;
+use crate::maintenance::compaction::{Compactor, Urgency};
+use crate::maintenance::defrag::Defragmenter;
+use crate::maintenance::measure::Measurer;
+use crate::maintenance::probe::Prober;
+use crate::maintenance::reclaim_schedule::ReclaimSchedule;
+use crate::maintenance::retention::Expiry;
+use crate::maintenance::rewrite::{Response, Worker};
+use crate::maintenance::scrub::Scrub;
+use crate::maintenance::transactions::TransactionReader;
+use crate::maintenance::wear::Wear;
 use crate::stats::{Card, Life, Pressure, Stats};
 use crate::store::replace::Copies;
 use crate::store::{Committed, Notice, Store};
-use crate::maintenance::cleaner::Cleaner;
-use crate::maintenance::compaction::{Compactor, Urgency};
-use crate::maintenance::defrag::Gatherer;
-use crate::maintenance::measure::Measurer;
-use crate::maintenance::probe::Prober;
-use crate::maintenance::retention::Expiry;
-use crate::maintenance::rewrite::{Got, Worker};
-use crate::maintenance::scrub::Scrub;
-use crate::maintenance::reclaim_schedule::Relief;
-use crate::maintenance::transactions::TransactionReader;
-use crate::maintenance::wear::Wear;
 use weir_protocol::types::{Offset, PartitionNumber, Time, WallTime};
 
 #[derive(Debug, Default)]
@@ -60,11 +60,11 @@ pub struct Jobs {
     /// Whether new jobs are suppressed for shutdown.
     pub winding_down: bool,
     pressure: Pressure,
-    relief: Relief,
+    reclaim: ReclaimSchedule,
     pub retention: Expiry,
     measurer: Worker<Measurer>,
     cleaner: Worker<Cleaner>,
-    gatherer: Worker<Gatherer>,
+    defragmenter: Worker<Defragmenter>,
     compactor: Worker<Compactor>,
     pub prober: Prober,
     transactions: TransactionReader,
@@ -78,18 +78,18 @@ impl Jobs {
         if self.measuring_due(store).is_some_and(|at| at <= now) {
             self.measure(now, store);
         }
-        if self.retention.is_wanted() && store.is_running() {
+        if self.retention.is_requested() && store.is_running() {
             self.apply_policies(now, store);
         }
         if self.compaction_due(store).is_some_and(|at| at <= now) && store.is_running() {
-            self.compactor.go_on(now, store);
+            self.compactor.advance(now, store);
             if self.compactor.task.end(store) {
                 // The map may have been too small for all keys, and other partitions may be dirty.
-                self.begin_compaction(store, Urgency::Usual);
+                self.start_compaction(store, Urgency::Usual);
             }
             if self.compactor.task.is_idle() {
-                self.cleaner.task.look_again();
-                self.relief.look_again();
+                self.cleaner.task.recheck();
+                self.reclaim.recheck();
             }
             self.compactor
                 .task
@@ -97,20 +97,20 @@ impl Jobs {
                 .into_iter()
                 .for_each(|number| self.rewritten(store, number));
         }
-        if self.relief.is_due(now, store) || self.cleaner.due().is_some() {
-            self.relieve_pressure(now, store);
+        if self.reclaim.is_due(now, store) || self.cleaner.due().is_some() {
+            self.reclaim_space(now, store);
         }
-        if self.gatherer.due().is_some() {
-            self.gather(now, store);
+        if self.defragmenter.due().is_some() {
+            self.defragment(now, store);
         }
         if store.is_running() && !self.winding_down {
-            self.transactions.go_on(store);
+            self.transactions.advance(store);
         }
         while store.is_running() && store.closes_at().is_some_and(|at| at <= now) {
             store.close_commit(now);
         }
         if store.is_running() {
-            self.scrub.go_on(now, store);
+            self.scrub.advance(now, store);
         }
     }
 
@@ -125,28 +125,30 @@ impl Jobs {
         match notice {
             Notice::Event(event) => return Some(event),
             Notice::Committed(committed) => self.committed(now, store, committed),
-            Notice::Index => self.cleaner.handle_slot(now, store, Got::Index),
+            Notice::Index => self.cleaner.handle_slot(now, store, Response::Index),
             Notice::Slot(bytes) => {
-                self.cleaner.handle_slot(now, store, Got::Slot(bytes));
+                self.cleaner.handle_slot(now, store, Response::Slot(bytes));
                 if let Some(slot) = self.cleaner.task.copying()
                     && store.has_fault(Fault::FreeBeforeReplace)
                 {
                     store.free_early(slot);
                 }
             }
-            Notice::Verified { bytes, unread } => self.scrub.read(now, store, bytes, unread),
+            Notice::Verified { bytes, unreadable } => {
+                self.scrub.read(now, store, bytes, unreadable)
+            }
             Notice::Fetched { ticket, result, unreadable_until } => {
                 if !self.prober.handle(store, ticket, &result, unreadable_until)
                     && !self.transactions.handle(store, ticket, &result)
                 {
-                    return self.answer(now, store, ticket, Got::Batches(result));
+                    return self.deliver(now, store, ticket, Response::Batches(result));
                 }
             }
             Notice::Repacked { ticket, batch } => {
-                return self.answer(now, store, ticket, Got::Repacked(batch));
+                return self.deliver(now, store, ticket, Response::Repacked(batch));
             }
             Notice::Replaced { ticket, partition } => {
-                return self.answer(now, store, ticket, Got::Replaced(Ok(partition)));
+                return self.deliver(now, store, ticket, Response::Replaced(Ok(partition)));
             }
         }
         None
@@ -154,30 +156,38 @@ impl Jobs {
 
     /// Passes a result to the job that is waiting for it. If none is, it becomes an event for the
     /// log's owner.
-    fn answer(&mut self, now: Time, store: &mut Store, ticket: Ticket, got: Got) -> Option<Event> {
-        let got = self.measurer.handle(now, store, ticket, got)?;
-        let got = self.compactor.handle(now, store, ticket, got)?;
-        match self.gatherer.handle(now, store, ticket, got)? {
-            Got::Batches(result) => Some(Event::Fetched { ticket, result }),
-            Got::Repacked(batch) => Some(Event::Unpacked { ticket, batch }),
-            Got::Replaced(replaced) => replaced.ok().map(|partition| Event::Replaced { partition }),
-            Got::Index | Got::Slot(_) => None,
+    fn deliver(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        ticket: Ticket,
+        response: Response,
+    ) -> Option<Event> {
+        let response = self.measurer.handle(now, store, ticket, response)?;
+        let response = self.compactor.handle(now, store, ticket, response)?;
+        match self.defragmenter.handle(now, store, ticket, response)? {
+            Response::Batches(result) => Some(Event::Fetched { ticket, result }),
+            Response::Repacked(batch) => Some(Event::Unpacked { ticket, batch }),
+            Response::Replaced(replaced) => {
+                replaced.ok().map(|partition| Event::Replaced { partition })
+            }
+            Response::Index | Response::Slot(_) => None,
         }
     }
 
     fn committed(&mut self, now: Time, store: &mut Store, committed: Committed) {
-        if committed.something_died {
-            self.cleaner.task.look_again();
-            self.relief.look_again();
+        if committed.has_new_garbage {
+            self.cleaner.task.recheck();
+            self.reclaim.recheck();
         }
         let is_dirty = self.compactor.task.note_fresh(committed.compacted_bytes);
         self.wear.govern(now, store);
         if self.retention.apply_for_slot(now, store) || !self.measurer.task.is_idle() {
-            self.begin_measuring(store);
+            self.start_measuring(store);
         }
-        self.relieve_pressure(now, store);
+        self.reclaim_space(now, store);
         if is_dirty && store.clock().date_ms().is_some() {
-            self.begin_compaction(store, Urgency::Usual);
+            self.start_compaction(store, Urgency::Usual);
         }
     }
 
@@ -188,7 +198,7 @@ impl Jobs {
         }
         wall.into_iter().for_each(|wall| store.set_wall_clock(now, wall));
         self.cleaner.task.observe(store.written().written_bytes, store.clock().open_ms);
-        self.retention.begun = true;
+        self.retention.has_run = true;
         self.apply_policies(now, store);
         store.log_overdue(now);
         store.forget_old_tail();
@@ -196,11 +206,11 @@ impl Jobs {
 
     fn apply_policies(&mut self, now: Time, store: &mut Store) {
         self.retention.apply(now, store);
-        self.cleaner.task.look_again();
-        self.compactor.task.look_again();
-        self.relief.look_again();
-        self.relieve_pressure(now, store);
-        self.begin_compaction(store, Urgency::Usual);
+        self.cleaner.task.recheck();
+        self.compactor.task.recheck();
+        self.reclaim.recheck();
+        self.reclaim_space(now, store);
+        self.start_compaction(store, Urgency::Usual);
     }
 
     /// Continues cleaning, or starts if free slots are low. `share_max` is the maximum live
@@ -228,12 +238,12 @@ impl Jobs {
             return false;
         }
         // Other jobs' copies come first, unless there is no space for them.
-        let others = self.gatherer.is_waiting()
+        let others = self.defragmenter.is_waiting()
             || store.is_copying() && store.poll_copies() == Copies::Waiting;
         // A slot may turn out to have nothing that can be copied; it is not chosen again.
         while !self.cleaner.task.is_idle() || !others && self.cleaner.task.choose(store, share_max)
         {
-            self.cleaner.go_on(now, store);
+            self.cleaner.advance(now, store);
             if !self.cleaner.task.is_idle() {
                 return true;
             }
@@ -242,31 +252,31 @@ impl Jobs {
     }
 
     /// Continues defragmentation, or starts it if the index is nearly full.
-    fn gather(&mut self, now: Time, store: &mut Store) {
-        self.gatherer.task.note_full_index(store);
-        if self.gatherer.is_waiting() {
+    fn defragment(&mut self, now: Time, store: &mut Store) {
+        self.defragmenter.task.note_full_index(store);
+        if self.defragmenter.is_waiting() {
             return;
         }
-        self.gatherer.forget();
-        if self.gatherer.task.is_copying && store.poll_copies() == Copies::Waiting {
+        self.defragmenter.forget();
+        if self.defragmenter.task.is_copying && store.poll_copies() == Copies::Waiting {
             return;
         }
-        self.gatherer.task.is_copying = false;
+        self.defragmenter.task.is_copying = false;
         // The cleaner has priority: if both copy records of one run, the size of the rest is an
         // estimate.
         if !self.cleaner.task.is_idle() {
-            return self.gatherer.task.pause();
+            return self.defragmenter.task.pause();
         }
         // Defragmentation frees slots only later, so it may not use reserved ones.
         let room = store.space().free() > store.space().reserve() + 1;
         let capped = !store.has_fault(Fault::NoIndexCap);
         if store.is_running() && !self.is_paused(store) && room && capped {
-            self.gatherer.go_on(now, store);
+            self.defragmenter.advance(now, store);
         }
     }
 
     /// Starts measuring a run that retention is waiting for, or resumes after a commit.
-    fn begin_measuring(&mut self, store: &mut Store) {
+    fn start_measuring(&mut self, store: &mut Store) {
         self.measurer.task.choose(store, self.compactor.task.number());
         if !self.measurer.task.is_idle() && !self.measurer.is_waiting() {
             self.measurer.begin();
@@ -274,12 +284,12 @@ impl Jobs {
     }
 
     fn measure(&mut self, now: Time, store: &mut Store) {
-        self.measurer.go_on(now, store);
+        self.measurer.advance(now, store);
         let Some(number) = self.measurer.task.finish(store) else { return };
         if store.partitions().get(&number).is_some_and(|it| !it.needs_measuring()) {
-            self.retention.look_again();
+            self.retention.recheck();
         }
-        self.begin_measuring(store);
+        self.start_measuring(store);
     }
 
     fn measuring_due(&self, store: &Store) -> Option<Time> {
@@ -288,9 +298,9 @@ impl Jobs {
 
     /// Starts compacting the partition that needs it most, and measuring the partitions that
     /// retention must handle first.
-    fn begin_compaction(&mut self, store: &mut Store, urgency: Urgency) {
-        self.begin_measuring(store);
-        let room = store.has_room_to_move() && !store.is_index_full();
+    fn start_compaction(&mut self, store: &mut Store, urgency: Urgency) {
+        self.start_measuring(store);
+        let room = store.has_space_to_move() && !store.is_index_full();
         if !self.compactor.task.is_idle() || self.is_paused(store) || !room {
             return;
         }
@@ -316,24 +326,24 @@ impl Jobs {
     /// records would supersede the new ones.
     pub fn rewritten(&mut self, store: &Store, number: PartitionNumber) {
         if store.is_rewriting(number) && !store.has_fault(Fault::GatherStale) {
-            self.gatherer.task.abort(number);
+            self.defragmenter.task.abort(number);
         }
     }
 
     pub fn holds_changed(&mut self) {
         if self.retention.awaits_holds() {
-            self.relief.look_again();
+            self.reclaim.recheck();
         }
     }
 
     pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
         self.compactor.task.truncated(number, from);
-        self.gatherer.task.abort(number);
+        self.defragmenter.task.abort(number);
     }
 
     pub fn dropped(&mut self, number: PartitionNumber) {
-        self.cleaner.task.look_again();
-        self.relief.look_again();
+        self.cleaner.task.recheck();
+        self.reclaim.recheck();
         if self.compactor.task.dropped(number) {
             self.compactor.forget();
         }
@@ -347,7 +357,7 @@ impl Jobs {
     pub fn add_stats(&self, store: &Store, stats: &mut Stats) {
         stats.pressure = self.pressure;
         stats.slots_cleaned = self.cleaner.task.slots_cleaned;
-        stats.index.runs_gathered = self.gatherer.task.gathered;
+        stats.index.runs_gathered = self.defragmenter.task.runs_merged;
         stats.compaction = self.compactor.task.stats;
         stats.expired_early_records = self.retention.expired_early_records;
         stats.scrub = self.scrub.stats.clone();

@@ -1,19 +1,19 @@
 //! Estimates how much more a mirror's backlog can grow before some of it is deleted.
 //!
 //! The estimate counts the records that are deleted no earlier than the backlog, slot by slot.
-//! Everything else is room, because it can be expired or cleaned away first. One estimate visits
-//! every run and reads nothing from disk.
+//! Everything else counts as free space, because it can be expired or cleaned away first. One
+//! estimate visits every run and reads nothing from disk.
 
+use crate::maintenance::age::OldestRun;
 use crate::policy::Rank;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
-use crate::maintenance::age::OldestRun;
 use alloc::collections::BTreeMap;
 use weir_protocol::holds::Outlook;
 use weir_protocol::types::{Offset, PartitionNumber};
 
-/// Slots that are in use but mostly empty when early expiry begins, since each lane has one open.
+/// Slots that are in use but mostly empty when early expiry starts, since each lane has one open.
 const OPEN_SLOTS: u32 = 2;
 
 /// The cleaner skips a slot whose live fraction exceeds this many sixteenths if none of its records

@@ -68,7 +68,7 @@ mod tests {
         let step = |free: u32| {
             let mut space = Space::new(1000, 0, 4 << 20);
             while space.free() > free {
-                space.take(0).unwrap();
+                space.allocate(0).unwrap();
             }
             state = state.next(&space);
             state
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn pressure_rises_at_its_borders_and_falls_beyond_them() {
+    fn pressure_rises_at_its_thresholds_and_falls_with_hysteresis() {
         use Pressure::{Expiring, Low, Refusing, Roomy};
         assert_eq!(
             states([1000, 121, 120, 121, 81, 80, 81, 40, 41, 60, 100, 140]),

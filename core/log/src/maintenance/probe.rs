@@ -50,11 +50,11 @@ impl Prober {
         // If the footer is not cached, start at the beginning of the run.
         let from = extent_base(store, number, suspect);
         let from = from.or_else(|| Some(run_of(store, number, suspect)?.0)).unwrap_or(suspect);
-        self.go_on(store, number, Probe { ticket: None, suspect, from, bytes: 0 });
+        self.advance(store, number, Probe { ticket: None, suspect, from, bytes: 0 });
     }
 
     /// Keeps reading until it must wait for the disk, or the probe ends.
-    fn go_on(&mut self, store: &mut Store, number: PartitionNumber, mut probe: Probe) {
+    fn advance(&mut self, store: &mut Store, number: PartitionNumber, mut probe: Probe) {
         loop {
             let partition = store.partitions().get(&number);
             if let Some(until) = partition.and_then(|it| it.damage_at(probe.from)) {
@@ -77,7 +77,7 @@ impl Prober {
                 Ok(Answer::Now(batches)) => Ok(batches),
                 Err(error) => Err(error),
             };
-            match judge(store, number, probe, result, None) {
+            match handle_read(store, number, probe, result, None) {
                 Some(next) => probe = next,
                 None => return end(store, number),
             }
@@ -97,8 +97,8 @@ impl Prober {
         let awaits = probes.find(|(_, probe)| probe.ticket == Some(ticket));
         let Some((&number, _)) = awaits else { return false };
         if let Some(probe) = self.by_number.remove(&number) {
-            match judge(store, number, probe, result.clone(), until) {
-                Some(next) => self.go_on(store, number, next),
+            match handle_read(store, number, probe, result.clone(), until) {
+                Some(next) => self.advance(store, number, next),
                 None => end(store, number),
             }
         }
@@ -107,7 +107,7 @@ impl Prober {
 }
 
 /// Quarantines whatever a read found to be lost. Returns the next read, if any.
-fn judge(
+fn handle_read(
     store: &mut Store,
     number: PartitionNumber,
     probe: Probe,

@@ -10,7 +10,7 @@
 //! | 6 | the same | held records expire early, the lowest priority first |
 //! | 7 | an append was rejected | compaction of all dirty partitions, and sealing of open slots |
 //!
-//! When an internal topic is out of room, small internal topics are compacted before step 2.
+//! When an internal topic is out of space, small internal topics are compacted before step 2.
 //!
 //! Records expire early only where their policy allows it. Step 5 is slow, so it follows step 6
 //! when producers are about to be rejected: a full log keeps accepting new records.
@@ -22,17 +22,17 @@
 //! While the first three steps work on a log that is mostly empty, no record expires early and no
 //! warning is logged.
 
-use crate::store::Store;
 use crate::maintenance::compaction::Urgency;
 use crate::maintenance::reclaim_schedule::Survey;
 use crate::maintenance::{Jobs, cleaner, pressure};
+use crate::store::Store;
 use weir_protocol::types::Time;
 
 impl Jobs {
     /// Takes the next step. Records expire one slot at a time, and the next only when the slots of
     /// expired records are free or cannot be freed.
-    pub(super) fn relieve_pressure(&mut self, now: Time, store: &mut Store) {
-        self.relief.begin(now, store);
+    pub(super) fn reclaim_space(&mut self, now: Time, store: &mut Store) {
+        self.reclaim.begin(now, store);
         if !store.is_running() {
             return;
         }
@@ -46,10 +46,10 @@ impl Jobs {
         let would_warn = is_mostly_empty && store.space().available() <= store.space().low();
         let is_cleaning = self.clean(now, store, would_warn.then_some(cleaner::HARD));
         if !is_cleaning {
-            self.gather(now, store);
+            self.defragment(now, store);
         }
         let is_rewriting = !self.compactor.task.is_idle() || store.is_copying();
-        let is_moving = is_rewriting && store.has_room_to_move() && !self.is_paused(store);
+        let is_moving = is_rewriting && store.has_space_to_move() && !self.is_paused(store);
         let is_passing = is_mostly_empty && (is_freeing || is_cleaning || is_moving);
         pressure::note(&mut self.pressure, store.space(), is_passing);
 
@@ -72,12 +72,12 @@ impl Jobs {
             return store.forget_rejected();
         }
         if self.compactor.task.backlog_bytes(store) >= u64::from(store.geometry().slot_bytes) / 8 {
-            self.begin_compaction(store, Urgency::Urgent);
+            self.start_compaction(store, Urgency::Urgent);
         }
         match cleaner::worth_sealing(store, starved) {
             Some(idle) => {
                 store.seal(now, idle);
-                self.cleaner.task.look_again();
+                self.cleaner.task.recheck();
             }
             None if self.compactor.task.is_idle() => store.forget_rejected(),
             None => {}
@@ -94,14 +94,14 @@ impl Jobs {
         if is_freeing {
             return true;
         }
-        self.begin_compaction(store, Urgency::Internal);
-        self.compactor.task.is_internal() && store.has_room_to_move()
+        self.start_compaction(store, Urgency::Internal);
+        self.compactor.task.is_internal() && store.has_space_to_move()
     }
 
     /// Returns the cached survey of the log's contents, or makes a new one and starts compaction.
     fn survey(&mut self, store: &mut Store) -> Survey {
         let at = (store.space().free(), store.space().next_seg_seq);
-        if let Some(survey) = self.relief.survey(at) {
+        if let Some(survey) = self.reclaim.survey(at) {
             return survey;
         }
         let capacity = u64::from(store.space().count()) * u64::from(store.geometry().slot_bytes);
@@ -109,7 +109,7 @@ impl Jobs {
         let backlog = self.compactor.task.backlog_bytes(store);
         let is_mostly_empty = bytes.saturating_sub(backlog) < capacity / 3;
         let is_urgent = backlog >= capacity / if is_mostly_empty { 32 } else { 8 };
-        self.begin_compaction(store, if is_urgent { Urgency::Urgent } else { Urgency::Usual });
-        self.relief.remember(Survey { at, is_mostly_empty })
+        self.start_compaction(store, if is_urgent { Urgency::Urgent } else { Urgency::Usual });
+        self.reclaim.remember(Survey { at, is_mostly_empty })
     }
 }

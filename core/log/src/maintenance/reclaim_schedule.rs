@@ -8,9 +8,9 @@ use weir_protocol::types::{Nanos, Time};
 const REJECTED_EVERY: Nanos = Nanos(100_000_000);
 
 #[derive(Debug, Default)]
-pub struct Relief {
+pub struct ReclaimSchedule {
     /// Whether something has changed that will not be followed by a commit.
-    is_wanted: bool,
+    is_requested: bool,
     /// The earliest time at which a rejected append triggers the next attempt.
     quiet_until: Time,
     survey: Option<Survey>,
@@ -26,15 +26,15 @@ pub struct Survey {
     pub is_mostly_empty: bool,
 }
 
-impl Relief {
-    pub fn look_again(&mut self) {
-        self.is_wanted = true;
+impl ReclaimSchedule {
+    pub fn recheck(&mut self) {
+        self.is_requested = true;
         self.survey = None;
     }
 
     /// Records the start of an attempt to reclaim space.
     pub fn begin(&mut self, now: Time, store: &Store) {
-        self.is_wanted = false;
+        self.is_requested = false;
         if store.is_running() && store.has_rejected() {
             self.quiet_until = now + REJECTED_EVERY;
         }
@@ -50,6 +50,6 @@ impl Relief {
     }
 
     pub fn is_due(&self, now: Time, store: &Store) -> bool {
-        self.is_wanted || store.has_rejected() && now >= self.quiet_until
+        self.is_requested || store.has_rejected() && now >= self.quiet_until
     }
 }

@@ -14,11 +14,11 @@
 //!
 //! Expiry causes no commits: see [`Store::expire`].
 
+use crate::maintenance::age::{Ages, candidates};
 use crate::policy::Rank;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::SlotState;
-use crate::maintenance::age::{Ages, candidates};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
@@ -35,8 +35,8 @@ const LOSS_RECENT_MS: i64 = 600_000;
 #[derive(Debug, Default)]
 pub struct Expiry {
     /// Whether the log's owner has applied retention at least once.
-    pub begun: bool,
-    wanted: bool,
+    pub has_run: bool,
+    requested: bool,
     /// The next `seg_seq` at the last pass that opening a slot triggered.
     applied_at: u64,
     /// The time since which early expiry has been waiting for the mirrors to report.
@@ -49,12 +49,12 @@ pub struct Expiry {
 impl Expiry {
     /// Requests a retention pass ahead of the owner's next periodic one. Ignored before the owner's
     /// first pass, because not all policies are known until then.
-    pub fn look_again(&mut self) {
-        self.wanted = self.begun;
+    pub fn recheck(&mut self) {
+        self.requested = self.has_run;
     }
 
-    pub fn is_wanted(&mut self) -> bool {
-        core::mem::take(&mut self.wanted)
+    pub fn is_requested(&mut self) -> bool {
+        core::mem::take(&mut self.requested)
     }
 
     /// Applies retention if a slot has been opened while at most half of the slots are free, and
@@ -132,10 +132,10 @@ impl Expiry {
     ) -> bool {
         let is_recent =
             |(lost, at_ms)| lost >= rank && store.clock().open_ms - at_ms < LOSS_RECENT_MS;
-        let is_overtaken = |(number, from): (&PartitionNumber, &Offset)| {
+        let has_lost = |(number, from): (&PartitionNumber, &Offset)| {
             store.partitions().get(number).is_some_and(|partition| partition.log_start > *from)
         };
-        self.last_loss.is_some_and(is_recent) && unsent.iter().any(is_overtaken)
+        self.last_loss.is_some_and(is_recent) && unsent.iter().any(has_lost)
     }
 
     /// Expires the oldest records of one rank, a slot at a time. Where they share their slots with

@@ -1,6 +1,6 @@
-//! The mechanism that cleaning, gathering and key compaction use to rewrite records on flash.
+//! The mechanism that cleaning, defragmentation and key compaction use to rewrite records on flash.
 //!
-//! A [`Task`] reads the store without changing it and returns its next request, a [`Want`]. A
+//! A [`Task`] reads the store without changing it and returns its next [`Request`]. A
 //! [`Worker`] performs the request and passes back the result. All background writes take this
 //! path, so no job depends on another.
 
@@ -15,10 +15,10 @@ use weir_protocol::limits::UNPACKED_BYTES_MAX;
 use weir_protocol::types::{Nanos, PartitionNumber, Time};
 
 #[derive(Debug)]
-pub enum Want {
+pub enum Request {
     Nothing,
     /// Yield to other work, and call the task again after a pause.
-    Turn,
+    Yield,
     /// Load a slot's index into memory.
     Index(u32),
     /// Read raw bytes of a slot.
@@ -43,7 +43,7 @@ pub enum Want {
 }
 
 #[derive(Debug)]
-pub enum Got {
+pub enum Response {
     /// The index is in memory, unless it was unreadable.
     Index,
     Slot(Option<Bytes>),
@@ -55,18 +55,18 @@ pub enum Got {
 
 pub trait Task {
     /// Returns the next request. Called only while no result is outstanding.
-    fn next(&mut self, store: &Store) -> Want;
+    fn next(&mut self, store: &Store) -> Request;
 
     /// Handles a result, and returns a request to perform immediately.
-    fn take(&mut self, store: &Store, got: Got) -> Want;
+    fn on_response(&mut self, store: &Store, response: Response) -> Request;
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Waits {
+enum WaitState {
     #[default]
     Nothing,
     Turn(Time),
-    Answer(Ticket),
+    Response(Ticket),
     Index,
     Slot,
 }
@@ -78,39 +78,39 @@ const PAUSE: Nanos = Nanos(2_000_000);
 #[derive(Debug, Default)]
 pub struct Worker<T> {
     pub task: T,
-    waits: Waits,
+    waits: WaitState,
 }
 
 impl<T: Task> Worker<T> {
     /// The time of the task's next turn, if it has yielded.
     pub fn due(&self) -> Option<Time> {
         match self.waits {
-            Waits::Turn(at) => Some(at),
+            WaitState::Turn(at) => Some(at),
             _ => None,
         }
     }
 
     /// Whether a read, write or codec operation is in flight for the task.
     pub fn is_waiting(&self) -> bool {
-        !matches!(self.waits, Waits::Nothing | Waits::Turn(_))
+        !matches!(self.waits, WaitState::Nothing | WaitState::Turn(_))
     }
 
     /// Schedules a turn immediately.
     pub fn begin(&mut self) {
-        self.waits = Waits::Turn(Time::ZERO);
+        self.waits = WaitState::Turn(Time::ZERO);
     }
 
     pub fn forget(&mut self) {
-        self.waits = Waits::Nothing;
+        self.waits = WaitState::Nothing;
     }
 
     /// Performs the task's requests until it must wait or has none left.
-    pub fn go_on(&mut self, now: Time, store: &mut Store) {
-        self.waits = Waits::Nothing;
-        while self.waits == Waits::Nothing {
+    pub fn advance(&mut self, now: Time, store: &mut Store) {
+        self.waits = WaitState::Nothing;
+        while self.waits == WaitState::Nothing {
             match self.task.next(store) {
-                Want::Nothing => return,
-                want => self.perform(now, store, want),
+                Request::Nothing => return,
+                request => self.perform(now, store, request),
             }
         }
     }
@@ -121,75 +121,76 @@ impl<T: Task> Worker<T> {
         now: Time,
         store: &mut Store,
         ticket: Ticket,
-        got: Got,
-    ) -> Option<Got> {
-        if self.waits != Waits::Answer(ticket) {
-            return Some(got);
+        response: Response,
+    ) -> Option<Response> {
+        if self.waits != WaitState::Response(ticket) {
+            return Some(response);
         }
-        self.answer(now, store, got);
+        self.deliver(now, store, response);
         None
     }
 
     /// Like [`Worker::handle`], for slot and index reads, which have no id.
-    pub fn handle_slot(&mut self, now: Time, store: &mut Store, got: Got) {
-        let awaited = match got {
-            Got::Index => Waits::Index,
-            _ => Waits::Slot,
+    pub fn handle_slot(&mut self, now: Time, store: &mut Store, response: Response) {
+        let awaited = match response {
+            Response::Index => WaitState::Index,
+            _ => WaitState::Slot,
         };
         if self.waits == awaited {
-            self.answer(now, store, got);
+            self.deliver(now, store, response);
         }
     }
 
-    fn answer(&mut self, now: Time, store: &mut Store, got: Got) {
-        self.waits = Waits::Nothing;
-        let want = self.task.take(store, got);
-        self.perform(now, store, want);
-        if self.waits == Waits::Nothing {
+    fn deliver(&mut self, now: Time, store: &mut Store, response: Response) {
+        self.waits = WaitState::Nothing;
+        let request = self.task.on_response(store, response);
+        self.perform(now, store, request);
+        if self.waits == WaitState::Nothing {
             self.begin();
         }
     }
 
-    fn perform(&mut self, now: Time, store: &mut Store, mut want: Want) {
+    fn perform(&mut self, now: Time, store: &mut Store, mut request: Request) {
         loop {
-            let got = match want {
-                Want::Nothing => return,
-                Want::Turn => return self.waits = Waits::Turn(now + PAUSE),
-                Want::Copy { frames, commits } => {
+            let response = match request {
+                Request::Nothing => return,
+                Request::Yield => return self.waits = WaitState::Turn(now + PAUSE),
+                Request::Copy { frames, commits } => {
                     store.copy(frames);
                     if commits {
                         store.wake(now);
                     }
                     return;
                 }
-                Want::Commit => return store.wake(now),
-                Want::Index(slot) => {
-                    self.waits = Waits::Index;
+                Request::Commit => return store.wake(now),
+                Request::Index(slot) => {
+                    self.waits = WaitState::Index;
                     return store.load_index(slot);
                 }
-                Want::Slot { slot, at, len } => {
-                    self.waits = Waits::Slot;
+                Request::Slot { slot, at, len } => {
+                    self.waits = WaitState::Slot;
                     return store.read_slot(slot, at, len);
                 }
-                Want::Unpack(batch) => {
-                    return self.waits = Waits::Answer(store.unpack(batch, UNPACKED_BYTES_MAX));
+                Request::Unpack(batch) => {
+                    return self.waits =
+                        WaitState::Response(store.unpack(batch, UNPACKED_BYTES_MAX));
                 }
-                Want::Pack(batch, codec) => {
-                    return self.waits = Waits::Answer(store.pack(batch, codec));
+                Request::Pack(batch, codec) => {
+                    return self.waits = WaitState::Response(store.pack(batch, codec));
                 }
-                Want::Read(spec) => match store.fetch(spec) {
-                    Ok(Answer::Later(ticket)) => return self.waits = Waits::Answer(ticket),
-                    Ok(Answer::Now(batches)) => Got::Batches(Ok(batches)),
-                    Err(error) => Got::Batches(Err(error)),
+                Request::Read(spec) => match store.fetch(spec) {
+                    Ok(Answer::Later(ticket)) => return self.waits = WaitState::Response(ticket),
+                    Ok(Answer::Now(batches)) => Response::Batches(Ok(batches)),
+                    Err(error) => Response::Batches(Err(error)),
                 },
-                Want::Replace(number, replacements) => {
+                Request::Replace(number, replacements) => {
                     match store.replace(now, number, replacements, RewriteReason::Compaction) {
-                        Ok(ticket) => return self.waits = Waits::Answer(ticket),
-                        Err(error) => Got::Replaced(Err(error)),
+                        Ok(ticket) => return self.waits = WaitState::Response(ticket),
+                        Err(error) => Response::Replaced(Err(error)),
                     }
                 }
             };
-            want = self.task.take(store, got);
+            request = self.task.on_response(store, response);
         }
     }
 }

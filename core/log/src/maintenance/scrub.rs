@@ -20,10 +20,10 @@
 //! read them later.
 
 use crate::api::Event;
+use crate::maintenance::verify::Verify;
 use crate::stats::{Part, ScrubPlan, ScrubStats};
 use crate::store::Store;
 use crate::store::index::space::SlotState;
-use crate::maintenance::verify::Verify;
 use bytes::Bytes;
 use weir_protocol::types::{Nanos, Offset, PartitionNumber, Time};
 
@@ -69,7 +69,7 @@ impl Scrub {
     }
 
     /// Issues the next read if it is due.
-    pub fn go_on(&mut self, now: Time, store: &mut Store) {
+    pub fn advance(&mut self, now: Time, store: &mut Store) {
         if self.due().is_none_or(|due| due > now) {
             return;
         }
@@ -79,7 +79,7 @@ impl Scrub {
             self.work = self.next_slot(store);
         }
         let Some(work) = &self.work else { return };
-        let (at, len) = work.wants();
+        let (at, len) = work.next_read();
         self.reading = true;
         store.verify_slot(work.slot, at, len);
     }
@@ -104,23 +104,23 @@ impl Scrub {
         })
     }
 
-    /// Handles the result of a read. If `unread` is set, some blocks were unreadable.
-    pub fn read(&mut self, now: Time, store: &mut Store, bytes: Option<Bytes>, unread: bool) {
+    /// Handles the result of a read. If `unreadable` is set, some blocks were unreadable.
+    pub fn read(&mut self, now: Time, store: &mut Store, bytes: Option<Bytes>, unreadable: bool) {
         self.reading = false;
         let Some(mut work) = self.work.take() else { return };
         if !store.is_needed(work.slot, work.seg_seq) {
             return;
         }
         self.stats.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
-        work.unreadable |= unread;
+        work.unreadable |= unreadable;
         match work.feed(store.geometry(), store.partitions(), bytes) {
             true => self.work = Some(work),
-            false => self.judge_slot(now, store, work),
+            false => self.report_slot(now, store, work),
         }
     }
 
     /// Reports and quarantines the damage in a slot that has been read completely.
-    fn judge_slot(&mut self, now: Time, store: &mut Store, work: Verify) {
+    fn report_slot(&mut self, now: Time, store: &mut Store, work: Verify) {
         self.stats.slots += 1;
         self.stats.groups += work.groups;
         self.stats.unreadable += u64::from(work.unreadable);

@@ -1,6 +1,6 @@
 //! Reads a partition again when its transaction state is incomplete. See
-//! [`Transactions`](weir_protocol::batch::Transactions) for when that happens and what readers see in the
-//! meantime.
+//! [`Transactions`](weir_protocol::batch::Transactions) for when that happens and what readers see
+//! in the meantime.
 //!
 //! It handles one partition and one read at a time. `read_committed` consumers are waiting for the
 //! result, so there is no pause between reads.
@@ -22,7 +22,7 @@ pub struct TransactionReader {
 
 impl TransactionReader {
     /// Issues the next read, if any partition needs one.
-    pub fn go_on(&mut self, store: &mut Store) {
+    pub fn advance(&mut self, store: &mut Store) {
         while self.reading.is_none()
             && let Some((partition, offsets)) = store.unread_transactions()
         {
@@ -30,8 +30,8 @@ impl TransactionReader {
             let spec = FetchSpec { partition, from, end, bytes_max, at_least_one: true };
             match store.fetch(spec) {
                 Ok(Answer::Later(ticket)) => self.reading = Some((ticket, partition)),
-                Ok(Answer::Now(batches)) => self.take(store, partition, &Ok(batches)),
-                Err(error) => self.take(store, partition, &Err(error)),
+                Ok(Answer::Now(batches)) => self.apply_read(store, partition, &Ok(batches)),
+                Err(error) => self.apply_read(store, partition, &Err(error)),
             }
         }
     }
@@ -44,11 +44,11 @@ impl TransactionReader {
         result: &Result<Batches, FetchError>,
     ) -> bool {
         let awaited = self.reading.take_if(|(awaited, _)| *awaited == ticket);
-        awaited.into_iter().for_each(|(_, number)| self.take(store, number, result));
+        awaited.into_iter().for_each(|(_, number)| self.apply_read(store, number, result));
         awaited.is_some()
     }
 
-    fn take(
+    fn apply_read(
         &mut self,
         store: &mut Store,
         number: PartitionNumber,

@@ -42,7 +42,7 @@ pub struct Verify {
     gap_at: u32,
     /// The offsets of intact batches: all of them if there is no footer, and otherwise those in
     /// damaged groups.
-    whole: BTreeMap<PartitionNumber, Vec<Range>>,
+    intact: BTreeMap<PartitionNumber, Vec<Range>>,
 }
 
 impl Verify {
@@ -58,8 +58,8 @@ impl Verify {
     }
 
     /// The position in the slot and the length of the next read.
-    pub fn wants(&self) -> (u32, u32) {
-        self.reader.as_ref().map_or((0, BLOCK), SlotReader::wants)
+    pub fn next_read(&self) -> (u32, u32) {
+        self.reader.as_ref().map_or((0, BLOCK), SlotReader::next_read)
     }
 
     /// Processes the bytes of one read, which are `None` if the device failed. Returns whether
@@ -90,7 +90,7 @@ impl Verify {
                 self.boot_epoch = header.boot_epoch;
                 if self.footer.is_none() {
                     for (frame, begin, body) in frames(&group, seed) {
-                        self.take(&frame, at + begin, &body, header.group_seq, partitions);
+                        self.add_frame(&frame, at + begin, &body, header.group_seq, partitions);
                     }
                 }
                 self.found.add_group(&header, at + header.padded_bytes() as u32);
@@ -132,14 +132,14 @@ impl Verify {
         let bytes = Bytes::from(core::mem::take(&mut self.gap));
         for (at, header, body) in search_frames(&bytes, 0, seed) {
             let Some(body) = body else { continue };
-            let place = self.gap_at + at;
-            self.take(&header, place, &body, self.found.last_seq, partitions);
-            let end = (place + header.frame_bytes() as u32).next_multiple_of(BLOCK);
+            let position = self.gap_at + at;
+            self.add_frame(&header, position, &body, self.found.last_seq, partitions);
+            let end = (position + header.frame_bytes() as u32).next_multiple_of(BLOCK);
             self.found.data_end = self.found.data_end.max(end);
         }
     }
 
-    fn take(
+    fn add_frame(
         &mut self,
         frame: &FrameHeader,
         at: u32,
@@ -150,14 +150,14 @@ impl Verify {
         let Some(outline) = Outline::new(*frame, at, body) else { return };
         let until = self.found.add_below_newer(&outline, 0, group_seq, partitions);
         if frame.kind.is_batch() && frame.base_offset < until {
-            let ranges = self.whole.entry(frame.partition).or_default();
+            let ranges = self.intact.entry(frame.partition).or_default();
             match ranges.last_mut() {
                 Some((_, end)) if *end == frame.base_offset => *end = until,
                 _ => ranges.push((frame.base_offset, until)),
             }
         }
         if frame.kind == Kind::Truncate
-            && let Some(ranges) = self.whole.get_mut(&frame.partition)
+            && let Some(ranges) = self.intact.get_mut(&frame.partition)
         {
             Truncation::of(frame).clip(ranges);
         }
@@ -187,8 +187,8 @@ impl Verify {
                 damages.push(damage(Part::Footer, self.slot_bytes - BLOCK, BLOCK, Vec::new()));
                 let end = self.found.data_end;
                 let inside = self.bad.iter().find(|&&(from, _)| from < end);
-                let behind = (self.found.last_seq < last_seq).then_some((end, self.slot_bytes));
-                if let Some((from, until)) = inside.copied().or(behind) {
+                let following = (self.found.last_seq < last_seq).then_some((end, self.slot_bytes));
+                if let Some((from, until)) = inside.copied().or(following) {
                     let lost = self.lost_of_all(partitions);
                     damages.push(damage(Part::Groups, from, until - from, lost));
                 }
@@ -203,15 +203,15 @@ impl Verify {
         let (first, last) = match &self.footer {
             Some(footer) => {
                 let groups = &footer.groups;
-                let seq = |at| Some(groups.get(groups.begun(at).checked_sub(1)?)?.0);
+                let seq = |at| Some(groups.get(groups.count_started(at).checked_sub(1)?)?.0);
                 (seq(from), seq(until - 1))
             }
             None => {
-                let whole = &self.found.groups;
-                let next = whole.begun(from);
-                let before = next.checked_sub(1).and_then(|index| whole.get(index));
+                let intact = &self.found.groups;
+                let next = intact.count_started(from);
+                let before = next.checked_sub(1).and_then(|index| intact.get(index));
                 let first = before.map(|(seq, _)| seq.saturating_add(1));
-                (first, whole.get(next).map(|(seq, _)| seq.saturating_sub(1)))
+                (first, intact.get(next).map(|(seq, _)| seq.saturating_sub(1)))
             }
         };
         // Groups are counted from 1.
@@ -230,7 +230,7 @@ impl Verify {
         for (&number, part) in &footer.parts {
             let hit = part.extents.iter().enumerate();
             let hit = hit.filter(|(_, extent)| extent.at < until && extent.end() > from);
-            let ranges = hit.flat_map(|(index, _)| part.counts_at(index)).collect();
+            let ranges = hit.flat_map(|(index, _)| part.current_ranges(index)).collect();
             lost.extend(self.newly_lost(partitions, number, ranges));
         }
         lost
@@ -254,8 +254,8 @@ impl Verify {
         ranges: Vec<Range>,
     ) -> Vec<(u32, i64, i64)> {
         let Some(partition) = partitions.get(&number) else { return Vec::new() };
-        let whole = self.whole.get(&number).into_iter().flatten();
-        let known: Vec<&Range> = whole.chain(&partition.damaged).collect();
+        let intact = self.intact.get(&number).into_iter().flatten();
+        let known: Vec<&Range> = intact.chain(&partition.damaged).collect();
         let mut left = Vec::new();
         for (from, until) in ranges {
             for (begin, end) in partition.runs_in(self.slot) {

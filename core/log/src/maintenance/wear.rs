@@ -22,7 +22,7 @@ use weir_protocol::types::{Nanos, Time};
 const DAY_SECONDS: u64 = 86_400;
 
 /// The interval at which the governor updates the cap.
-const LOOK_EVERY: Nanos = Nanos(10_000_000_000);
+const UPDATE_INTERVAL: Nanos = Nanos(10_000_000_000);
 
 /// Near the end of the target lifetime, the remaining endurance is spread over at least this long.
 const REST_SECONDS_MIN: u64 = 30 * DAY_SECONDS;
@@ -60,7 +60,7 @@ struct Rate {
 
 impl Rate {
     /// Adds a sample. `bytes` is the counter's value, and the previous sample was `step_ms` ago.
-    fn look(&mut self, bytes: u64, step_ms: u64, over_ms: u64) {
+    fn sample(&mut self, bytes: u64, step_ms: u64, over_ms: u64) {
         let grown = bytes.saturating_sub(self.bytes).saturating_mul(1000);
         self.bytes = bytes;
         let over = u128::from(over_ms.max(step_ms).max(1));
@@ -75,27 +75,27 @@ pub struct Wear {
     /// The lifetime counters as of this restart.
     before: Life,
     since: Time,
-    looked: Time,
+    sampled_at: Time,
     payload: Rate,
     programmed: Rate,
 }
 
 impl Wear {
     pub fn new(now: Time, card: Option<Card>, life: Life) -> Wear {
-        Wear { card, before: life, since: now, looked: now, ..Wear::default() }
+        Wear { card, before: life, since: now, sampled_at: now, ..Wear::default() }
     }
 
     /// Samples the write counters and updates the cap, if that is due.
     pub fn govern(&mut self, now: Time, store: &mut Store) {
-        let step = now.since(self.looked);
-        if step < LOOK_EVERY {
+        let step = now.since(self.sampled_at);
+        if step < UPDATE_INTERVAL {
             return;
         }
         let (step_ms, since_ms) = (step.0 / 1_000_000, now.since(self.since).0 / 1_000_000);
         let (hour_ms, written) = (3_600_000, store.written());
-        self.looked = now;
-        self.payload.look(written.payload_bytes, step_ms, since_ms.min(hour_ms));
-        self.programmed.look(written.programmed_bytes, step_ms, since_ms.min(24 * hour_ms));
+        self.sampled_at = now;
+        self.payload.sample(written.payload_bytes, step_ms, since_ms.min(hour_ms));
+        self.programmed.sample(written.programmed_bytes, step_ms, since_ms.min(24 * hour_ms));
         self.set_cap(store);
     }
 
@@ -109,7 +109,7 @@ impl Wear {
     fn life(&self, store: &Store) -> Life {
         let (before, written) = (&self.before, store.written());
         Life {
-            seconds: before.seconds + self.looked.since(self.since).0 / 1_000_000_000,
+            seconds: before.seconds + self.sampled_at.since(self.since).0 / 1_000_000_000,
             programmed_bytes: before.programmed_bytes + written.programmed_bytes,
             payload_bytes: before.payload_bytes + written.payload_bytes,
             written_bytes: before.written_bytes + written.written_bytes,
@@ -149,7 +149,7 @@ mod tests {
             let day = life.seconds / DAY_SECONDS;
             let rate = payload_per_second(day);
             life.payload_bytes += rate * DAY_SECONDS;
-            payload.look(life.payload_bytes, 86_400_000, 86_400_000);
+            payload.sample(life.payload_bytes, 86_400_000, 86_400_000);
             let flushes = u64::from(card.flushes_per_second(&life, payload.per_second));
             life.programmed_bytes += (rate + flushes * PAGE_BYTES) * DAY_SECONDS;
             life.seconds += DAY_SECONDS;
@@ -158,13 +158,13 @@ mod tests {
     }
 
     #[test]
-    fn a_card_of_30_terabytes_that_should_last_10_years_takes_5_commits_a_second() {
+    fn a_card_of_30_terabytes_that_should_last_10_years_allows_5_commits_a_second() {
         assert_eq!(card(30, 10).flushes_per_second(&Life::default(), 0), 5);
         assert_eq!(card(300, 10).flushes_per_second(&Life::default(), 0), 58);
     }
 
     #[test]
-    fn a_card_lasts_as_long_as_is_wanted_and_is_used_up_by_then() {
+    fn a_card_reaches_its_target_lifetime_and_uses_its_endurance() {
         for (name, rate) in [
             ("commits alone", (|_| 0) as fn(u64) -> u64),
             ("a steady load", |_| 40_000),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_that_is_too_large_is_not_stopped_and_the_forecast_says_so() {
+    fn an_excessive_load_is_not_stopped_but_shortens_the_forecast() {
         let card = card(30, 10);
         assert_eq!(card.flushes_per_second(&Life::default(), 1_000_000), 1);
         let worn = Life { programmed_bytes: 31 * TERABYTE, ..Life::default() };
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_the_average_until_there_is_more_to_average_over() {
+    fn a_rate_is_the_mean_until_its_averaging_period_has_elapsed() {
         let mut rate = Rate::default();
-        rate.look(100_000, 10_000, 10_000);
+        rate.sample(100_000, 10_000, 10_000);
         assert_eq!(rate.per_second, 10_000);
-        rate.look(100_000, 10_000, 20_000);
+        rate.sample(100_000, 10_000, 20_000);
         assert_eq!(rate.per_second, 5_000);
         for _ in 0..2_000 {
-            rate.look(rate.bytes, 10_000, 3_600_000);
+            rate.sample(rate.bytes, 10_000, 3_600_000);
         }
         assert!(rate.per_second < 50);
     }

@@ -88,7 +88,7 @@ impl Store {
     pub fn set_high_watermark(&mut self, number: PartitionNumber, high_watermark: Offset) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.high_watermark = high_watermark;
-            partition.producers.transactions.settle(high_watermark);
+            partition.producers.transactions.forget_ended_below(high_watermark);
         }
     }
 

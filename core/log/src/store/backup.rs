@@ -34,7 +34,7 @@ impl Store {
         let uses = used.map(|(number, slot)| SlotUse {
             slot: number,
             seg_seq: slot.seg_seq,
-            at: self.geometry.place(number, 0),
+            at: self.geometry.position(number, 0),
             bytes: flushed_end.get(&number).map_or(slot_bytes, |end| *end.min(&slot_bytes)),
         });
         uses.filter(|it| it.bytes > BLOCK).collect()

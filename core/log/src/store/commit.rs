@@ -55,27 +55,32 @@ impl Store {
         let written = commit.bytes();
         self.writer.note_speed(written, flush);
         for group in commit.groups {
-            let end = group.place.at + group.len as u32;
-            if let Some(index) = self.open_index_mut(group.place.slot) {
+            let end = group.position.at + group.len as u32;
+            if let Some(index) = self.open_index_mut(group.position.slot) {
                 index.flushed_end = index.flushed_end.max(end);
             }
             for frame in &group.frames {
                 let number = frame.header.partition;
                 match frame.header.kind {
                     Kind::Replace => {
-                        self.moved(group.place, group.seq, frame, commit.truncations.until(number));
-                        committed.something_died |= frame.is_rewrite();
+                        self.moved(
+                            group.position,
+                            group.seq,
+                            frame,
+                            commit.truncations.until(number),
+                        );
+                        committed.has_new_garbage |= frame.is_rewrite();
                     }
                     Kind::Truncate => {
                         self.truncated(group.seq, number);
-                        committed.something_died = true;
+                        committed.has_new_garbage = true;
                         swept = true;
                     }
                     _ => {}
                 }
             }
             if let Some(bytes) = group.bytes {
-                self.tail.push(group.place, bytes);
+                self.tail.push(group.position, bytes);
             }
         }
         for (slot, index) in commit.sealed {
@@ -130,7 +135,7 @@ impl Store {
                 Kind::LogStart => {
                     partition.log_start_durable = frame.header.base_offset;
                     // Expired records may make a slot worth cleaning.
-                    committed.something_died = true;
+                    committed.has_new_garbage = true;
                     moved.insert(number, true);
                 }
                 _ => {}
@@ -206,11 +211,11 @@ impl Store {
     fn undo(&mut self, commit: &Commit) {
         for group in commit.groups.iter().rev() {
             let mut firsts: BTreeMap<PartitionNumber, (Offset, u32)> = BTreeMap::new();
-            let slot = group.place.slot;
+            let slot = group.position.slot;
             let entered = |kind: Kind| kind.is_batch() || kind == Kind::Truncate;
             for frame in group.frames.iter().filter(|frame| entered(frame.header.kind)) {
                 if let Some(index) = self.open_index_mut(slot) {
-                    index.undo_from(frame.header.partition, group.place.at);
+                    index.undo_from(frame.header.partition, group.position.at);
                 }
                 let base = frame.header.base_offset;
                 let counts = base < commit.truncations.until(frame.header.partition);
@@ -227,13 +232,14 @@ impl Store {
                 let run = partition.runs.last().expect("the commit added to a run");
                 let last = partition.runs.len() - 1;
                 // If the run was truncated, its size is an estimate.
-                let gone = if run.base_offset >= base { run.bytes } else { run.bytes.min(bytes) };
-                partition.bytes -= u64::from(gone);
+                let removed =
+                    if run.base_offset >= base { run.bytes } else { run.bytes.min(bytes) };
+                partition.bytes -= u64::from(removed);
                 if run.base_offset >= base {
                     partition.runs.remove(last..last + 1);
-                    self.space.take_run(slot);
+                    self.space.remove_run(slot);
                 } else {
-                    partition.runs.set(last, Run { bytes: run.bytes - gone, ..run });
+                    partition.runs.set(last, Run { bytes: run.bytes - removed, ..run });
                 }
             }
         }
@@ -248,7 +254,7 @@ impl Store {
 
     /// Stops writing to the slots of a failed commit.
     fn abandon(&mut self, commit: &Commit) {
-        let slots: BTreeSet<u32> = commit.groups.iter().map(|group| group.place.slot).collect();
+        let slots: BTreeSet<u32> = commit.groups.iter().map(|group| group.position.slot).collect();
         let durable_seq = self.writer.durable_seq;
         let space = &mut self.space;
         let mut abandon = |slot: u32, mut index: SlotIndex| {
@@ -256,7 +262,7 @@ impl Store {
             state.state = SlotState::Abandoned;
             state.last_seq = state.last_seq.min(durable_seq);
             index.last_seq = index.last_seq.min(durable_seq);
-            self.footers.keep(slot, index);
+            self.footers.pin(slot, index);
         };
         for lane in &mut self.writer.lanes {
             if let Some(open) = lane.open.take_if(|open| slots.contains(&open.slot)) {

@@ -12,7 +12,7 @@ impl Store {
     pub fn quarantine(&mut self, number: PartitionNumber, from: Offset, until: Offset) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.quarantine(from, until);
-            self.checkpointer.wanted = true;
+            self.checkpointer.requested = true;
         }
     }
 

@@ -42,18 +42,18 @@ pub enum Purpose {
 const READ_ATTEMPTS: u32 = 3;
 
 #[derive(Debug)]
-struct Asked {
+struct InFlight {
     purpose: Purpose,
     read: Option<Reading>,
-    pieces: Option<Box<Pieces>>,
+    blocks: Option<Box<BlockRetry>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct Completion {
     pub purpose: Purpose,
     pub result: IoResult,
     /// Whether unreadable blocks were replaced with zeros. No checksum verifies in those.
-    pub unread: bool,
+    pub unreadable: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -65,29 +65,29 @@ struct Reading {
 }
 
 #[derive(Debug)]
-struct Pieces {
+struct BlockRetry {
     at: u64,
     bytes: Vec<u8>,
     parts: Vec<Range<u32>>,
     /// Everything before this position has been read, has failed, or is not needed.
     done: usize,
-    unread: bool,
+    unreadable: bool,
 }
 
-impl Pieces {
-    fn of(reading: Reading) -> Pieces {
+impl BlockRetry {
+    fn of(reading: Reading) -> BlockRetry {
         let bytes = alloc::vec![0; reading.len as usize];
-        Pieces { at: reading.at, bytes, parts: reading.parts, done: 0, unread: false }
+        BlockRetry { at: reading.at, bytes, parts: reading.parts, done: 0, unreadable: false }
     }
 
-    fn take(&mut self, reading: &Reading, result: &IoResult) {
-        let place = &mut self.bytes[self.done..];
+    fn add_block(&mut self, reading: &Reading, result: &IoResult) {
+        let rest = &mut self.bytes[self.done..];
         match result {
             IoResult::Read(read) => {
-                let len = read.len().min(place.len());
-                place[..len].copy_from_slice(&read[..len]);
+                let len = read.len().min(rest.len());
+                rest[..len].copy_from_slice(&read[..len]);
             }
-            IoResult::Done | IoResult::Failed => self.unread = true,
+            IoResult::Done | IoResult::Failed => self.unreadable = true,
         }
         self.done += reading.len as usize;
     }
@@ -119,7 +119,7 @@ pub fn programmed(at: u64, len: u64) -> u64 {
 #[derive(Debug, Default)]
 pub struct Disk {
     queue: VecDeque<Io>,
-    asked: BTreeMap<OpId, Asked>,
+    in_flight: BTreeMap<OpId, InFlight>,
     next_op: u64,
     /// Queued compression and decompression requests, and the number in flight.
     codec_queue: VecDeque<Io>,
@@ -131,31 +131,31 @@ pub struct Disk {
 }
 
 impl Disk {
-    fn ask(&mut self, purpose: Purpose) -> OpId {
-        self.ask_for(Asked { purpose, read: None, pieces: None })
+    fn register(&mut self, purpose: Purpose) -> OpId {
+        self.register_with(InFlight { purpose, read: None, blocks: None })
     }
 
-    fn ask_for(&mut self, asked: Asked) -> OpId {
+    fn register_with(&mut self, in_flight: InFlight) -> OpId {
         self.next_op += 1;
         let op = OpId(self.next_op);
-        self.asked.insert(op, asked);
+        self.in_flight.insert(op, in_flight);
         op
     }
 
     pub fn write(&mut self, purpose: Purpose, at: u64, bytes: Bytes) {
-        self.write_pieces(purpose, at, [bytes]);
+        self.write_chunks(purpose, at, [bytes]);
     }
 
     /// Writes adjacent chunks, with one operation for each.
-    pub fn write_pieces(
+    pub fn write_chunks(
         &mut self,
         purpose: Purpose,
         start: u64,
-        pieces: impl IntoIterator<Item = Bytes>,
+        chunks: impl IntoIterator<Item = Bytes>,
     ) {
         let mut end = start;
-        for bytes in pieces {
-            let (op, at) = (self.ask(purpose), end);
+        for bytes in chunks {
+            let (op, at) = (self.register(purpose), end);
             end += bytes.len() as u64;
             self.queue.push_back(Io::Write { op, at, bytes });
         }
@@ -164,7 +164,7 @@ impl Disk {
     }
 
     pub fn flush(&mut self, purpose: Purpose) {
-        let op = self.ask(purpose);
+        let op = self.register(purpose);
         self.queue.push_back(Io::Flush { op });
     }
 
@@ -177,9 +177,9 @@ impl Disk {
         self.try_read(purpose, Reading { at, len, parts, attempt: 1 }, None);
     }
 
-    fn try_read(&mut self, purpose: Purpose, reading: Reading, pieces: Option<Box<Pieces>>) {
+    fn try_read(&mut self, purpose: Purpose, reading: Reading, blocks: Option<Box<BlockRetry>>) {
         let Reading { at, len, parts, .. } = reading.clone();
-        let op = self.ask_for(Asked { purpose, read: Some(reading), pieces });
+        let op = self.register_with(InFlight { purpose, read: Some(reading), blocks });
         self.queue.push_back(match purpose {
             Purpose::Verify => Io::Verify { op, at, len },
             _ => Io::Read { op, at, len, parts },
@@ -189,17 +189,17 @@ impl Disk {
     pub fn zero(&mut self, at: u64, len: u32) {
         self.zeroed_bytes += u64::from(len);
         self.programmed_bytes += programmed(at, u64::from(len));
-        let op = self.ask(Purpose::Zero);
+        let op = self.register(Purpose::Zero);
         self.queue.push_back(Io::Zero { op, at, len });
     }
 
     pub fn unpack(&mut self, purpose: Purpose, batch: Bytes, bytes_max: usize) {
-        let op = self.ask(purpose);
+        let op = self.register(purpose);
         self.codec_queue.push_back(Io::Unpack { op, batch, bytes_max });
     }
 
     pub fn pack(&mut self, purpose: Purpose, batch: Bytes, codec: Codec) {
-        let op = self.ask(purpose);
+        let op = self.register(purpose);
         self.codec_queue.push_back(Io::Pack { op, batch, codec });
     }
 
@@ -215,38 +215,40 @@ impl Disk {
 
     /// Completes an operation and returns its purpose and result. Returns `None` for an unknown
     /// operation, and for a read that is being retried.
-    pub fn take(&mut self, op: OpId, result: IoResult) -> Option<Ended> {
-        let Asked { purpose, read, pieces } = self.asked.remove(&op)?;
+    pub fn complete(&mut self, op: OpId, result: IoResult) -> Option<Completion> {
+        let InFlight { purpose, read, blocks } = self.in_flight.remove(&op)?;
         if matches!(purpose, Purpose::Unpacked(_) | Purpose::Repacked(_)) {
             self.codecs -= 1;
         }
         let failed = result == IoResult::Failed;
-        let Some(reading) = read else { return Some(Ended { purpose, result, unread: false }) };
+        let Some(reading) = read else {
+            return Some(Completion { purpose, result, unreadable: false });
+        };
         if failed && reading.attempt < READ_ATTEMPTS {
             let attempt = reading.attempt + 1;
-            self.try_read(purpose, Reading { attempt, ..reading }, pieces);
+            self.try_read(purpose, Reading { attempt, ..reading }, blocks);
             return None;
         }
-        let mut pieces = match pieces {
-            Some(mut pieces) => {
-                pieces.take(&reading, &result);
-                pieces
+        let mut blocks = match blocks {
+            Some(mut blocks) => {
+                blocks.add_block(&reading, &result);
+                blocks
             }
             None if failed && purpose != Purpose::Slot && reading.len > BLOCK => {
-                Box::new(Pieces::of(reading))
+                Box::new(BlockRetry::of(reading))
             }
-            None => return Some(Ended { purpose, result, unread: false }),
+            None => return Some(Completion { purpose, result, unreadable: false }),
         };
-        let Some(next) = pieces.next() else {
-            let Pieces { bytes, unread, .. } = *pieces;
-            return Some(Ended { purpose, result: IoResult::Read(bytes.into()), unread });
+        let Some(next) = blocks.next() else {
+            let BlockRetry { bytes, unreadable, .. } = *blocks;
+            return Some(Completion { purpose, result: IoResult::Read(bytes.into()), unreadable });
         };
-        self.try_read(purpose, next, Some(pieces));
+        self.try_read(purpose, next, Some(blocks));
         None
     }
 
     pub fn is_idle(&self) -> bool {
-        self.asked.is_empty()
+        self.in_flight.is_empty()
     }
 }
 
@@ -262,7 +264,7 @@ mod tests {
         len: u32,
         parts: &[Range<u32>],
         bad: &[u64],
-    ) -> (Ended, usize) {
+    ) -> (Completion, usize) {
         let mut disk = Disk::default();
         disk.read_parts(purpose, at, len, parts.to_vec());
         for count in 1.. {
@@ -275,9 +277,9 @@ mod tests {
                 bad.iter().any(|bad| bad * block < at + u64::from(len) && at < (bad + 1) * block);
             let bytes: Vec<u8> = (at..at + u64::from(len)).map(|at| (at / block) as u8).collect();
             let result = if fails { IoResult::Failed } else { IoResult::Read(bytes.into()) };
-            if let Some(ended) = disk.take(op, result) {
+            if let Some(completion) = disk.complete(op, result) {
                 assert!(disk.is_idle() && disk.poll().is_none());
-                return (ended, count);
+                return (completion, count);
             }
         }
         unreachable!()
@@ -287,9 +289,13 @@ mod tests {
     fn a_failed_read_is_repeated_block_by_block() {
         let block = BLOCK as usize;
         for purpose in [Purpose::Start(7), Purpose::Footer(7), Purpose::Verify] {
-            let (ended, count) = read(purpose, 100 + 4 * u64::from(BLOCK), 3 * BLOCK, &[], &[5]);
-            let IoResult::Read(bytes) = ended.result else { panic!("{ended:?}") };
-            assert_eq!((ended.purpose, ended.unread, bytes.len()), (purpose, true, 3 * block));
+            let (completion, count) =
+                read(purpose, 100 + 4 * u64::from(BLOCK), 3 * BLOCK, &[], &[5]);
+            let IoResult::Read(bytes) = completion.result else { panic!("{completion:?}") };
+            assert_eq!(
+                (completion.purpose, completion.unreadable, bytes.len()),
+                (purpose, true, 3 * block)
+            );
             let (first, rest) = bytes.split_at(block - 100);
             let (lost, rest) = rest.split_at(block);
             assert!(first.iter().all(|&byte| byte == 4) && lost.iter().all(|&byte| byte == 0));
@@ -303,19 +309,19 @@ mod tests {
     #[test]
     fn unneeded_blocks_are_not_read_again() {
         let parts = [0..1, 2 * BLOCK - 1..2 * BLOCK, 4 * BLOCK..5 * BLOCK];
-        let (ended, count) = read(Purpose::Data(Ticket(1)), 0, 6 * BLOCK, &parts, &[1]);
-        let IoResult::Read(bytes) = ended.result else { panic!("{ended:?}") };
+        let (completion, count) = read(Purpose::Data(Ticket(1)), 0, 6 * BLOCK, &parts, &[1]);
+        let IoResult::Read(bytes) = completion.result else { panic!("{completion:?}") };
         let block = BLOCK as usize;
         let firsts: Vec<u8> = bytes.chunks(block).map(|block| block[0]).collect();
-        assert_eq!((firsts, ended.unread), (alloc::vec![0, 0, 0, 0, 4, 0], true));
+        assert_eq!((firsts, completion.unreadable), (alloc::vec![0, 0, 0, 0, 4, 0], true));
         assert_eq!(count, 3 + 1 + 3 + 1);
     }
 
     #[test]
-    fn a_read_that_is_useless_in_part_fails_in_whole() {
+    fn a_read_that_needs_every_block_fails_entirely() {
         let whole = |purpose, len, bad| {
-            let (ended, count) = read(purpose, 0, len, &[], bad);
-            (ended.result == IoResult::Failed, ended.unread, count)
+            let (completion, count) = read(purpose, 0, len, &[], bad);
+            (completion.result == IoResult::Failed, completion.unreadable, count)
         };
         assert_eq!(whole(Purpose::Slot, 3 * BLOCK, &[1]), (true, false, 3));
         assert_eq!(whole(Purpose::Start(0), BLOCK, &[0]), (true, false, 3));

@@ -18,7 +18,7 @@ use crate::store::disk::Purpose;
 use crate::store::index::runs::Run;
 use crate::store::layout::frame_seed;
 use crate::store::layout::group::SlotPosition;
-use crate::store::reader::requests::{Found, INDEX, Question, Waiting};
+use crate::store::reader::requests::{INDEX, PendingRead, ReadRequest, ReadResult};
 use crate::store::reader::span::Span;
 use crate::store::reader::walk::{Hit, Walk};
 use crate::store::{Notice, Phase, Store};
@@ -28,35 +28,38 @@ use weir_protocol::batch::Header as BatchHeader;
 use weir_protocol::limits::UNPACKED_BYTES_MAX;
 use weir_protocol::types::{Offset, PartitionNumber};
 
-enum Look {
-    Answer(Found),
+enum NextStep {
+    Done(ReadResult),
     Footer(u32),
     Read(Span),
     Unpack(Bytes),
     /// Nothing was found; continue at this offset.
-    Onward(Offset),
+    SkipTo(Offset),
 }
 
 impl Store {
     pub fn fetch(&mut self, spec: FetchSpec) -> Result<Answer<Batches>, FetchError> {
-        match self.ask(Question::Fetch(spec))? {
+        match self.submit_read(ReadRequest::Fetch(spec))? {
             Answer::Now(found) => Ok(Answer::Now(found.into_batches())),
             Answer::Later(ticket) => Ok(Answer::Later(ticket)),
         }
     }
 
-    pub(super) fn ask(&mut self, mut question: Question) -> Result<Answer<Found>, FetchError> {
-        if matches!(self.phase, Phase::Starting(_) | Phase::Refused) {
+    pub(super) fn submit_read(
+        &mut self,
+        mut request: ReadRequest,
+    ) -> Result<Answer<ReadResult>, FetchError> {
+        if matches!(self.phase, Phase::Starting(_) | Phase::Failed) {
             return Err(FetchError::UnknownPartition);
         }
         loop {
-            let look = self.look(&question)?;
-            match look {
-                Look::Answer(found) => return Ok(Answer::Now(found)),
-                Look::Onward(next) => question.move_on(next),
-                Look::Footer(_) | Look::Read(_) | Look::Unpack(_) => {
-                    let ticket = self.questions.next_ticket();
-                    self.begin(ticket, question, look);
+            let step = self.evaluate(&request)?;
+            match step {
+                NextStep::Done(found) => return Ok(Answer::Now(found)),
+                NextStep::SkipTo(next) => request.advance(next),
+                NextStep::Footer(_) | NextStep::Read(_) | NextStep::Unpack(_) => {
+                    let ticket = self.reads.next_ticket();
+                    self.enqueue(ticket, request, step);
                     return Ok(Answer::Later(ticket));
                 }
             }
@@ -64,31 +67,31 @@ impl Store {
     }
 
     /// Queues a read until its data arrives. Only a few searches run concurrently.
-    fn begin(&mut self, ticket: Ticket, question: Question, look: Look) {
-        if matches!(question, Question::Find { .. }) && !self.questions.searches.begin(ticket) {
-            self.questions.open.insert(ticket, Waiting::new(question));
+    fn enqueue(&mut self, ticket: Ticket, request: ReadRequest, step: NextStep) {
+        if matches!(request, ReadRequest::Find { .. }) && !self.reads.searches.begin(ticket) {
+            self.reads.open.insert(ticket, PendingRead::new(request));
             return;
         }
-        self.wait_for(ticket, question, look);
+        self.wait_for(ticket, request, step);
     }
 
-    fn wait_for(&mut self, ticket: Ticket, question: Question, look: Look) {
-        let mut job = Waiting::new(question);
-        match look {
-            Look::Footer(slot) => self.load_footer(slot, ticket),
-            Look::Read(span) => {
+    fn wait_for(&mut self, ticket: Ticket, request: ReadRequest, step: NextStep) {
+        let mut job = PendingRead::new(request);
+        match step {
+            NextStep::Footer(slot) => self.load_footer(slot, ticket),
+            NextStep::Read(span) => {
                 let (at, len) = span.bounds();
-                let at = self.geometry.place(span.slot, at);
+                let at = self.geometry.position(span.slot, at);
                 self.disk.read_parts(Purpose::Data(ticket), at, len, span.parts());
                 job.span = Some(span);
             }
-            Look::Unpack(batch) => {
+            NextStep::Unpack(batch) => {
                 job.unpacking = BatchHeader::parse(&batch).ok();
                 self.disk.unpack(Purpose::Unpacked(ticket), batch, UNPACKED_BYTES_MAX);
             }
-            Look::Answer(_) | Look::Onward(_) => unreachable!("an answer is not waited for"),
+            NextStep::Done(_) | NextStep::SkipTo(_) => unreachable!("an answer is not waited for"),
         }
-        self.questions.open.insert(ticket, job);
+        self.reads.open.insert(ticket, job);
     }
 
     /// Re-evaluates a pending read after its data has arrived.
@@ -96,20 +99,20 @@ impl Store {
         if ticket == INDEX {
             return self.notices.push_back(Notice::Index);
         }
-        let Some(Waiting { mut question, .. }) = self.questions.open.remove(&ticket) else {
+        let Some(PendingRead { mut request, .. }) = self.reads.open.remove(&ticket) else {
             return;
         };
         loop {
-            match self.look(&question) {
-                Ok(Look::Answer(found)) => return self.answer(ticket, question, Ok(found)),
-                Ok(Look::Onward(next)) => question.move_on(next),
-                Ok(look) => return self.wait_for(ticket, question, look),
-                Err(error) => return self.answer(ticket, question, Err(error)),
+            match self.evaluate(&request) {
+                Ok(NextStep::Done(found)) => return self.complete_read(ticket, request, Ok(found)),
+                Ok(NextStep::SkipTo(next)) => request.advance(next),
+                Ok(step) => return self.wait_for(ticket, request, step),
+                Err(error) => return self.complete_read(ticket, request, Err(error)),
             }
         }
     }
 
-    pub(super) fn answer_failed(
+    pub(super) fn fail_read(
         &mut self,
         ticket: Ticket,
         error: FetchError,
@@ -118,17 +121,17 @@ impl Store {
         if ticket == INDEX {
             return self.notices.push_back(Notice::Index);
         }
-        if let Some(job) = self.questions.open.remove(&ticket) {
-            if let (Question::Fetch(spec), FetchError::Device) = (job.question, error) {
+        if let Some(job) = self.reads.open.remove(&ticket) {
+            if let (ReadRequest::Fetch(spec), FetchError::Device) = (job.request, error) {
                 self.suspect(spec.partition, spec.from);
             }
-            match job.question {
-                Question::Fetch(_) => self.notices.push_back(Notice::Fetched {
+            match job.request {
+                ReadRequest::Fetch(_) => self.notices.push_back(Notice::Fetched {
                     ticket,
                     result: Err(error),
                     unreadable_until,
                 }),
-                question => self.answer(ticket, question, Err(error)),
+                request => self.complete_read(ticket, request, Err(error)),
             }
         }
     }
@@ -139,42 +142,42 @@ impl Store {
         }
     }
 
-    pub(super) fn answer(
+    pub(super) fn complete_read(
         &mut self,
         ticket: Ticket,
-        question: Question,
-        found: Result<Found, FetchError>,
+        request: ReadRequest,
+        found: Result<ReadResult, FetchError>,
     ) {
-        match question {
-            Question::Fetch(_) => self.notices.push_back(Notice::Fetched {
+        match request {
+            ReadRequest::Fetch(_) => self.notices.push_back(Notice::Fetched {
                 ticket,
-                result: found.map(Found::into_batches),
+                result: found.map(ReadResult::into_batches),
                 unreadable_until: None,
             }),
-            Question::Find { .. } => {
-                let result = found.map(Found::into_hit);
+            ReadRequest::Find { .. } => {
+                let result = found.map(ReadResult::into_hit);
                 self.emit(Event::Found { ticket, result });
-                self.questions.searches.end(ticket);
+                self.reads.searches.end(ticket);
             }
         }
     }
 
-    /// Handles the data for a pending read. If `unread` is set, some blocks are missing.
-    pub(super) fn data_done(&mut self, ticket: Ticket, result: IoResult, unread: bool) {
-        let Some(job) = self.questions.open.get_mut(&ticket) else { return };
+    /// Handles the data for a pending read. If `unreadable` is set, some blocks are missing.
+    pub(super) fn data_done(&mut self, ticket: Ticket, result: IoResult, unreadable: bool) {
+        let Some(job) = self.reads.open.get_mut(&ticket) else { return };
         let Some(span) = job.span.take() else { return };
-        let mut question = job.question;
+        let mut request = job.request;
         let IoResult::Read(bytes) = result else {
-            if let (Question::Fetch(spec), [first, _, ..]) = (&mut question, &span.extents[..]) {
+            if let (ReadRequest::Fetch(spec), [first, _, ..]) = (&mut request, &span.extents[..]) {
                 // The unreadable block may be in a later extent or a gap, so retry the first alone.
                 spec.bytes_max = first.bytes as usize;
-                self.questions.open.insert(ticket, Waiting::new(question));
+                self.reads.open.insert(ticket, PendingRead::new(request));
                 return self.resume(ticket);
             }
-            return self.answer_failed(ticket, FetchError::Device, Some(span.end));
+            return self.fail_read(ticket, FetchError::Device, Some(span.end));
         };
         let reused = self.space.slot(span.slot).seg_seq != span.seg_seq;
-        if reused || self.bounds(&question).is_err() {
+        if reused || self.bounds(&request).is_err() {
             return self.resume(ticket);
         }
         let (start, _) = span.bounds();
@@ -188,71 +191,71 @@ impl Store {
             })
             .collect();
         let seed = frame_seed(&self.geometry.store, span.seg_seq);
-        match self.judge_chunks(&question, &span, &chunks, Some(seed)) {
-            Ok(Look::Answer(found)) => {
-                self.questions.open.remove(&ticket);
-                self.answer(ticket, question, Ok(found));
+        match self.evaluate_chunks(&request, &span, &chunks, Some(seed)) {
+            Ok(NextStep::Done(found)) => {
+                self.reads.open.remove(&ticket);
+                self.complete_read(ticket, request, Ok(found));
             }
-            Ok(Look::Onward(next)) => {
-                question.move_on(next);
-                self.questions.open.insert(ticket, Waiting::new(question));
+            Ok(NextStep::SkipTo(next)) => {
+                request.advance(next);
+                self.reads.open.insert(ticket, PendingRead::new(request));
                 self.resume(ticket);
             }
-            Ok(look @ Look::Unpack(_)) => self.wait_for(ticket, question, look),
+            Ok(step @ NextStep::Unpack(_)) => self.wait_for(ticket, request, step),
             Ok(_) => unreachable!("chunks are answered, unpacked or passed over"),
             // An unreadable block may be readable next time, so do not report it as damage.
-            Err(FetchError::Damaged { until }) if unread => {
-                self.answer_failed(ticket, FetchError::Device, Some(until));
+            Err(FetchError::Damaged { until }) if unreadable => {
+                self.fail_read(ticket, FetchError::Device, Some(until));
             }
-            Err(error) => self.answer_failed(ticket, error, None),
+            Err(error) => self.fail_read(ticket, error, None),
         }
     }
 
     /// The range of offsets in which the result may lie.
-    pub(super) fn bounds(&self, question: &Question) -> Result<(Offset, Offset), FetchError> {
+    pub(super) fn bounds(&self, request: &ReadRequest) -> Result<(Offset, Offset), FetchError> {
         let partition =
-            self.partitions.get(&question.partition()).ok_or(FetchError::UnknownPartition)?;
-        match question {
-            Question::Fetch(spec) => {
+            self.partitions.get(&request.partition()).ok_or(FetchError::UnknownPartition)?;
+        match request {
+            ReadRequest::Fetch(spec) => {
                 if spec.from < partition.log_start || spec.from > partition.log_end {
                     return Err(FetchError::OutOfRange);
                 }
                 Ok((spec.from, spec.end.min(partition.durable_end)))
             }
-            Question::Find { from, .. } => {
+            ReadRequest::Find { from, .. } => {
                 Ok(((*from).max(partition.log_start), partition.durable_end))
             }
         }
     }
 
-    fn look(&mut self, question: &Question) -> Result<Look, FetchError> {
-        let (from, durable_end) = self.bounds(question)?;
-        let number = question.partition();
+    fn evaluate(&mut self, request: &ReadRequest) -> Result<NextStep, FetchError> {
+        let (from, durable_end) = self.bounds(request)?;
+        let number = request.partition();
         let partition = &self.partitions[&number];
-        let run = match question {
-            Question::Fetch(_) => partition.run_at(from),
-            Question::Find { timestamp, .. } => (0..partition.runs.len()).find(|&run| {
+        let run = match request {
+            ReadRequest::Fetch(_) => partition.run_at(from),
+            ReadRequest::Find { timestamp, .. } => (0..partition.runs.len()).find(|&run| {
                 partition.run_end(run) > from && partition.runs.at(run).max_timestamp >= *timestamp
             }),
         };
-        if let (Question::Fetch(_), Some(until)) = (question, partition.damage_at(from)) {
+        if let (ReadRequest::Fetch(_), Some(until)) = (request, partition.damage_at(from)) {
             return Err(FetchError::Damaged { until });
         }
         let Some(run) = run.filter(|_| from < durable_end) else {
-            return Ok(Look::Answer(question.nothing()));
+            return Ok(NextStep::Done(request.nothing()));
         };
         let run_end = partition.run_end(run);
         let Run { slot, base_offset: base, .. } = partition.runs.at(run);
-        let Some(index) = self.index_of(slot) else { return Ok(Look::Footer(slot)) };
+        let Some(index) = self.index_of(slot) else { return Ok(NextStep::Footer(slot)) };
         let (seg_seq, flushed_end) = (index.seg_seq, index.flushed_end);
         let part = index.parts.get(&number);
         let chosen = part.ok_or(run_end).and_then(|part| {
-            question.choose(part, from.max(base), durable_end.min(run_end), flushed_end)
+            request.choose(part, from.max(base), durable_end.min(run_end), flushed_end)
         });
         let (extents, end) = match chosen {
             Ok(chosen) if from >= base => chosen,
-            Ok(_) => return self.pass_over(question, base),
-            Err(next) => return self.pass_over(question, next.min(run_end)),
+            Ok(_) => return self.handle_missing(request, base),
+            Err(next) => return self.handle_missing(request, next.min(run_end)),
         };
         // Beyond the durable end, the slot index may not reflect a truncation that is being
         // written.
@@ -263,22 +266,26 @@ impl Store {
         });
         let cached: Vec<Option<Bytes>> = cached.collect();
         if cached.is_empty() {
-            return Ok(Look::Read(span));
+            return Ok(NextStep::Read(span));
         }
-        self.judge_chunks(question, &span, &cached, None)
+        self.evaluate_chunks(request, &span, &cached, None)
     }
 
-    /// See [`crate::store::reader::tail::Tail::forget_old`].
+    /// See [`crate::store::reader::tail::TailCache::forget_old`].
     pub fn forget_old_tail(&mut self) {
         self.tail.forget_old();
     }
 
     /// Handles records that are missing at the requested offset: a fetch fails, a search skips
     /// them.
-    fn pass_over(&mut self, question: &Question, until: Offset) -> Result<Look, FetchError> {
-        let (from, _) = self.bounds(question)?;
-        match question {
-            Question::Fetch(spec) => {
+    fn handle_missing(
+        &mut self,
+        request: &ReadRequest,
+        until: Offset,
+    ) -> Result<NextStep, FetchError> {
+        let (from, _) = self.bounds(request)?;
+        match request {
+            ReadRequest::Fetch(spec) => {
                 let partition = self.partitions.get(&spec.partition);
                 if partition.is_none_or(|partition| partition.suspect != Some(from)) {
                     log::error!("partition {}: damaged data at offset {from}", spec.partition.0);
@@ -286,32 +293,34 @@ impl Store {
                 self.suspect(spec.partition, from);
                 Err(FetchError::Damaged { until: until.max(from.plus(1)) })
             }
-            Question::Find { .. } => Ok(Look::Onward(until.max(from.plus(1)))),
+            ReadRequest::Find { .. } => Ok(NextStep::SkipTo(until.max(from.plus(1)))),
         }
     }
 
-    fn judge_chunks(
+    fn evaluate_chunks(
         &mut self,
-        question: &Question,
+        request: &ReadRequest,
         span: &Span,
         chunks: &[Option<Bytes>],
         seed: Option<u32>,
-    ) -> Result<Look, FetchError> {
-        let (from, end) = self.bounds(question)?;
+    ) -> Result<NextStep, FetchError> {
+        let (from, end) = self.bounds(request)?;
         // Offsets beyond the span are in another slot or extent.
         let end = end.min(span.end);
-        let walk = Walk { partition: question.partition(), from, end, seed };
-        match question {
-            Question::Fetch(spec) => match walk.batches(spec, span, chunks) {
-                Ok((batches, next)) if batches.is_empty() && next > from => Ok(Look::Onward(next)),
-                Ok((batches, _)) => Ok(Look::Answer(Found::Batches(batches))),
-                Err(until) => self.pass_over(question, until),
+        let walk = Walk { partition: request.partition(), from, end, seed };
+        match request {
+            ReadRequest::Fetch(spec) => match walk.batches(spec, span, chunks) {
+                Ok((batches, next)) if batches.is_empty() && next > from => {
+                    Ok(NextStep::SkipTo(next))
+                }
+                Ok((batches, _)) => Ok(NextStep::Done(ReadResult::Batches(batches))),
+                Err(until) => self.handle_missing(request, until),
             },
-            Question::Find { timestamp, .. } => Ok(match walk.hit(*timestamp, chunks) {
-                Hit::Record(hit) => Look::Answer(Found::Hit(Some(hit))),
-                Hit::Packed(batch) => Look::Unpack(batch),
+            ReadRequest::Find { timestamp, .. } => Ok(match walk.hit(*timestamp, chunks) {
+                Hit::Record(hit) => NextStep::Done(ReadResult::Hit(Some(hit))),
+                Hit::Packed(batch) => NextStep::Unpack(batch),
                 // The span ends after the offset that it was chosen for, even after a trim.
-                Hit::Nothing => Look::Onward(span.end),
+                Hit::Nothing => NextStep::SkipTo(span.end),
             }),
         }
     }

@@ -50,19 +50,19 @@ impl Store {
 
     /// Reads raw bytes of a slot. [`Notice::Slot`] delivers them.
     pub fn read_slot(&mut self, slot: u32, at: u32, len: u32) {
-        self.disk.read(Purpose::Slot, self.geometry.place(slot, at), len);
+        self.disk.read(Purpose::Slot, self.geometry.position(slot, at), len);
     }
 
     /// Like [`Store::read_slot`], but bypasses the page cache. [`Notice::Verified`] delivers the
     /// result.
     pub fn verify_slot(&mut self, slot: u32, at: u32, len: u32) {
-        self.disk.read(Purpose::Verify, self.geometry.place(slot, at), len);
+        self.disk.read(Purpose::Verify, self.geometry.position(slot, at), len);
     }
 
     /// Has the driver decompress a batch. [`Notice::Repacked`] delivers the result. Requests are
     /// queued.
     pub fn unpack(&mut self, batch: Bytes, bytes_max: usize) -> Ticket {
-        let ticket = self.questions.next_ticket();
+        let ticket = self.reads.next_ticket();
         let bytes_max = bytes_max.min(UNPACKED_BYTES_MAX);
         self.disk.unpack(Purpose::Repacked(ticket), batch, bytes_max);
         ticket
@@ -70,7 +70,7 @@ impl Store {
 
     /// Like [`Store::unpack`], to compress a batch.
     pub fn pack(&mut self, batch: Bytes, codec: Codec) -> Ticket {
-        let ticket = self.questions.next_ticket();
+        let ticket = self.reads.next_ticket();
         self.disk.pack(Purpose::Repacked(ticket), batch, codec);
         ticket
     }
@@ -87,22 +87,22 @@ impl Store {
             reader: SlotReader::new(&self.geometry, slot, Some(seg_seq)),
             found: SlotIndex::new(self.space.slot(slot).lane, seg_seq),
             waiting: alloc::vec![ticket],
-            unread: false,
+            unreadable: false,
         };
         self.read_on(slot, load);
     }
 
     fn read_on(&mut self, slot: u32, load: Load) {
-        let (at, len) = load.reader.wants();
-        self.disk.read(Purpose::Footer(slot), self.geometry.place(slot, at), len);
+        let (at, len) = load.reader.next_read();
+        self.disk.read(Purpose::Footer(slot), self.geometry.position(slot, at), len);
         self.footers.loads.insert(slot, load);
     }
 
-    pub(super) fn footer_done(&mut self, slot: u32, result: IoResult, unread: bool) {
+    pub(super) fn footer_done(&mut self, slot: u32, result: IoResult, unreadable: bool) {
         let Some(mut load) = self.footers.loads.remove(&slot) else { return };
         let IoResult::Read(bytes) = result else {
             for ticket in load.waiting {
-                self.answer_failed(ticket, FetchError::Device, None);
+                self.fail_read(ticket, FetchError::Device, None);
             }
             return;
         };
@@ -128,9 +128,9 @@ impl Store {
                 );
                 load.reader.walk(None);
             }
-            SlotRead::More => load.unread |= unread,
+            SlotRead::More => load.unreadable |= unreadable,
             SlotRead::End => {
-                load.unread |= unread;
+                load.unreadable |= unreadable;
                 let index = core::mem::take(&mut load.found);
                 return self.footer_found(slot, load, index);
             }
@@ -145,7 +145,7 @@ impl Store {
         for ticket in load.waiting {
             self.resume(ticket);
         }
-        if load.unread {
+        if load.unreadable {
             self.footers.forget(slot);
         }
     }

@@ -1,8 +1,8 @@
 //! The store: the data on flash, and how it is written, found and read.
 //!
 //! [`Store`] is a state machine without I/O: it requests disk operations, accepts their results,
-//! and reports what happened in [`Notice`]s. Its fields are private: `maintenance` reads the index but
-//! changes it only through the operations below.
+//! and reports what happened in [`Notice`]s. Its fields are private: `maintenance` reads the index
+//! but changes it only through the operations below.
 //!
 //! | part | contents |
 //! |---|---|
@@ -31,8 +31,8 @@ pub mod recovery;
 pub mod writer;
 
 mod append;
-mod commit;
 pub mod backup;
+mod commit;
 mod damage;
 mod delete;
 mod fetch;
@@ -51,14 +51,14 @@ use crate::api::{
 };
 use crate::faults::{Fault, Faults};
 use crate::stats::{Life, Stats};
-use crate::store::disk::{Disk, Ended, Purpose};
+use crate::store::disk::{Completion, Disk, Purpose};
 use crate::store::index::clock::RetentionClock;
 use crate::store::index::partition::Partition;
 use crate::store::index::space::{Rejected, Space};
 use crate::store::layout::Geometry;
 use crate::store::reader::footers::Footers;
-use crate::store::reader::requests::Questions;
-use crate::store::reader::tail::Tail;
+use crate::store::reader::requests::PendingReads;
+use crate::store::reader::tail::TailCache;
 use crate::store::recovery::Recovery;
 use crate::store::writer::checkpoint::Checkpointer;
 use crate::store::writer::commit::Commit;
@@ -75,7 +75,7 @@ use weir_protocol::types::{Offset, OpId, PartitionNumber, Time, WallTime};
 enum Phase {
     Starting(Box<Recovery>),
     Running,
-    Refused,
+    Failed,
     /// Two consecutive writes or flushes failed. Reads still work.
     Fenced,
 }
@@ -97,9 +97,9 @@ pub struct Store {
     /// lose a run once it is.
     truncations: BTreeMap<PartitionNumber, VecDeque<Vec<u32>>>,
     checkpointer: Checkpointer,
-    tail: Tail,
+    tail: TailCache,
     footers: Footers,
-    questions: Questions,
+    reads: PendingReads,
     /// Whether some partition may need its transaction state rebuilt.
     transactions_unread: bool,
     clock: RetentionClock,
@@ -130,11 +130,11 @@ pub enum Notice {
     /// [`Store::load_index`] has finished. The index is in memory unless it was unreadable.
     Index,
     Slot(Option<Bytes>),
-    /// The result of [`Store::verify_slot`]. If `unread` is set, unreadable blocks were replaced
-    /// with zeros.
+    /// The result of [`Store::verify_slot`]. If `unreadable` is set, unreadable blocks were
+    /// replaced with zeros.
     Verified {
         bytes: Option<Bytes>,
-        unread: bool,
+        unreadable: bool,
     },
     /// A decompressed or compressed batch; `None` if that failed.
     Repacked {
@@ -154,14 +154,14 @@ pub struct Committed {
     /// Bytes of new batches in partitions that are compacted.
     pub compacted_bytes: u64,
     /// Whether any records expired, or were truncated or replaced.
-    pub something_died: bool,
+    pub has_new_garbage: bool,
 }
 
 impl Store {
     pub fn open(settings: Settings, faults: Faults) -> Store {
         let mut store = Store {
             faults,
-            phase: Phase::Refused,
+            phase: Phase::Failed,
             geometry: Geometry { store: [0; 16], node: 0, slot_bytes: 0, slots: 0 },
             disk: Disk::default(),
             space: Space::default(),
@@ -172,9 +172,9 @@ impl Store {
             moves: Moves::default(),
             truncations: BTreeMap::new(),
             checkpointer: Checkpointer::default(),
-            tail: Tail::new(settings.tail_cache_bytes),
+            tail: TailCache::new(settings.tail_cache_bytes),
             footers: Footers::new(settings.footer_cache_bytes),
-            questions: Questions::default(),
+            reads: PendingReads::default(),
             transactions_unread: false,
             clock: RetentionClock::default(),
             arrivals_logged_ms: 0,
@@ -197,18 +197,18 @@ impl Store {
     }
 
     pub fn done(&mut self, now: Time, op: OpId, result: IoResult) {
-        let Some(ended) = self.disk.take(op, result) else { return };
-        let Ended { purpose, result, unread } = ended;
+        let Some(completion) = self.disk.complete(op, result) else { return };
+        let Completion { purpose, result, unreadable } = completion;
         match purpose {
-            Purpose::Start(step) => self.start_done(now, step, result, unread),
+            Purpose::Start(step) => self.start_done(now, step, result, unreadable),
             Purpose::Commit => self.commit_done(now, result),
             Purpose::Zero => {}
-            Purpose::Data(ticket) => self.data_done(ticket, result, unread),
-            Purpose::Footer(slot) => self.footer_done(slot, result, unread),
+            Purpose::Data(ticket) => self.data_done(ticket, result, unreadable),
+            Purpose::Footer(slot) => self.footer_done(slot, result, unreadable),
             Purpose::Unpacked(ticket) => self.unpacked(ticket, &result),
             Purpose::Slot => self.notices.push_back(Notice::Slot(result.bytes())),
             Purpose::Verify => {
-                self.notices.push_back(Notice::Verified { bytes: result.bytes(), unread });
+                self.notices.push_back(Notice::Verified { bytes: result.bytes(), unreadable });
             }
             Purpose::Repacked(ticket) => {
                 self.notices.push_back(Notice::Repacked { ticket, batch: result.bytes() });
@@ -296,7 +296,7 @@ impl Store {
 
     pub fn checkpoint(&mut self, now: Time) {
         if self.is_running() {
-            self.checkpointer.wanted = true;
+            self.checkpointer.requested = true;
             self.writer.wake(now);
         }
     }

@@ -52,7 +52,7 @@ pub enum Copies {
 
 /// The retention clock and the partition's count of appended bytes when a compaction began.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Began {
+pub struct CompactionStart {
     pub date_ms: Option<i64>,
     pub appended_bytes: u64,
 }
@@ -95,11 +95,11 @@ impl Store {
         }
         assert!(end <= partition.durable_end, "only what is durable is replaced");
         let bytes: usize = frames.iter().map(|frame| frame.header.frame_bytes()).sum();
-        let has_room = match reason {
-            RewriteReason::Compaction => bytes <= self.move_room_bytes(),
+        let has_space = match reason {
+            RewriteReason::Compaction => bytes <= self.move_space_bytes(),
             RewriteReason::Repair => self.space.free() > self.space.meta_reserve(),
         };
-        if !has_room || self.is_index_full() {
+        if !has_space || self.is_index_full() {
             return Err(ReplaceError::Full);
         }
         // Copies that the cleaner has not written yet would supersede the replacement.
@@ -110,7 +110,7 @@ impl Store {
             // Consumers must not wait for a marker that is being removed.
             self.forget_markers(number, &frames);
         }
-        let ticket = self.questions.next_ticket();
+        let ticket = self.reads.next_ticket();
         self.moves.rewrites.insert(number, Rewrite { ticket, reason, left: frames.len() });
         self.moves.queue.extend(frames.into_iter().map(|frame| (RetentionClass::Compacted, frame)));
         self.writer.wake(now);
@@ -124,7 +124,7 @@ impl Store {
 
     /// Returns the progress of the copies. Drops queued copies if there is no space left for them.
     pub fn poll_copies(&mut self) -> Copies {
-        if self.moves.is_copying() && !self.has_room_to_move() {
+        if self.moves.is_copying() && !self.has_space_to_move() {
             self.moves.queue.retain(|(_, frame)| !frame.header.copied);
             return Copies::Dropped;
         }
@@ -155,14 +155,19 @@ impl Store {
         }
     }
 
-    /// Records that a partition is compacted up to `end`. Data appended since `began` is still
+    /// Records that a partition is compacted up to `end`. Data appended since `started` is still
     /// dirty.
-    pub fn note_compacted(&mut self, number: PartitionNumber, end: Offset, began: Began) {
+    pub fn note_compacted(
+        &mut self,
+        number: PartitionNumber,
+        end: Offset,
+        started: CompactionStart,
+    ) {
         if let Some(partition) = self.partitions.get_mut(&number) {
             partition.cleaned = partition.cleaned.max(end);
-            partition.dirty_since = began.date_ms;
+            partition.dirty_since = started.date_ms;
             partition.appended_bytes =
-                partition.appended_bytes.saturating_sub(began.appended_bytes);
+                partition.appended_bytes.saturating_sub(started.appended_bytes);
         }
     }
 
@@ -199,10 +204,10 @@ impl Store {
     }
 
     /// Whether there is space for the next queued frame, or for a small one if none is queued.
-    pub fn has_room_to_move(&self) -> bool {
+    pub fn has_space_to_move(&self) -> bool {
         match self.moves.queue.front() {
             Some((lane, frame)) => self.lane_for_move(*lane, frame.body.len()).is_some(),
-            None => self.move_room_bytes() > 0,
+            None => self.move_space_bytes() > 0,
         }
     }
 
@@ -233,16 +238,17 @@ impl Store {
         // commit, so that a power cut cannot leave its records split between two slots.
         let is_bounded = self.unpromised_slots(None) > 0 && !self.faults.has(Fault::UnboundedMoves);
         let (mut bytes, mut previous) = (0, None);
-        while let Some(&(wanted, ref frame)) = self.moves.queue.front() {
+        while let Some(&(requested, ref frame)) = self.moves.queue.front() {
             bytes += frame.header.frame_bytes();
             let full = is_bounded && bytes > self.move_bytes_max();
-            let Some(lane) = self.lane_for_move(wanted, frame.body.len()) else { break };
+            let Some(lane) = self.lane_for_move(requested, frame.body.len()) else { break };
             // Frames keep their order only within one lane of a commit.
-            let changes_lane = previous.is_some_and(|(same, used)| same == wanted && used != lane);
+            let changes_lane =
+                previous.is_some_and(|(same, used)| same == requested && used != lane);
             if full && previous.is_some() || changes_lane {
                 break;
             }
-            previous = Some((wanted, lane));
+            previous = Some((requested, lane));
             let Some((_, frame)) = self.moves.queue.pop_front() else { break };
             self.writer.push(now, lane, frame);
         }
@@ -252,7 +258,7 @@ impl Store {
     /// truncated in the meantime and are ignored.
     pub(super) fn moved(
         &mut self,
-        place: SlotPosition,
+        position: SlotPosition,
         group_seq: u64,
         frame: &Pending,
         until: Offset,
@@ -266,13 +272,13 @@ impl Store {
         }
         if let Some(partition) = self.partitions.get_mut(&number) {
             let end_offset = until.min(frame.end_offset());
-            let entry = FrameEntry { end_offset, ..frame.entry(place.at) };
+            let entry = FrameEntry { end_offset, ..frame.entry(position.at) };
             let moved = frame.header.copied && !self.faults.has(Fault::GuessMoved);
             if !frame.header.copied {
                 partition.learn(&entry, BatchHeader::parse(&frame.body).ok().as_ref());
                 self.transactions_unread = true;
             }
-            let changes = partition.replace_runs(place.slot, &entry, moved);
+            let changes = partition.replace_runs(position.slot, &entry, moved);
             if self.faults.has(Fault::GuessMoved) {
                 partition.sizes = Sizes::default();
             }

@@ -38,10 +38,10 @@ impl Store {
         let bytes = append.batch.len();
         if lane == RetentionClass::Meta {
             let is_exempt = append.partition.is_reserved() || self.faults.has(Fault::NoMetaReserve);
-            let has_room =
-                is_exempt || !self.is_restoring_reserve() && self.has_room_for_internal(bytes);
-            self.rejected.internal = self.rejected.internal.max((!has_room).then_some(bytes));
-            return has_room;
+            let has_space =
+                is_exempt || !self.is_restoring_reserve() && self.has_space_for_internal(bytes);
+            self.rejected.internal = self.rejected.internal.max((!has_space).then_some(bytes));
+            return has_space;
         }
         if self.space.disk_full {
             return false;
@@ -55,20 +55,20 @@ impl Store {
             true => self.space.meta_reserve(),
             false => self.space.reserve(),
         };
-        let has_room = self.has_room_for_data(lane, bytes, reserve);
-        self.rejected.user_data |= !has_room;
-        has_room
+        let has_space = self.has_space_for_data(lane, bytes, reserve);
+        self.rejected.user_data |= !has_space;
+        has_space
     }
 
     /// Whether a batch of this size fits a data lane and leaves `reserve` slots free.
-    pub(super) fn has_room_for_data(
+    pub(super) fn has_space_for_data(
         &self,
         lane: RetentionClass,
         bytes: usize,
         reserve: u32,
     ) -> bool {
         let free = self.space.free();
-        if self.writer.lanes[lane as usize].slots_wanted(&self.geometry, Some(bytes)) == 0 {
+        if self.writer.lanes[lane as usize].slots_needed(&self.geometry, Some(bytes)) == 0 {
             // Do not fill a slot that cleaning opened from the reserve, or its next step would open
             // another.
             return match lane {
@@ -77,7 +77,7 @@ impl Store {
             };
         }
         // Pending frames of the other lanes have been promised their slots already.
-        free >= reserve + self.writer.slots_wanted(&self.geometry, Some((lane, bytes)))
+        free >= reserve + self.writer.slots_needed(&self.geometry, Some((lane, bytes)))
     }
 
     /// Whether maintenance is still trying to restore the reserve. Internal topics wait for that,
@@ -91,15 +91,15 @@ impl Store {
     pub(super) fn unpromised_slots(&self, next: Option<(RetentionClass, usize)>) -> u32 {
         let meta = &self.writer.lanes[RetentionClass::Meta as usize];
         let more = next.filter(|(lane, _)| *lane == RetentionClass::Meta).map_or(0, |it| it.1);
-        let for_meta = meta.slots_wanted(&self.geometry, Some(more));
-        self.space.free().saturating_sub(for_meta + self.writer.slots_wanted(&self.geometry, next))
+        let for_meta = meta.slots_needed(&self.geometry, Some(more));
+        self.space.free().saturating_sub(for_meta + self.writer.slots_needed(&self.geometry, next))
     }
 
-    pub fn has_room_for_internal(&self, bytes: usize) -> bool {
+    pub fn has_space_for_internal(&self, bytes: usize) -> bool {
         let meta = &self.writer.lanes[RetentionClass::Meta as usize];
         let (free, reserve) = (self.space.free(), self.space.meta_reserve());
-        let promised = self.writer.slots_wanted(&self.geometry, None);
-        if free >= reserve + promised + meta.slots_wanted(&self.geometry, Some(bytes)).max(1) {
+        let promised = self.writer.slots_needed(&self.geometry, None);
+        if free >= reserve + promised + meta.slots_needed(&self.geometry, Some(bytes)).max(1) {
             return true;
         }
         // No further slot may be opened. The end of the open one is reserved for checkpoints, and
@@ -125,8 +125,9 @@ impl Store {
     /// The kinds of appends that were rejected and still find no slot.
     pub fn starved(&mut self) -> Rejected {
         self.rejected.user_data &= self.space.free() <= self.space.reserve();
-        let has_room = self.rejected.internal.is_some_and(|it| self.has_room_for_internal(it));
-        if has_room && !self.is_restoring_reserve() || self.space.free() > self.space.meta_reserve()
+        let has_space = self.rejected.internal.is_some_and(|it| self.has_space_for_internal(it));
+        if has_space && !self.is_restoring_reserve()
+            || self.space.free() > self.space.meta_reserve()
         {
             self.rejected.internal = None;
         }
@@ -137,28 +138,32 @@ impl Store {
         self.rejected = Rejected::default();
     }
 
-    /// The lane for a relocated frame that belongs in `wanted`; `None` if there is no room.
+    /// The lane for a relocated frame that belongs in `requested`; `None` if there is no space.
     pub(super) fn lane_for_move(
         &self,
-        wanted: RetentionClass,
+        requested: RetentionClass,
         body_bytes: usize,
     ) -> Option<RetentionClass> {
-        let own = self.writer.lanes[wanted as usize].slots_wanted(&self.geometry, Some(body_bytes));
+        let own =
+            self.writer.lanes[requested as usize].slots_needed(&self.geometry, Some(body_bytes));
         let left = |lane| self.unpromised_slots(Some((lane, body_bytes)));
-        if own == 0 || wanted == RetentionClass::Meta || left(wanted) >= self.space.meta_reserve() {
-            return Some(wanted);
+        if own == 0
+            || requested == RetentionClass::Meta
+            || left(requested) >= self.space.meta_reserve()
+        {
+            return Some(requested);
         }
         let fits =
             |lane: &RetentionClass| self.shared_bytes(*lane) >= FRAME_HEADER_BYTES + body_bytes;
         let shared = RetentionClass::ALL.into_iter().find(fits);
         // The second to last slot goes to the meta lane, which would otherwise soon need the last.
-        let opened = if left(wanted) > 1 { wanted } else { RetentionClass::Meta };
+        let opened = if left(requested) > 1 { requested } else { RetentionClass::Meta };
         shared.or((left(opened) >= self.space.last_reserve()).then_some(opened))
     }
 
     /// The bytes of frames that can be relocated; unlimited if a slot may be opened for them.
-    pub fn move_room_bytes(&self) -> usize {
-        let promised = self.writer.slots_wanted(&self.geometry, None);
+    pub fn move_space_bytes(&self) -> usize {
+        let promised = self.writer.slots_needed(&self.geometry, None);
         if self.space.free() > self.space.last_reserve() + promised {
             return usize::MAX;
         }
@@ -167,7 +172,7 @@ impl Store {
         shared.max().unwrap_or(0) / 8 * 7
     }
 
-    /// Bytes of a lane's open slot that relocated frames may use. The meta lane keeps room for
+    /// Bytes of a lane's open slot that relocated frames may use. The meta lane keeps space for
     /// checkpoints.
     pub fn shared_bytes(&self, lane: RetentionClass) -> usize {
         let spare = self.writer.lanes[lane as usize].spare_bytes(&self.geometry);
@@ -200,7 +205,7 @@ impl Store {
         let is_needed = self.space.dead > 0 && self.space.free() <= self.space.tight();
         // A checkpoint in progress triggers another sweep when it completes.
         if is_needed && worth && !self.checkpointer.is_busy() {
-            self.checkpointer.wanted = !self.faults.has(Fault::NoCheckpointForSlots);
+            self.checkpointer.requested = !self.faults.has(Fault::NoCheckpointForSlots);
         }
     }
 
@@ -208,15 +213,15 @@ impl Store {
     /// more: a checkpoint, new log start offsets, relocated frames. Returns whether new log start
     /// offsets are being written.
     pub fn reclaim(&mut self, now: Time) -> bool {
-        if self.checkpointer.wanted {
+        if self.checkpointer.requested {
             self.writer.wake(now);
         }
         if self.space.free() > self.space.tight() {
             return false;
         }
         self.sweep();
-        let can_move = self.moves.is_waiting() && self.has_room_to_move();
-        if self.checkpointer.wanted || can_move || !self.expired.is_empty() {
+        let can_move = self.moves.is_waiting() && self.has_space_to_move();
+        if self.checkpointer.requested || can_move || !self.expired.is_empty() {
             self.writer.wake(now);
         }
         let is_writing = self.commit.is_some() || self.writer.since.is_some();
@@ -237,7 +242,7 @@ impl Store {
         let in_flight = self.space.iter().filter(|(_, it)| it.last_seq > self.writer.durable_seq);
         kept.extend(in_flight.map(|(slot, _)| slot));
         if self.space.free_uncovered(self.checkpointer.as_of(), &kept).is_some() {
-            self.checkpointer.wanted = true;
+            self.checkpointer.requested = true;
         }
     }
 
@@ -256,7 +261,7 @@ impl Store {
         // The slot is not full, so cleaning it gains space even if it holds only copies.
         self.space.slot_mut(idle.slot).copied = 0;
         // Internal topics cannot open the next slot themselves.
-        self.checkpointer.wanted |= idle.lane == RetentionClass::Meta;
+        self.checkpointer.requested |= idle.lane == RetentionClass::Meta;
         self.writer.wake(now);
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::api::{Answer, FetchError, IoResult, Ticket, TimestampHit};
 use crate::store::Store;
-use crate::store::reader::requests::{Found, Question};
+use crate::store::reader::requests::{ReadRequest, ReadResult};
 use crate::store::reader::walk::Walk;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 
@@ -16,29 +16,29 @@ impl Store {
         number: PartitionNumber,
         timestamp: i64,
     ) -> Result<Answer<Option<TimestampHit>>, FetchError> {
-        let question = Question::Find { partition: number, timestamp, from: Offset::ZERO };
-        match self.ask(question)? {
-            Answer::Now(Found::Hit(hit)) => Ok(Answer::Now(hit)),
-            Answer::Now(Found::Batches(_)) => unreachable!("a search is answered with a hit"),
+        let request = ReadRequest::Find { partition: number, timestamp, from: Offset::ZERO };
+        match self.submit_read(request)? {
+            Answer::Now(ReadResult::Hit(hit)) => Ok(Answer::Now(hit)),
+            Answer::Now(ReadResult::Batches(_)) => unreachable!("a search is answered with a hit"),
             Answer::Later(ticket) => Ok(Answer::Later(ticket)),
         }
     }
 
     /// Resumes queued searches, up to the concurrency limit.
     pub fn next_searches(&mut self) {
-        while let Some(next) = self.questions.searches.next() {
+        while let Some(next) = self.reads.searches.next() {
             self.resume(next);
         }
     }
 
     /// Continues a search once its batch has been decompressed, or that has failed.
     pub(super) fn unpacked(&mut self, ticket: Ticket, result: &IoResult) {
-        let Some(job) = self.questions.open.get_mut(&ticket) else { return };
+        let Some(job) = self.reads.open.get_mut(&ticket) else { return };
         // The partition was truncated in the meantime.
         let Some(packed) = job.unpacking.take() else { return self.resume(ticket) };
-        let mut question = job.question;
-        let Question::Find { partition, timestamp, .. } = question else { return };
-        let Ok((from, end)) = self.bounds(&question) else { return self.resume(ticket) };
+        let mut request = job.request;
+        let ReadRequest::Find { partition, timestamp, .. } = request else { return };
+        let Ok((from, end)) = self.bounds(&request) else { return self.resume(ticket) };
         let walk = Walk { partition, from, end, seed: None };
         let hit = match result {
             IoResult::Read(batch) => walk.in_batch(batch, timestamp),
@@ -50,13 +50,13 @@ impl Store {
         };
         match hit {
             Some(hit) => {
-                self.questions.open.remove(&ticket);
-                self.answer(ticket, question, Ok(Found::Hit(Some(hit))));
+                self.reads.open.remove(&ticket);
+                self.complete_read(ticket, request, Ok(ReadResult::Hit(Some(hit))));
             }
             None => {
-                question.move_on(packed.last_offset().plus(1).max(from));
-                if let Some(job) = self.questions.open.get_mut(&ticket) {
-                    job.question = question;
+                request.advance(packed.last_offset().plus(1).max(from));
+                if let Some(job) = self.reads.open.get_mut(&ticket) {
+                    job.request = request;
                 }
                 self.resume(ticket);
             }

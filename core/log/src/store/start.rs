@@ -7,7 +7,7 @@ use crate::store::index::clock::RetentionClock;
 use crate::store::index::partition::Partition;
 use crate::store::recovery::Recovery;
 use crate::store::recovery::resume::{space_of, writer_of};
-use crate::store::recovery::steps::Carry;
+use crate::store::recovery::steps::Evacuation;
 use crate::store::writer::checkpoint::Checkpointer;
 use crate::store::writer::pending::Pending;
 use crate::store::{Phase, Store};
@@ -18,13 +18,13 @@ use weir_protocol::types::Time;
 const VISITED_MAX: usize = 8;
 
 impl Store {
-    pub(super) fn start_done(&mut self, now: Time, tag: u32, result: IoResult, unread: bool) {
+    pub(super) fn start_done(&mut self, now: Time, tag: u32, result: IoResult, unreadable: bool) {
         match core::mem::replace(&mut self.phase, Phase::Running) {
             Phase::Starting(mut recovery) => {
-                match recovery.done(&mut self.disk, tag, result, unread) {
+                match recovery.done(&mut self.disk, tag, result, unreadable) {
                     None => self.phase = Phase::Starting(recovery),
                     Some(Err(error)) => {
-                        self.phase = Phase::Refused;
+                        self.phase = Phase::Failed;
                         self.emit(Event::Refused(error));
                     }
                     Some(Ok(())) => {
@@ -45,7 +45,7 @@ impl Store {
         self.space.disk_full = disk_full;
         self.writer = writer_of(&recovery);
         let covered = recovery.replay.covered;
-        let since = recovery.verdict.accepted.iter().map(|group| &group.header);
+        let since = recovery.validation.accepted.iter().map(|group| &group.header);
         let since = since.filter(|group| group.group_seq > covered);
         let bytes: u64 = since.map(|group| group.padded_bytes() as u64).sum();
         // The next recovery must visit each of these slots, however little it holds.
@@ -54,20 +54,20 @@ impl Store {
         let durable = recovery.checkpoint.take();
         self.space.pinned = durable.as_ref().map_or_else(Default::default, |d| d.slots.clone());
         self.checkpointer = Checkpointer::new(self.settings.checkpoint_bytes, durable, written);
-        self.stats.torn_groups_dropped = recovery.verdict.torn;
-        self.stats.damaged_groups = recovery.verdict.missing;
+        self.stats.torn_groups_dropped = recovery.validation.torn;
+        self.stats.damaged_groups = recovery.validation.missing;
         self.stats.quarantined_ranges = recovery.replay.known_ranges;
         // Each interrupted restart leaves more partly used slots. A checkpoint frees them and keeps
         // the next recovery short. It is written first, so that a crash loop cannot exhaust the
         // slots.
         let is_short = self.space.free() <= self.space.reserve()
             && !recovery.faults.has(Fault::NoFirstCheckpoint);
-        self.checkpointer.wanted = is_short || recovery.visited.len() > VISITED_MAX;
+        self.checkpointer.requested = is_short || recovery.visited.len() > VISITED_MAX;
         self.stats.start_bytes_read = recovery.bytes_read;
-        if recovery.verdict.missing > 0 {
+        if recovery.validation.missing > 0 {
             log::error!(
                 "{} acknowledged commit groups are damaged: their records are lost on this gateway",
-                recovery.verdict.missing
+                recovery.validation.missing
             );
         }
         self.partitions = core::mem::take(&mut recovery.replay.partitions);
@@ -86,26 +86,26 @@ impl Store {
         // The slot that the meta lane is about to open comes from the reserve.
         self.rejected.internal = (self.space.free() <= self.space.meta_reserve()).then_some(0);
         // Taken before the owner can append, so that the first commit already frees slots.
-        if self.checkpointer.wanted && !self.faults.has(Fault::NoFirstCheckpoint) {
+        if self.checkpointer.requested && !self.faults.has(Fault::NoFirstCheckpoint) {
             self.close_commit(now);
         }
         // The meta lane opens a slot anyway, so its copies come first. Each other lane needs a
         // spare slot for its copies.
         let spare = self.space.free().saturating_sub(self.space.pressure() + 1);
-        let carried = core::mem::take(&mut recovery.carried);
-        for (index, carry) in (0..).zip(carried.into_iter().rev()) {
-            let lane = RetentionClass::checked(self.space.slot(carry.slot).lane);
-            let is_small = carry.bytes <= self.geometry.slot_bytes as usize / 4;
+        let evacuations = core::mem::take(&mut recovery.evacuations);
+        for (index, evacuation) in (0..).zip(evacuations.into_iter().rev()) {
+            let lane = RetentionClass::checked(self.space.slot(evacuation.slot).lane);
+            let is_small = evacuation.bytes <= self.geometry.slot_bytes as usize / 4;
             let is_worth = is_small || self.space.available() <= 1;
             if is_worth && (lane == RetentionClass::Meta || index < spare) {
-                self.carry(now, lane, carry);
+                self.evacuate(now, lane, evacuation);
             }
         }
     }
 
     /// Copies the live batches of a nearly empty slot.
-    fn carry(&mut self, now: Time, lane: RetentionClass, carry: Carry) {
-        let Carry { slot, frames: Some(frames), .. } = carry else { return };
+    fn evacuate(&mut self, now: Time, lane: RetentionClass, evacuation: Evacuation) {
+        let Evacuation { slot, frames: Some(frames), .. } = evacuation else { return };
         for (at, frame) in frames {
             let header = &frame.header;
             let (number, base, end) = (header.partition, header.base_offset, header.end_offset());

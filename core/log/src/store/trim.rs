@@ -71,8 +71,8 @@ impl Store {
             let Some(partition) = self.partitions.get(&number) else { continue };
             let (lane, log_start) = (partition.lane, partition.log_start);
             if log_start > partition.log_start_durable {
-                let has_room = self.writer.lanes[lane as usize].has_room_for(&self.geometry, 0);
-                let lane = if has_room { lane } else { RetentionClass::Meta };
+                let has_space = self.writer.lanes[lane as usize].has_space_for(&self.geometry, 0);
+                let lane = if has_space { lane } else { RetentionClass::Meta };
                 self.writer.push(now, lane, Pending::mark(Kind::LogStart, number, log_start));
             }
         }
@@ -99,10 +99,10 @@ impl Store {
             return;
         }
         let bytes = NEWEST_BYTES_MAX * (1 + self.partitions.len());
-        let has_room = |lane: &RetentionClass| {
-            self.writer.lanes[*lane as usize].has_room_for(&self.geometry, bytes)
+        let has_space = |lane: &RetentionClass| {
+            self.writer.lanes[*lane as usize].has_space_for(&self.geometry, bytes)
         };
-        let Some(lane) = RetentionClass::ALL.into_iter().find(has_room) else { return };
+        let Some(lane) = RetentionClass::ALL.into_iter().find(has_space) else { return };
         self.arrivals_logged_ms = self.clock.open_ms;
         for body in self.arrivals_to_log(false) {
             self.writer.push(now, lane, Pending::arrivals(body));

@@ -18,7 +18,7 @@
 use crate::faults::Fault;
 use crate::policy::RetentionClass;
 use crate::store::layout::frame::{FrameHeader, Kind, Truncation};
-use crate::store::writer::lanes::Open;
+use crate::store::writer::lanes::OpenSlot;
 use crate::store::writer::pending::Pending;
 use crate::store::{Phase, Store};
 use alloc::vec::Vec;
@@ -34,7 +34,7 @@ impl Store {
             kind == Kind::Batch && partition == number && inside
         };
         let pending = self.writer.lanes.iter().flat_map(|lane| &lane.pending);
-        let in_flight = self.commit.iter().flat_map(|commit| commit.frames_that_count());
+        let in_flight = self.commit.iter().flat_map(|commit| commit.untruncated_frames());
         let held = pending.chain(in_flight).find(holds).map(|frame| frame.header.base_offset);
         let end = held.unwrap_or(to).max(log_start);
         if end >= partition.log_end {
@@ -64,10 +64,10 @@ impl Store {
         let from = truncation.from();
         let known = self.partitions.get(&number).and_then(|one| one.last_slot_below(from));
         let part = known.and_then(|slot| self.index_of(slot)?.parts.get(&number));
-        let gone = part.map(|part| part.bytes_beyond(from));
+        let removed = part.map(|part| part.bytes_beyond(from));
         let partition = self.partitions.get_mut(&number)?;
         let arrivals = partition.arrivals.clone();
-        let slots = partition.truncate(&truncation, gone);
+        let slots = partition.truncate(&truncation, removed);
         self.transactions_unread = true;
         if self.faults.has(Fault::UncutArrivals) {
             partition.arrivals = arrivals;
@@ -92,7 +92,7 @@ impl Store {
         let newest = pending.map(|frame| frame.max_timestamp).max();
         partition.max_timestamp = partition.max_timestamp.max(newest.unwrap_or(-1));
         let lane = self.truncation_lane(number);
-        self.questions.truncated(number, from);
+        self.reads.truncated(number, from);
         self.recount_rewrite(number);
         if self.faults.has(Fault::NoTruncateFrames) {
             self.release(slots, 0);
@@ -120,7 +120,7 @@ impl Store {
         let waits = self.writer.lanes[lane as usize].pending.iter().any(waits);
         let is_diverted = lane != RetentionClass::Meta
             && !waits
-            && !self.has_room_for_data(lane, 0, self.space.reserve())
+            && !self.has_space_for_data(lane, 0, self.space.reserve())
             && !self.faults.has(Fault::TruncateFromReserve);
         let lane = if is_diverted { RetentionClass::Meta } else { lane };
         self.partitions.entry(number).and_modify(|partition| partition.lane = lane);
@@ -133,7 +133,7 @@ impl Store {
     pub(super) fn note_truncation(&mut self, number: PartitionNumber, from: Offset, seq: u64) {
         for lane in RetentionClass::ALL {
             let open = self.writer.lanes[lane as usize].open.as_mut();
-            let holds = |open: &&mut Open| open.index.parts.contains_key(&number);
+            let holds = |open: &&mut OpenSlot| open.index.parts.contains_key(&number);
             let Some(open) = open.filter(holds) else { continue };
             match open.left(&self.geometry, 1) {
                 0 => self.seal_open(lane),

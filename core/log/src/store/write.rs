@@ -22,7 +22,7 @@ use crate::store::layout::{BLOCK, frame_seed, group_seed};
 use crate::store::writer::buffer::{GroupBuffer, Sharing};
 use crate::store::writer::checkpoint::PART_BYTES_MAX;
 use crate::store::writer::commit::{Commit, Group};
-use crate::store::writer::lanes::{GROUP_BYTES_MAX, Open, fitting};
+use crate::store::writer::lanes::{GROUP_BYTES_MAX, OpenSlot, fitting};
 use crate::store::writer::pending::Pending;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -35,7 +35,7 @@ impl Store {
         if self.commit.is_some() {
             return None;
         }
-        let since = self.writer.wanted_at()?;
+        let since = self.writer.requested_at()?;
         // Do not wait for records that would not fit in the commit.
         let full = self.commit_bytes_max().saturating_sub(GROUP_BYTES_MAX).max(GROUP_BYTES_MAX);
         let is_full = self.writer.lanes.iter().any(|lane| lane.pending_bytes > full);
@@ -50,7 +50,7 @@ impl Store {
     /// Closes the pending groups, and submits their writes and the flush.
     pub fn close_commit(&mut self, now: Time) {
         self.log_expired(now);
-        let since = self.writer.take_wanted().unwrap_or(now);
+        let since = self.writer.take_requested().unwrap_or(now);
         // A checkpoint includes the commit that it is taken with. Copies take effect only once they
         // are durable, so that commit must not contain any.
         let slot_bytes = u64::from(self.geometry.slot_bytes);
@@ -86,7 +86,7 @@ impl Store {
         if barrier {
             self.take_checkpoint(now);
         }
-        if self.writer.pending() > 0 || (self.moves.is_waiting() && self.has_room_to_move()) {
+        if self.writer.pending() > 0 || (self.moves.is_waiting() && self.has_space_to_move()) {
             self.writer.wake(now);
         }
         if !commit.is_empty() {
@@ -120,20 +120,20 @@ impl Store {
             let footer = index.encode(&self.geometry.store, slot);
             let at = self.geometry.slot_bytes - footer.len() as u32;
             assert!(index.used() <= at, "room was kept for the footer");
-            self.disk.write(Purpose::Commit, self.geometry.place(slot, at), footer);
+            self.disk.write(Purpose::Commit, self.geometry.position(slot, at), footer);
             commit.outstanding += 1;
             commit.sealed.push((slot, index));
         }
         for header in core::mem::take(&mut self.writer.headers) {
             let block = Bytes::from(header.encode(&self.geometry.store).to_vec());
-            self.disk.write(Purpose::Commit, self.geometry.place(header.slot, 0), block);
+            self.disk.write(Purpose::Commit, self.geometry.position(header.slot, 0), block);
             commit.outstanding += 1;
         }
     }
 
     /// Writes one group of a lane's pending frames. Returns false if no slot is available.
     fn write_group(&mut self, lane: RetentionClass, commit: &mut Commit) -> bool {
-        let Some(count) = self.make_room(lane) else { return false };
+        let Some(count) = self.ensure_space(lane) else { return false };
         let lane_writer = &mut self.writer.lanes[lane as usize];
         let mut frames: Vec<Pending> = lane_writer.pending.drain(..count).collect();
         frames.sort_by_key(|frame| frame.header.partition);
@@ -164,7 +164,7 @@ impl Store {
             epoch_first: self.writer.epoch_first,
             crc: 0,
         };
-        let pieces = buffer.finish(&mut header, group_seed(&self.geometry.store));
+        let chunks = buffer.finish(&mut header, group_seed(&self.geometry.store));
         self.writer.next_group_seq += 1;
         let len = header.padded_bytes();
         let (at, end) = (open.at - slot_header.len() as u32, open.at + len as u32);
@@ -172,7 +172,7 @@ impl Store {
         let slot = self.space.slot_mut(open.slot);
         slot.last_seq = header.group_seq;
         slot.first_seq = open.index.first_seq;
-        let place = SlotPosition { slot: open.slot, at: open.at };
+        let position = SlotPosition { slot: open.slot, at: open.at };
         open.at = end;
         let lane_writer = &mut self.writer.lanes[lane as usize];
         lane_writer.tail = LaneTail {
@@ -184,12 +184,12 @@ impl Store {
 
         self.checkpointer.written += u64::from(end - at);
         self.stats.groups += 1;
-        self.zero_for(place.slot, end, end - at);
-        let bytes = (pieces.len() == 1).then(|| pieces[0].slice(slot_header.len()..));
-        commit.outstanding += pieces.len() as u32;
-        self.disk.write_pieces(Purpose::Commit, self.geometry.place(place.slot, at), pieces);
+        self.zero_for(position.slot, end, end - at);
+        let bytes = (chunks.len() == 1).then(|| chunks[0].slice(slot_header.len()..));
+        commit.outstanding += chunks.len() as u32;
+        self.disk.write_chunks(Purpose::Commit, self.geometry.position(position.slot, at), chunks);
         commit.last_seq = header.group_seq;
-        commit.groups.push(Group { lane, seq: header.group_seq, place, len, bytes, frames });
+        commit.groups.push(Group { lane, seq: header.group_seq, position, len, bytes, frames });
         true
     }
 
@@ -207,14 +207,14 @@ impl Store {
     }
 
     /// Adds frames to the slot's next group and to the indexes.
-    fn put_frames(&mut self, open: &mut Open, frames: &[Pending], buffer: &mut GroupBuffer) {
+    fn put_frames(&mut self, open: &mut OpenSlot, frames: &[Pending], buffer: &mut GroupBuffer) {
         let mut at = open.at + GROUP_HEADER_BYTES as u32;
         let seed = frame_seed(&self.geometry.store, open.index.seg_seq);
         for frame in frames {
             let entry = frame.entry(at);
             at += frame.header.frame_bytes() as u32;
             buffer.push(frame, seed);
-            let place = SlotPosition { slot: open.slot, at: entry.at };
+            let position = SlotPosition { slot: open.slot, at: entry.at };
             if frame.header.kind.is_batch() {
                 let slot = self.space.slot_mut(open.slot);
                 slot.filled += entry.batch_bytes;
@@ -223,7 +223,7 @@ impl Store {
             }
             match frame.header.kind {
                 Kind::Checkpoint => {
-                    self.checkpointer.placed(frame, place, open.index.seg_seq, open.at);
+                    self.checkpointer.placed(frame, position, open.index.seg_seq, open.at);
                 }
                 Kind::Arrivals => {}
                 Kind::LogStart => {
@@ -256,7 +256,7 @@ impl Store {
 
     /// Returns the number of pending frames that fit in the lane's next group. Opens another slot
     /// if the current one is full.
-    fn make_room(&mut self, lane: RetentionClass) -> Option<usize> {
+    fn ensure_space(&mut self, lane: RetentionClass) -> Option<usize> {
         loop {
             let writer = &self.writer.lanes[lane as usize];
             if let Some(open) = &writer.open {
@@ -278,7 +278,7 @@ impl Store {
         if self.space.free() == 0 && lane == RetentionClass::Meta {
             self.free_for_checkpoint();
         }
-        let slot = self.space.take(lane as u8)?;
+        let slot = self.space.allocate(lane as u8)?;
         self.tail.forget_slot(slot);
         self.footers.forget(slot);
         let seg_seq = self.space.slot(slot).seg_seq;
@@ -291,7 +291,7 @@ impl Store {
             prev_seg_seq: writer.tail.seg_seq,
         };
         let index = SlotIndex::new(lane as u8, seg_seq).flushed_to(BLOCK);
-        writer.open = Some(Open { slot, at: BLOCK, index, header: Some(header) });
+        writer.open = Some(OpenSlot { slot, at: BLOCK, index, header: Some(header) });
         Some(())
     }
 
@@ -312,7 +312,7 @@ impl Store {
         }
         if group_bytes < ZERO_BYTES {
             until = end.next_multiple_of(ZERO_BYTES).min(self.geometry.slot_bytes);
-            self.disk.zero(self.geometry.place(slot, zeroed), until - zeroed);
+            self.disk.zero(self.geometry.position(slot, zeroed), until - zeroed);
         }
         self.space.slot_mut(slot).zeroed = until;
     }
@@ -325,7 +325,7 @@ impl Store {
         let zeroed = self.space.slot(slot).zeroed;
         let len = ZERO_BYTES.min(self.geometry.slot_bytes - zeroed);
         if len > 0 {
-            self.disk.zero(self.geometry.place(slot, zeroed), len);
+            self.disk.zero(self.geometry.position(slot, zeroed), len);
             self.space.slot_mut(slot).zeroed += len;
         }
     }

@@ -4,7 +4,7 @@
 
 use crate::Faults;
 use crate::store::layout::group::GroupHeader;
-use crate::store::recovery::accept::{Candidate, Verdict, in_place, judge};
+use crate::store::recovery::accept::{Candidate, Validation, in_write_order, validate};
 use crate::store::recovery::salvage;
 use crate::store::recovery::visit::Visited;
 use alloc::vec::Vec;
@@ -47,17 +47,17 @@ fn later(group_seq: u64) -> Candidate {
 }
 
 /// Returns the sequence numbers of the accepted groups, and the full result.
-fn judged(groups: &[Candidate], covered: u64) -> (Vec<u64>, Verdict) {
-    let verdict = judge(groups.to_vec(), covered, 0, Faults::default());
-    let accepted = verdict.accepted.iter().map(|group| group.header.group_seq);
-    (accepted.collect(), verdict)
+fn validated(groups: &[Candidate], covered: u64) -> (Vec<u64>, Validation) {
+    let validation = validate(groups.to_vec(), covered, 0, Faults::default());
+    let accepted = validation.accepted.iter().map(|group| group.header.group_seq);
+    (accepted.collect(), validation)
 }
 
 /// Checks the accepted groups, and the numbers of torn, stale and missing ones.
 fn check(groups: &[Candidate], covered: u64, expected: &[u64], counts: (u64, u64, u64)) {
-    let (accepted, verdict) = judged(groups, covered);
+    let (accepted, validation) = validated(groups, covered);
     assert_eq!(accepted, expected);
-    assert_eq!((verdict.torn, verdict.stale, verdict.missing), counts);
+    assert_eq!((validation.torn, validation.stale, validation.missing), counts);
 }
 
 #[test]
@@ -65,13 +65,13 @@ fn intact_groups_are_valid_in_the_order_of_writing() {
     check(&[], 7, &[], (0, 0, 0));
     check(&[group(2), group(3), group(1)], 0, &[1, 2, 3], (0, 0, 0));
     check(&[group(2), group(3), group(1)], 2, &[1, 2, 3], (0, 0, 0));
-    assert_eq!(judged(&[], 7).1.last_seq, 7);
-    assert_eq!(judged(&[group(1)], 7).1.last_seq, 7);
-    assert_eq!(judged(&[group(1), group(2)], 1).1.last_seq, 2);
+    assert_eq!(validated(&[], 7).1.last_seq, 7);
+    assert_eq!(validated(&[group(1)], 7).1.last_seq, 7);
+    assert_eq!(validated(&[group(1), group(2)], 1).1.last_seq, 2);
 }
 
 #[test]
-fn groups_behind_a_gap_in_the_last_commit_are_torn() {
+fn groups_after_a_gap_in_the_last_commit_are_torn() {
     let unflushed = |seq| with(seq, |header| header.durable_seq = 2);
     let groups = [group(1), group(2), unflushed(3), unflushed(5), unflushed(6)];
     let free = |groups: &[Candidate]| -> Vec<Candidate> {
@@ -107,7 +107,7 @@ fn a_partly_flushed_gap_is_damage_and_then_a_torn_tail() {
 }
 
 #[test]
-fn flushed_groups_behind_the_last_one_are_missing() {
+fn flushed_groups_after_the_last_one_found_count_as_missing() {
     // The only remaining evidence that 5 was flushed is another group's `durable_seq`.
     let knows = with(2, |header| header.durable_seq = 5);
     check(&[group(1), knows], 0, &[1, 2], (0, 0, 3));
@@ -131,7 +131,7 @@ fn chained(mut group: Candidate, prev: u64) -> Candidate {
 }
 
 #[test]
-fn a_gap_between_epochs_is_no_damage_and_one_within_is() {
+fn a_gap_is_damage_within_an_epoch_but_not_between_epochs() {
     let flushed = |mut group: Candidate| {
         group.header.durable_seq = 10;
         chained(group, 10)
@@ -144,7 +144,7 @@ fn a_gap_between_epochs_is_no_damage_and_one_within_is() {
 }
 
 #[test]
-fn a_group_that_its_successor_does_not_name_is_dropped() {
+fn a_group_that_its_successor_does_not_point_to_is_dropped() {
     let other = with(2, |header| header.crc = 99);
     check(&[group(1), other, group(3)], 0, &[1, 3], (0, 1, 0));
     let skips = chained(group(3), 1);
@@ -157,8 +157,8 @@ fn a_damaged_group_was_acknowledged_if_it_was_flushed_and_never_invalidated() {
         group.header.durable_seq = 10;
         group
     };
-    let verdict = judged(&[group(1), group(2), group(4), flushed(later(11))], 0).1;
-    let was = |group: Candidate| verdict.was_acknowledged(&group.header);
+    let validation = validated(&[group(1), group(2), group(4), flushed(later(11))], 0).1;
+    let was = |group: Candidate| validation.was_acknowledged(&group.header);
     assert!(was(group(3)) && was(group(5)) && was(later(10)));
     assert!(!was(group(6)), "given up when the second epoch began");
     assert!(!was(later(12)), "not flushed");
@@ -176,7 +176,7 @@ fn a_misdirected_group_is_dropped() {
         (&[], &[]),
     ] {
         let groups: Vec<Candidate> = found.iter().map(|&seq| group(seq)).collect();
-        let counts: Vec<u64> = in_place(&groups).iter().map(|g| g.header.group_seq).collect();
+        let counts: Vec<u64> = in_write_order(&groups).iter().map(|g| g.header.group_seq).collect();
         assert_eq!(counts, expected, "{found:?}");
     }
 }

@@ -47,9 +47,12 @@ impl Arriving {
         let log_start = self.world.log.partition(self.number).unwrap().log_start.0 as usize;
         for (offset, arrived) in self.arrived.iter().enumerate() {
             let age_ms = self.world.now.since(*arrived).0 / 1_000_000;
-            let (gone, overdue) = (offset < log_start, age_ms > RETENTION_MS * 5 / 4 + 10_000);
-            assert!(!gone || age_ms >= RETENTION_MS, "{what}: {offset} is gone after {age_ms} ms");
-            assert!(gone || !overdue || !on_time, "{what}: {offset} is there after {age_ms} ms");
+            let (removed, overdue) = (offset < log_start, age_ms > RETENTION_MS * 5 / 4 + 10_000);
+            assert!(
+                !removed || age_ms >= RETENTION_MS,
+                "{what}: {offset} is gone after {age_ms} ms"
+            );
+            assert!(removed || !overdue || !on_time, "{what}: {offset} is there after {age_ms} ms");
         }
     }
 }
@@ -59,7 +62,7 @@ const WALLS: [Option<i64>; 5] =
     [Some(1_800_000_000_000), None, Some(0), Some(1_831_536_000_000), Some(1_797_408_000_000)];
 
 #[test]
-fn each_record_stays_for_its_retention_from_its_arrival_on() {
+fn retention_is_measured_from_each_records_arrival() {
     for seed in 0..40 {
         let (mut run, mut rng) = (Arriving::new(), Rng::new(seed));
         let (mut wall, mut on_time) = (WALLS[0], true);

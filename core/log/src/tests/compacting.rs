@@ -24,7 +24,7 @@ fn newest(world: &mut World, partition: PartitionNumber) -> (BTreeMap<u64, u64>,
     let view = world.log.partition(partition).unwrap();
     let (mut from, end) = (view.log_start, view.durable_end);
     while from < end {
-        let batches = world.ask(spec(partition, from)).unwrap();
+        let batches = world.fetch(spec(partition, from)).unwrap();
         assert!(!batches.is_empty(), "there is something at {from} or behind");
         for batch in batches {
             let header = BatchHeader::parse(&batch).unwrap();

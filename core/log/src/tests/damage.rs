@@ -32,7 +32,7 @@ pub fn read_all(world: &mut World, a: PartitionNumber) -> (Vec<usize>, Vec<(i64,
     let (mut there, mut damaged) = (Vec::new(), Vec::new());
     let mut from = world.log.partition(a).unwrap().log_start;
     while from < world.log.partition(a).unwrap().durable_end {
-        match world.ask(spec(a, from)) {
+        match world.fetch(spec(a, from)) {
             Ok(batches) => {
                 assert!(!batches.is_empty(), "there is something at {from} or behind");
                 for batch in batches {
@@ -70,7 +70,7 @@ fn a_damaged_batch_is_quarantined_and_the_rest_is_served() {
 }
 
 #[test]
-fn a_damaged_group_behind_the_checkpoint_is_reported_and_costs_only_its_records() {
+fn a_damaged_group_after_the_checkpoint_is_reported_and_costs_only_its_records() {
     let (mut world, a) = filled(u64::MAX);
     let at = find(&world, 40);
     world.flash[at] ^= 1;
@@ -84,14 +84,14 @@ fn a_damaged_group_behind_the_checkpoint_is_reported_and_costs_only_its_records(
 }
 
 #[test]
-fn truncated_records_stay_away_when_their_group_is_damaged() {
+fn truncated_records_do_not_return_when_their_group_is_damaged() {
     let (mut world, a) = filled(u64::MAX);
     world.log.truncate(world.now, a, Offset(115));
     world.run();
     world.checkpoint();
     let of_117 = |group: &_| world.frames(group).iter().any(|(f, _)| f.base_offset == Offset(117));
     let group = world.groups().into_iter().find(of_117).unwrap();
-    world.harm(&group);
+    world.corrupt(&group);
     for value in ["goes on", "and on"] {
         world.restart();
         assert_eq!(world.log.stats().damaged_ranges, 0);
@@ -101,7 +101,7 @@ fn truncated_records_stay_away_when_their_group_is_damaged() {
 }
 
 #[test]
-fn truncated_records_stay_away_when_newer_groups_share_their_slot() {
+fn truncated_records_do_not_return_when_newer_groups_share_their_slot() {
     let mut world = World::with(u64::MAX, 0);
     let (a, b) = (world.add(1, RetentionClass::Short), world.add(2, RetentionClass::Short));
     for value in ["a", "b", "c"] {
@@ -123,7 +123,7 @@ fn truncated_records_stay_away_when_newer_groups_share_their_slot() {
         .collect();
     let first_of_b = short.iter().position(of_b).unwrap();
     for group in &short[2..=first_of_b] {
-        world.harm(group);
+        world.corrupt(group);
     }
     world.restart();
     assert_eq!((world.end(a), world.log.stats().damaged_ranges), (Offset(1), 0));
@@ -140,10 +140,10 @@ fn a_damaged_group_that_claims_to_exceed_its_slot_is_salvaged() {
     }
     let group = world.groups_with(Kind::Batch)[1];
     for later in &world.groups_with(Kind::Batch)[2..] {
-        let at = world.place(later.header.slot, later.at);
+        let at = world.position(later.header.slot, later.at);
         world.flash[at] ^= 1;
     }
-    let at = world.place(group.header.slot, group.at);
+    let at = world.position(group.header.slot, group.at);
     world.flash[at + 8] ^= 0x80;
     // Another lane's groups prove that the damaged ones were flushed.
     let b = world.add(2, RetentionClass::Long);
@@ -189,23 +189,23 @@ fn intact_batches_of_a_slot_without_intact_groups_are_served() {
 #[test]
 fn a_group_that_fails_its_second_read_costs_only_the_damaged_batch() {
     let (mut world, a, b) = one_group();
-    let (flash, place) = (world.flash.clone(), find(&world, 2) + 300);
+    let (flash, position) = (world.flash.clone(), find(&world, 2) + 300);
     let (mut reads, covers) =
-        (0, move |at: u64, len: u32| (at as usize..at as usize + len as usize).contains(&place));
+        (0, move |at: u64, len: u32| (at as usize..at as usize + len as usize).contains(&position));
     // The reads of the footer and of the scan are intact; the read for applying is corrupted.
-    world.meddle = Box::new(move |io| match io {
+    world.intercept = Box::new(move |io| match io {
         Io::Read { at, len, .. } if covers(*at, *len) => {
             reads += 1;
             let end = flash.len().min(*at as usize + *len as usize);
             let mut bytes = flash[*at as usize..end].to_vec();
             bytes.resize(*len as usize, 0);
-            bytes[place - *at as usize] ^= if reads == 3 { 4 } else { 0 };
+            bytes[position - *at as usize] ^= if reads == 3 { 4 } else { 0 };
             Some(IoResult::Read(bytes.into()))
         }
         _ => None,
     });
     world.restart();
-    world.meddle = Box::new(|_| None);
+    world.intercept = Box::new(|_| None);
     assert_eq!(world.log.stats().damaged_groups, 1);
     assert_eq!(world.values(a, 0), [value(1)]);
     assert_eq!(read_all(&mut world, b), (vec![1], vec![(0, 1)]));
@@ -227,7 +227,7 @@ fn an_unreadable_slot_without_a_footer_is_not_cleaned() {
     let slot = bad * 4096 / u64::from(SLOT_BYTES);
     let footer = (slot + 1) * u64::from(SLOT_BYTES) / 4096 - 1;
     let mut reads = 0;
-    world.meddle = Box::new(move |io| match io {
+    world.intercept = Box::new(move |io| match io {
         Io::Read { at, len, .. } if at / u64::from(SLOT_BYTES) == slot => {
             reads += 1;
             assert!(reads < 1_000, "it is read for ever");
@@ -253,7 +253,7 @@ fn a_superblock_may_be_lost() {
 }
 
 #[test]
-fn a_medium_without_a_log_is_refused() {
+fn a_device_without_a_log_is_rejected() {
     let refused = |flash: Vec<u8>| {
         let (mut world, _) = filled(u64::MAX);
         world.flash = flash;
@@ -282,7 +282,7 @@ fn a_medium_without_a_log_is_refused() {
 }
 
 #[test]
-fn misordered_slots_and_a_truncated_medium_are_refused_and_one_misdirected_header_is_not() {
+fn swapped_slots_and_a_short_device_are_rejected_but_one_misdirected_header_is_not() {
     let (mut world, a) = filled(16 << 10);
     world.restart();
     let whole = world.flash.clone();

@@ -18,7 +18,7 @@ fn a_damaged_batch_that_claims_more_offsets_hides_no_later_ones() {
 }
 
 #[test]
-fn batches_salvaged_behind_the_last_intact_group_are_applied_in_order() {
+fn batches_salvaged_after_the_last_intact_group_are_applied_in_order() {
     let mut world = World::with(u64::MAX, 0);
     let (a, meta) = (world.add(1, RetentionClass::Short), world.add(2, RetentionClass::Meta));
     let ten = ["v"; 10];
@@ -32,7 +32,7 @@ fn batches_salvaged_behind_the_last_intact_group_are_applied_in_order() {
     append(&mut world, meta, &["m"]);
     append(&mut world, a, &["behind"]);
     let trimmed = world.groups_with(Kind::LogStart).pop().unwrap();
-    world.harm(&trimmed);
+    world.corrupt(&trimmed);
     for start in 0..2 {
         world.restart();
         assert_eq!(world.log.stats().damaged_ranges, 0, "start {start}");
@@ -48,7 +48,7 @@ fn losing_the_first_write_of_the_newest_slot_costs_only_its_records() {
         world.write(a, &[value]);
     }
     let second = world.groups_with(Kind::Batch)[1];
-    let at = world.place(second.header.slot, 0);
+    let at = world.position(second.header.slot, 0);
     world.flash[at..at + second.at as usize].fill(0);
     for start in 0..2 {
         world.restart();
@@ -64,7 +64,7 @@ fn a_footer_takes_precedence_over_a_damaged_group_header() {
     let slot = groups[0].header.slot;
     let last = *groups.iter().rfind(|group| group.header.slot == slot).unwrap();
     assert!(last.header.group_seq < groups.last().unwrap().header.group_seq);
-    let at = world.place(slot, last.at);
+    let at = world.position(slot, last.at);
     // This changes its boot epoch to 0, which precedes the first.
     world.flash[at + 23] ^= 1;
     world.restart();
@@ -83,10 +83,10 @@ fn the_sequence_of_a_lost_acknowledged_group_is_not_reused() {
     // This restart writes a footer that proves both were flushed. Its later writes are lost.
     world.restart();
     for group in world.groups().iter().filter(|group| group.header.slot != last.header.slot) {
-        let at = world.place(group.header.slot, 0);
+        let at = world.position(group.header.slot, 0);
         world.flash[at..at + SLOT_BYTES as usize].fill(0);
     }
-    let at = world.place(last.header.slot, last.at);
+    let at = world.position(last.header.slot, last.at);
     world.flash[at..at + 200].fill(0xee);
     world.restart();
     assert_eq!(world.log.stats().damaged_groups, 1);

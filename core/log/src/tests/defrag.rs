@@ -57,7 +57,7 @@ fn produce_is_rejected_while_the_index_is_full() {
 }
 
 #[test]
-fn an_index_above_its_limit_is_gathered_after_recovery() {
+fn an_index_above_its_limit_is_defragmented_after_recovery() {
     let (mut world, numbers) = scattered(10_000);
     write(&mut world, &numbers, 60).unwrap();
     assert!(world.log.stats().index.runs > 700, "{:?}", world.log.stats().index);
@@ -73,7 +73,7 @@ fn an_index_above_its_limit_is_gathered_after_recovery() {
 }
 
 #[test]
-fn holes_are_gathered_and_stay_holes() {
+fn holes_are_defragmented_and_stay_holes() {
     let (mut world, numbers) = scattered(300);
     let mut removed = 0;
     for round in 0..60 {

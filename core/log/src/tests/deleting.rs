@@ -5,7 +5,7 @@
 use super::*;
 
 #[test]
-fn a_deleted_partition_is_gone_after_a_restart_and_the_others_are_whole() {
+fn a_deleted_partition_stays_deleted_after_a_restart_and_the_others_are_intact() {
     for checkpoint_bytes in [0, 1 << 30] {
         let mut world = World::with(checkpoint_bytes, 0);
         let (a, b) = (world.add(1, RetentionClass::Short), world.add(2, RetentionClass::Short));

@@ -25,7 +25,7 @@ fn change_roots(world: &mut World, change: impl Fn(&Bytes) -> Bytes) {
 /// Restarts without a usable checkpoint.
 pub(super) fn by_footers(world: &mut World) {
     for root in roots(world) {
-        world.harm(&root);
+        world.corrupt(&root);
     }
     world.restart();
 }
@@ -147,7 +147,7 @@ fn the_offsets_of_a_lost_last_batch_are_not_assigned_again() {
     world.write_next(RetentionClass::Short, &[batch_frame(a, 30, "lost")]);
     let last = *world.groups().last().unwrap();
     world.write_next(RetentionClass::Short, &[batch_frame(PartitionNumber(2), 0, "another")]);
-    let at = world.place(last.header.slot, last.at) + last.header.bytes as usize;
+    let at = world.position(last.header.slot, last.at) + last.header.bytes as usize;
     world.flash[at - 2] ^= 1;
     by_footers(&mut world);
     assert_eq!(world.end(a), Offset(31), "its offset is not given out again");
@@ -160,7 +160,7 @@ fn the_offsets_of_a_lost_last_batch_are_not_assigned_again() {
 
 /// Erases a slot, as if it had been reused and freed again.
 fn wipe(world: &mut World, slot: u32) {
-    let (at, end) = (world.place(slot, 0), world.place(slot + 1, 0).min(world.flash.len()));
+    let (at, end) = (world.position(slot, 0), world.position(slot + 1, 0).min(world.flash.len()));
     world.flash[at..end].fill(0);
 }
 
@@ -212,7 +212,7 @@ fn a_torn_truncation_removes_nothing() {
 }
 
 #[test]
-fn truncated_records_are_recognised_by_their_epoch_when_the_truncate_frame_is_gone() {
+fn truncated_records_are_recognised_by_their_epoch_when_the_truncate_frame_is_freed() {
     let (mut world, a) = ten();
     world.log.truncate(world.now, a, Offset(5));
     let new = batch(&["new"], 5, None);
@@ -248,12 +248,12 @@ fn a_hole_without_a_known_epoch_is_kept() {
     world.write_next(RetentionClass::Short, &[(hole, Bytes::new())]);
     by_footers(&mut world);
     assert_eq!((world.end(a), world.log.stats().damaged_ranges), (Offset(11), 0));
-    assert!(world.ask(spec(a, Offset(10))).unwrap().is_empty());
-    assert_eq!(world.ask(spec(a, Offset(9))).unwrap().len(), 1);
+    assert!(world.fetch(spec(a, Offset(10))).unwrap().is_empty());
+    assert_eq!(world.fetch(spec(a, Offset(9))).unwrap().len(), 1);
 }
 
 #[test]
-fn a_partition_truncated_behind_a_hole_ends_there_after_recovery() {
+fn a_partition_truncated_after_a_hole_ends_there_after_recovery() {
     let (mut world, a) = ten();
     let hole = Replacement::Hole(Offset(8)..Offset(9));
     world.replace(a, vec![hole]);
@@ -261,14 +261,14 @@ fn a_partition_truncated_behind_a_hole_ends_there_after_recovery() {
     world.run();
     by_footers(&mut world);
     assert_eq!(world.end(a), Offset(9));
-    assert!(world.ask(spec(a, Offset(8))).unwrap().is_empty());
+    assert!(world.fetch(spec(a, Offset(8))).unwrap().is_empty());
     world.write(a, &["goes on"]);
     assert_eq!(world.values(a, 8), ["goes on"]);
     assert_eq!(world.values(a, 0).len(), 9);
 }
 
 #[test]
-fn records_lost_before_the_first_one_are_not_taken_for_trimmed() {
+fn records_lost_at_the_log_start_are_not_mistaken_for_trimmed() {
     let (mut world, a) = ten();
     world.restart();
     world.write(a, &["behind"]);

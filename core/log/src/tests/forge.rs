@@ -12,19 +12,19 @@ use crate::store::recovery::accept::Candidate;
 
 impl World {
     /// Converts a position in a slot to a position on the device.
-    pub fn place(&self, slot: u32, at: u32) -> usize {
-        self.log.store.geometry().place(slot, at) as usize
+    pub fn position(&self, slot: u32, at: u32) -> usize {
+        self.log.store.geometry().position(slot, at) as usize
     }
 
     /// The position of a group's first frame header.
     pub fn first_frame(&self, group: &Candidate) -> usize {
-        self.place(group.header.slot, group.at) + GROUP_HEADER_BYTES
+        self.position(group.header.slot, group.at) + GROUP_HEADER_BYTES
     }
 
     fn slot_headers(&self) -> Vec<SlotHeader> {
         let slots = self.log.store.geometry().slots_on(self.flash.len() as u64);
         let header =
-            |slot: u32| SlotHeader::parse(&self.flash[self.place(slot, 0)..], &STORE, slot);
+            |slot: u32| SlotHeader::parse(&self.flash[self.position(slot, 0)..], &STORE, slot);
         (0..slots).filter_map(header).collect()
     }
 
@@ -33,9 +33,9 @@ impl World {
         let mut groups = Vec::new();
         for slot in self.slot_headers() {
             for at in (BLOCK..self.log.store.geometry().slot_bytes).step_by(BLOCK as usize) {
-                let bytes = &self.flash[self.place(slot.slot, at).min(self.flash.len())..];
+                let bytes = &self.flash[self.position(slot.slot, at).min(self.flash.len())..];
                 let header = GroupHeader::peek(bytes).filter(|header| {
-                    header.seg_seq == slot.seg_seq && header.holds(bytes, group_seed(&STORE))
+                    header.seg_seq == slot.seg_seq && header.verify(bytes, group_seed(&STORE))
                 });
                 groups.extend(header.map(|header| Candidate { header, at }));
             }
@@ -45,7 +45,7 @@ impl World {
     }
 
     pub fn group_bytes(&self, group: &Candidate) -> Bytes {
-        let at = self.place(group.header.slot, group.at);
+        let at = self.position(group.header.slot, group.at);
         Bytes::copy_from_slice(&self.flash[at..at + group.header.bytes as usize])
     }
 
@@ -62,8 +62,8 @@ impl World {
     }
 
     /// Flips an unused bit of the group's header, which only its checksum detects.
-    pub fn harm(&mut self, group: &Candidate) {
-        let at = self.place(group.header.slot, group.at);
+    pub fn corrupt(&mut self, group: &Candidate) {
+        let at = self.position(group.header.slot, group.at);
         self.flash[at + 68] ^= 1;
     }
 
@@ -76,7 +76,7 @@ impl World {
         }
         group.header.frames = frames.len() as u32;
         group.header.finish(&mut bytes, 0, group_seed(&STORE), &[]);
-        let at = self.place(group.header.slot, group.at);
+        let at = self.position(group.header.slot, group.at);
         self.keep(at as u64, &bytes);
     }
 

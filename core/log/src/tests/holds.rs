@@ -130,7 +130,7 @@ fn the_outlook_of_a_route_without_holds_follows_retention() {
 /// Random partitions, routes and progress. Every append must succeed, and a record may be deleted
 /// only when records of a lower rank are left in the open slots at most.
 #[test]
-fn a_full_log_gives_way_in_the_order_of_rank() {
+fn a_full_log_deletes_records_in_order_of_rank() {
     let mut held_losses = 0;
     for seed in weir_protocol::rng::seeds().take(200) {
         let mut rng = Rng::new(seed);

@@ -28,7 +28,7 @@ fn mark(kind: Kind, base_offset: i64) -> (FrameHeader, Bytes) {
 }
 
 #[test]
-fn a_medium_of_another_node_a_newer_copy_and_a_copy_in_the_wrong_place_are_refused() {
+fn another_nodes_device_and_a_newer_or_misplaced_superblock_copy_are_rejected() {
     let refused = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut world = short();
         change(&mut world.flash);
@@ -65,7 +65,7 @@ fn a_medium_of_another_node_a_newer_copy_and_a_copy_in_the_wrong_place_are_refus
 }
 
 #[test]
-fn a_batch_that_stands_twice_counts_once_and_a_log_start_never_goes_back() {
+fn a_batch_written_twice_is_applied_once_and_a_log_start_never_decreases() {
     let mut world = short();
     let (again, lower) = (batch_frame(A, 1, "1"), mark(Kind::LogStart, 0));
     let start = mark(Kind::LogStart, 1);
@@ -82,7 +82,7 @@ fn a_malformed_batch_is_lost_and_the_next_one_is_served() {
     let none = (header, Bytes::from_static(&[0; 80]));
     world.write_next(RetentionClass::Short, &[none, batch_frame(A, 4, "4")]);
     world.restart();
-    assert_eq!(world.ask(spec(A, Offset(3))), Err(FetchError::Damaged { until: Offset(4) }));
+    assert_eq!(world.fetch(spec(A, Offset(3))), Err(FetchError::Damaged { until: Offset(4) }));
     assert_eq!(world.values(A, 4), ["4"]);
 }
 
@@ -97,7 +97,7 @@ fn intact_frames_of_all_kinds_are_salvaged() {
     );
     let damaged = *world.groups().last().unwrap();
     world.write_next(RetentionClass::Short, &[batch_frame(A, 4, "4")]);
-    world.harm(&damaged);
+    world.corrupt(&damaged);
     world.restart();
     assert_eq!(world.log.stats().damaged_groups, 1);
     assert_eq!(world.log.partition(A).unwrap().log_start, Offset(1));
@@ -115,7 +115,7 @@ fn damaged_groups_of_another_slot_or_epoch_are_not_salvaged() {
         let last = *world.groups().last().unwrap();
         // Another lane's group proves that it was flushed.
         world.write_next(RetentionClass::Meta, &[batch_frame(meta, 1, "behind")]);
-        let at = world.place(last.header.slot, last.at);
+        let at = world.position(last.header.slot, last.at);
         world.flash[at + harmed] ^= 1;
         world.restart();
         assert_eq!(world.log.stats().damaged_groups, 1, "byte {harmed}");
@@ -143,7 +143,7 @@ fn a_footer_that_claims_to_fill_its_slot_is_ignored() {
     for payload_bytes in [SLOT_BYTES, SLOT_BYTES - 4096] {
         let mut world = short();
         world.restart();
-        let at = world.place(0, SLOT_BYTES) - 40;
+        let at = world.position(0, SLOT_BYTES) - 40;
         world.flash[at..at + 4].copy_from_slice(&payload_bytes.to_be_bytes());
         world.restart();
         assert_eq!(world.values(A, 0), ["0", "1", "2"]);
@@ -156,7 +156,7 @@ fn a_slot_of_a_checkpoint_may_lose_its_header() {
     let meta: Vec<u32> =
         world.groups_with(Kind::Checkpoint).iter().map(|g| g.header.slot).collect();
     for slot in meta {
-        let at = world.place(slot, 0);
+        let at = world.position(slot, 0);
         world.flash[at + 20] ^= 1;
     }
     world.restart();

@@ -6,11 +6,11 @@ mod arrivals;
 mod compacting;
 mod damage;
 mod damaged_headers;
+mod defrag;
 mod deleting;
 mod durable;
 mod footers;
 mod forge;
-mod defrag;
 mod holds;
 mod large_commits;
 mod malformed;
@@ -37,7 +37,7 @@ const STORE: [u8; 16] = *b"a store's number";
 const SLOT_BYTES: u32 = 64 << 10;
 const SLOTS: u32 = 96;
 
-type Meddle = Box<dyn FnMut(&Io) -> Option<IoResult>>;
+type Interceptor = Box<dyn FnMut(&Io) -> Option<IoResult>>;
 
 /// A log and its disk. Writes stay in a cache until they are flushed.
 struct World {
@@ -48,7 +48,7 @@ struct World {
     /// The number of upcoming writes and flushes that fail.
     failing: u32,
     /// A hook that can return a result instead of performing an operation.
-    meddle: Meddle,
+    intercept: Interceptor,
     events: Vec<Event>,
     flushes: u32,
     reads: u32,
@@ -82,7 +82,7 @@ impl World {
             flash: Vec::new(),
             cache: Vec::new(),
             failing: 0,
-            meddle: Box::new(|_| None),
+            intercept: Box::new(|_| None),
             events: Vec::new(),
             flushes: 0,
             reads: 0,
@@ -100,9 +100,9 @@ impl World {
         let mut out = vec![0; len as usize];
         let mut put = |from: u64, bytes: &[u8]| {
             for (i, &byte) in bytes.iter().enumerate() {
-                let place = (from + i as u64).wrapping_sub(at);
-                if place < u64::from(len) {
-                    out[place as usize] = byte;
+                let position = (from + i as u64).wrapping_sub(at);
+                if position < u64::from(len) {
+                    out[position as usize] = byte;
                 }
             }
         };
@@ -125,7 +125,7 @@ impl World {
     /// Performs one operation.
     fn perform(&mut self, io: Io) {
         self.now = self.now + weir_protocol::types::Nanos(100_000);
-        if let Some(result) = (self.meddle)(&io) {
+        if let Some(result) = (self.intercept)(&io) {
             return self.done(io.op(), result);
         }
         let fails = self.failing > 0 && !matches!(io, Io::Read { .. });
@@ -261,7 +261,7 @@ impl World {
         self.run();
     }
 
-    fn ask(&mut self, spec: FetchSpec) -> Result<Batches, FetchError> {
+    fn fetch(&mut self, spec: FetchSpec) -> Result<Batches, FetchError> {
         let ticket = match self.log.fetch(spec)? {
             Answer::Now(batches) => return Ok(batches),
             Answer::Later(ticket) => ticket,
@@ -294,7 +294,7 @@ impl World {
         let mut values = Vec::new();
         let mut from = Offset(from);
         while from < self.log.partition(partition).unwrap().durable_end {
-            let batches = self.ask(spec(partition, from)).unwrap();
+            let batches = self.fetch(spec(partition, from)).unwrap();
             assert!(!batches.is_empty(), "there is something at {from}");
             for batch in batches {
                 let header = BatchHeader::parse(&batch).unwrap();

@@ -123,7 +123,7 @@ fn no_topic_keeps_twice_as_much_history_as_another() {
 }
 
 #[test]
-fn a_log_that_deletes_its_oldest_records_does_not_copy_those_that_are_about_to_expire() {
+fn a_wrapping_log_does_not_copy_records_that_are_about_to_expire() {
     let [short, long] = [0, 1];
     let mut station = Station::new(&[60_000, LANES_MS[2]]);
     station.write_rounds(1_600, &[short, long]);

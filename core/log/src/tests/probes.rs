@@ -8,14 +8,14 @@ use weir_protocol::types::Nanos;
 
 /// Reads the batch at an offset.
 fn batch_at(world: &mut World, a: PartitionNumber, offset: i64) -> Bytes {
-    world.ask(spec(a, Offset(offset))).unwrap().remove(0)
+    world.fetch(spec(a, Offset(offset))).unwrap().remove(0)
 }
 
 /// Flips a bit of the value with this number, and fetches it so that the log notices.
-fn harm(world: &mut World, a: PartitionNumber, number: usize) {
+fn corrupt(world: &mut World, a: PartitionNumber, number: usize) {
     let at = find(world, number);
     world.flash[at + 300] ^= 4;
-    let met = world.ask(spec(a, Offset(number as i64)));
+    let met = world.fetch(spec(a, Offset(number as i64)));
     assert!(matches!(met, Err(FetchError::Damaged { .. })), "{met:?}");
 }
 
@@ -37,12 +37,12 @@ fn damaged(world: &World, a: PartitionNumber) -> Vec<(i64, i64)> {
 fn a_probe_finds_exactly_the_lost_batches() {
     let (mut world, a) = filled(64 << 10);
     world.restart();
-    harm(&mut world, a, 5);
+    corrupt(&mut world, a, 5);
     probe(&mut world, a);
     assert_eq!(damaged(&world, a), [(5, 6)]);
     // The probe also finds the damage that follows.
-    harm(&mut world, a, 61);
-    harm(&mut world, a, 60);
+    corrupt(&mut world, a, 61);
+    corrupt(&mut world, a, 60);
     probe(&mut world, a);
     assert_eq!(damaged(&world, a), [(5, 6), (60, 62)]);
 }
@@ -52,7 +52,7 @@ fn an_unreadable_block_costs_only_its_batch() {
     let (mut world, a) = filled(64 << 10);
     world.restart();
     let bad = find(&world, 30) as u64;
-    world.meddle = Box::new(move |io| match io {
+    world.intercept = Box::new(move |io| match io {
         // Spare the footer's read, which covers all of such a small slot.
         Io::Read { at, len, .. }
             if *len < SLOT_BYTES && *at <= bad && bad < at + u64::from(*len) =>
@@ -61,7 +61,7 @@ fn an_unreadable_block_costs_only_its_batch() {
         }
         _ => None,
     });
-    assert_eq!(world.ask(spec(a, Offset(30))), Err(FetchError::Device));
+    assert_eq!(world.fetch(spec(a, Offset(30))), Err(FetchError::Device));
     probe(&mut world, a);
     assert_eq!(damaged(&world, a), [(30, 31)]);
     let numbers: Vec<usize> = (0..30).chain(31..120).collect();
@@ -69,15 +69,15 @@ fn an_unreadable_block_costs_only_its_batch() {
 }
 
 #[test]
-fn an_unreadable_slot_is_lost_in_whole() {
+fn an_unreadable_slot_is_lost_entirely() {
     let (mut world, a) = filled(64 << 10);
     world.restart();
     let slot = find(&world, 30) as u64 / u64::from(SLOT_BYTES);
-    world.meddle = Box::new(move |io| match io {
+    world.intercept = Box::new(move |io| match io {
         Io::Read { at, .. } if at / u64::from(SLOT_BYTES) == slot => Some(IoResult::Failed),
         _ => None,
     });
-    assert!(world.ask(spec(a, Offset(30))).is_err());
+    assert!(world.fetch(spec(a, Offset(30))).is_err());
     probe(&mut world, a);
     let lost = damaged(&world, a);
     assert!(matches!(lost[..], [(from, until)] if from <= 30 && until > 31), "{lost:?}");
@@ -88,9 +88,9 @@ fn an_unreadable_slot_is_lost_in_whole() {
 fn a_temporary_read_error_loses_nothing() {
     let (mut world, a) = filled(64 << 10);
     world.restart();
-    world.meddle = Box::new(|io| matches!(io, Io::Read { .. }).then_some(IoResult::Failed));
-    assert!(world.ask(spec(a, Offset(30))).is_err());
-    world.meddle = Box::new(|_| None);
+    world.intercept = Box::new(|io| matches!(io, Io::Read { .. }).then_some(IoResult::Failed));
+    assert!(world.fetch(spec(a, Offset(30))).is_err());
+    world.intercept = Box::new(|_| None);
     assert!(world.log.partition(a).unwrap().is_damaged);
     probe(&mut world, a);
     assert!(!world.log.partition(a).unwrap().is_damaged);
@@ -105,7 +105,7 @@ fn restored_batches_stay_after_any_recovery() {
         let before = world.log.partition(a).unwrap().bytes;
         world.restart();
         for (number, batch) in [(5, &whole[0]), (60, &whole[1])] {
-            harm(&mut world, a, number as usize);
+            corrupt(&mut world, a, number as usize);
             probe(&mut world, a);
             assert_eq!(damaged(&world, a), [(number, number + 1)]);
             let replacement = Replacement::Batch(batch.clone());
@@ -131,7 +131,7 @@ fn a_power_cut_before_a_restored_batch_is_durable_leaves_it_lost() {
     let (mut world, a) = filled(64 << 10);
     let whole = batch_at(&mut world, a, 5);
     world.restart();
-    harm(&mut world, a, 5);
+    corrupt(&mut world, a, 5);
     probe(&mut world, a);
     // A checkpoint persists the quarantine.
     world.checkpoint();

@@ -31,7 +31,7 @@ fn truncated(others: usize) -> (World, PartitionNumber) {
 
 fn damage(world: &mut World) {
     let said = world.groups_with(Kind::Truncate)[0];
-    let (at, end) = (world.place(said.header.slot, said.at), said.header.bytes as usize);
+    let (at, end) = (world.position(said.header.slot, said.at), said.header.bytes as usize);
     world.flash[at + GROUP_HEADER_BYTES..at + end].fill(0xee);
 }
 
@@ -41,13 +41,13 @@ fn check(world: &mut World, a: PartitionNumber) {
 }
 
 #[test]
-fn truncated_records_stay_away_when_a_footer_is_damaged() {
+fn truncated_records_do_not_return_when_a_footer_is_damaged() {
     for scrubbed in [false, true] {
         let (mut world, a) = truncated(4);
         let slot = world.groups_with(Kind::Truncate)[0].header.slot;
         world.restart();
         damage(&mut world);
-        let trailer = world.place(slot + 1, 0) - 40;
+        let trailer = world.position(slot + 1, 0) - 40;
         world.flash[trailer] ^= 1;
         if scrubbed {
             let lost: Vec<_> = scrub(&mut world).into_iter().flat_map(|found| found.lost).collect();
@@ -60,7 +60,7 @@ fn truncated_records_stay_away_when_a_footer_is_damaged() {
 }
 
 #[test]
-fn truncated_records_stay_away_when_recovery_rebuilds_a_footer() {
+fn truncated_records_do_not_return_when_recovery_rebuilds_a_footer() {
     let (mut world, a) = truncated(1);
     damage(&mut world);
     for _ in 0..2 {

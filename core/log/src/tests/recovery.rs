@@ -4,7 +4,7 @@
 
 use super::damage::{filled, read_all};
 use super::*;
-use crate::store::index::image::{self as format, PartPlace};
+use crate::store::index::image::{self as format, PartPosition};
 use crate::store::index::space::SlotState;
 use crate::store::layout::BLOCK;
 use crate::store::layout::footer::SlotIndex;
@@ -60,7 +60,7 @@ pub fn roots(world: &World) -> Vec<Candidate> {
 }
 
 /// Rewrites the newest root with a different list of parts or a different end of the stream.
-fn forge(world: &mut World, change: impl FnOnce(&mut Vec<PartPlace>, &mut Vec<u8>)) {
+fn forge(world: &mut World, change: impl FnOnce(&mut Vec<PartPosition>, &mut Vec<u8>)) {
     let group = roots(world).pop().unwrap();
     let mut frames = world.frames(&group);
     let (as_of, mut parts, last) = format::parse_root(frames[0].1.clone()).unwrap();
@@ -80,17 +80,17 @@ fn recovery_uses_the_checkpoint_before_a_damaged_one() {
         .collect();
     let [.., before, newest] = stands_for[..] else { panic!("{stands_for:?}") };
     assert_eq!(start_wide(&mut world, "whole"), newest);
-    type Harm = fn(&mut World);
-    let harms: [(&str, Harm); 9] = [
+    type Corruption = fn(&mut World);
+    let harms: [(&str, Corruption); 9] = [
         ("a part that is damaged", |world| {
             let parts = world.groups_with(Kind::Checkpoint);
             let part = *parts.iter().rev().nth(1).unwrap();
-            let at = world.place(part.header.slot, part.at) + 500;
+            let at = world.position(part.header.slot, part.at) + 500;
             world.flash[at] ^= 1;
         }),
         ("a root that is damaged", |world| {
             let root = roots(world).pop().unwrap();
-            world.harm(&root);
+            world.corrupt(&root);
         }),
         ("a part in a slot that is not there", |world| {
             forge(world, |parts, _| parts[0].slot = SLOTS);
@@ -114,16 +114,17 @@ fn recovery_uses_the_checkpoint_before_a_damaged_one() {
             world.write_group(root, &frames);
         }),
     ];
-    for (what, harm) in harms {
+    for (what, corrupt) in harms {
         world.flash.clone_from(&whole);
-        harm(&mut world);
+        corrupt(&mut world);
         assert_eq!(start_wide(&mut world, what), before, "{what}");
     }
-    for place in [SlotPosition { slot: SLOTS, at: 4096 }, SlotPosition { slot: 0, at: SLOT_BYTES }]
+    for position in
+        [SlotPosition { slot: SLOTS, at: 4096 }, SlotPosition { slot: 0, at: SLOT_BYTES }]
     {
         world.flash.clone_from(&whole);
         let last = world.groups().pop().unwrap();
-        world.reseal(&last, |header| header.checkpoint = Some(place));
+        world.reseal(&last, |header| header.checkpoint = Some(position));
         assert_eq!(start_wide(&mut world, "a root nowhere"), newest);
     }
 }
@@ -152,7 +153,7 @@ fn the_checkpoint_before_the_newest_keeps_its_slot() {
     let needed_until = slot.last_seq.max(slot.moved_seq);
     assert!(slot.runs == 0 && needed_until <= world.log.store.checkpointed());
     assert_eq!(slot.state, SlotState::Sealed, "only the checkpoint in it keeps it");
-    world.harm(&newest);
+    world.corrupt(&newest);
     world.restart();
     assert_eq!(world.log.partition(kept).unwrap().producers.len(), 1);
     assert_eq!(world.values(kept, 0), ["first"]);
@@ -178,7 +179,7 @@ fn recovery_begins_with_the_newest_checkpoint_in_any_slot() {
 fn the_records_of_a_lost_slot_are_reported_without_a_checkpoint() {
     let (mut world, a) = filled(32 << 10);
     for root in roots(&world) {
-        world.harm(&root);
+        world.corrupt(&root);
     }
     let groups = world.groups();
     let slots: BTreeSet<u32> = groups
@@ -195,7 +196,7 @@ fn the_records_of_a_lost_slot_are_reported_without_a_checkpoint() {
         .collect();
     let (first, last) = (lost[0], lost[lost.len() - 1]);
     assert!(first > 0 && last < 119, "it is a slot in the middle: {first} to {last}");
-    let begin = world.place(slot, 0);
+    let begin = world.position(slot, 0);
     world.flash[begin..begin + SLOT_BYTES as usize].fill(0xee);
     world.restart();
     let (there, damaged) = read_all(&mut world, a);
@@ -230,7 +231,7 @@ fn footers_and_groups_may_be_longer_than_one_read() {
 }
 
 #[test]
-fn a_damaged_slot_without_room_for_a_footer_is_scanned_again() {
+fn a_damaged_slot_without_space_for_a_footer_is_scanned_again() {
     let mut world = World::shaped(1 << 20, 12, u64::MAX, 0);
     let a = world.add(1, RetentionClass::Short);
     for number in 0..12_000 {
@@ -245,7 +246,7 @@ fn a_damaged_slot_without_room_for_a_footer_is_scanned_again() {
     let groups: Vec<_> = groups.collect();
     let mut hit = 0;
     for group in &groups {
-        let mut at = world.place(first, group.at) + GROUP_HEADER_BYTES;
+        let mut at = world.position(first, group.at) + GROUP_HEADER_BYTES;
         for (number, (header, body)) in world.frames(group).iter().enumerate() {
             at += FRAME_HEADER_BYTES + body.len();
             if number % 2 == 0 && header.kind == Kind::Batch {
@@ -255,7 +256,7 @@ fn a_damaged_slot_without_room_for_a_footer_is_scanned_again() {
         }
     }
     assert!(hit > 3_000, "{hit}");
-    let end = world.place(first, 1 << 20);
+    let end = world.position(first, 1 << 20);
     world.flash[end - 1] ^= 1;
     let bad = world.flash[end - 100..end].to_vec();
     for start in 0..2 {
@@ -276,7 +277,7 @@ fn the_sequence_in_the_footer_of_a_torn_slot_is_not_reused() {
     world.write(a, &["a"]);
     // A power cut tore the second slot, recovery gave it an empty footer, and its next segment is
     // torn too.
-    let (begin, end) = (world.place(1, 0), world.place(2, 0));
+    let (begin, end) = (world.position(1, 0), world.position(2, 0));
     world.flash.resize(world.flash.len().max(end), 0);
     let footer = SlotIndex::new(RetentionClass::Short as u8, 2).encode(&STORE, 1);
     world.flash[end - footer.len()..end].copy_from_slice(&footer);
@@ -296,7 +297,7 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
     world.write(a, &[&"too much to be carried to the next slot".repeat(500)]);
     // The next slot is free, and still has the header of an earlier segment.
     let stale = SlotHeader { lane: 0, slot: 1, boot_epoch: 1, seg_seq: 0, prev_seg_seq: 0 };
-    world.keep(world.place(1, 0) as u64, &stale.encode(&STORE));
+    world.keep(world.position(1, 0) as u64, &stale.encode(&STORE));
     let b = PartitionNumber(2);
     // Half of the group survives from the first write, and only the rest from the second.
     let (value, mut segments) = ("v".repeat(BLOCK as usize), Vec::new());
@@ -310,10 +311,10 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
                 None => world.now = world.now.max(world.log.deadline().unwrap()),
             }
         }
-        let header = world.read(world.place(1, 0) as u64, BLOCK);
+        let header = world.read(world.position(1, 0) as u64, BLOCK);
         segments.push(SlotHeader::parse(&header, &STORE, 1).unwrap().seg_seq);
         for block in kept {
-            let at = world.place(1, block * BLOCK) as u64;
+            let at = world.position(1, block * BLOCK) as u64;
             world.keep(at, &world.read(at, BLOCK));
         }
         world.restart();
@@ -327,14 +328,14 @@ fn a_group_that_recovery_did_not_find_is_not_brought_back_by_the_next_torn_write
 fn reads_of_a_start(world: &mut World) -> Vec<(u64, u32)> {
     let seen = alloc::rc::Rc::new(core::cell::RefCell::new(Vec::new()));
     let note = seen.clone();
-    world.meddle = Box::new(move |io| {
+    world.intercept = Box::new(move |io| {
         if let Io::Read { at, len, .. } = io {
             note.borrow_mut().push((*at, *len));
         }
         None
     });
     world.restart();
-    world.meddle = Box::new(|_| None);
+    world.intercept = Box::new(|_| None);
     seen.take()
 }
 
@@ -361,7 +362,7 @@ fn a_failed_or_short_read_during_recovery_costs_only_its_records() {
         {
             world.flash.clone_from(&whole);
             let begin = Bytes::copy_from_slice(&whole[bad as usize..][..300]);
-            world.meddle = Box::new(move |io| {
+            world.intercept = Box::new(move |io| {
                 let Io::Read { at, len, .. } = io else { return None };
                 let same = (*at, *len) == (bad, bad_len);
                 let over = *at < bad + u64::from(crate::store::layout::BLOCK)
@@ -374,7 +375,7 @@ fn a_failed_or_short_read_during_recovery_costs_only_its_records() {
                 }
             });
             world.restart();
-            world.meddle = Box::new(|_| None);
+            world.intercept = Box::new(|_| None);
             let (there, damaged) = read_all(&mut world, a);
             let lost: i64 = damaged.iter().map(|(from, until)| until - from).sum();
             let start = world.log.partition(a).unwrap().log_start.0;
@@ -390,7 +391,7 @@ fn a_failed_or_short_read_during_recovery_costs_only_its_records() {
 }
 
 #[test]
-fn recovery_that_cannot_write_is_refused_and_the_next_one_loses_nothing() {
+fn recovery_that_cannot_write_fails_and_the_next_one_loses_nothing() {
     let (mut world, a) = filled(32 << 10);
     let whole = world.flash.clone();
     for refused in 0.. {
@@ -398,7 +399,7 @@ fn recovery_that_cannot_write_is_refused_and_the_next_one_loses_nothing() {
         // The superblock is rewritten as well.
         world.flash[..100].fill(0xee);
         let mut left = refused;
-        world.meddle = Box::new(move |io| {
+        world.intercept = Box::new(move |io| {
             if matches!(io, Io::Read { .. }) {
                 return None;
             }
@@ -406,7 +407,7 @@ fn recovery_that_cannot_write_is_refused_and_the_next_one_loses_nothing() {
             (left == -1).then_some(IoResult::Failed)
         });
         world.reopen();
-        world.meddle = Box::new(|_| None);
+        world.intercept = Box::new(|_| None);
         let [Event::Refused(error)] = &world.events[..] else {
             assert!(matches!(world.events[0], Event::Ready) && refused >= 4, "{refused}");
             break;
@@ -420,7 +421,7 @@ fn recovery_that_cannot_write_is_refused_and_the_next_one_loses_nothing() {
         world.log = Log::open(settings(start, 0, 0, 0));
         world.events.clear();
         let mut left = failing;
-        world.meddle = Box::new(move |_| {
+        world.intercept = Box::new(move |_| {
             left -= 1;
             (left == -1).then_some(IoResult::Failed)
         });

@@ -26,7 +26,7 @@ fn a_trim_moves_the_log_start_frees_slots_and_survives_a_restart() {
     assert!(world.log.stats().slots_free >= free + 4);
     for _ in 0..2 {
         assert_eq!((start(&world, a), world.end(a)), (90, Offset(100)));
-        assert_eq!(world.ask(spec(a, Offset(89))), Err(FetchError::OutOfRange));
+        assert_eq!(world.fetch(spec(a, Offset(89))), Err(FetchError::OutOfRange));
         assert_eq!(world.values(a, 90).len(), 10);
         world.restart();
     }
@@ -71,7 +71,7 @@ fn expiry_causes_no_commit_and_is_logged_with_the_next() {
     fill(&mut world, a, 50);
     let kept = expire(&mut world);
     assert_eq!(kept, 50);
-    assert_eq!(world.ask(spec(a, Offset(kept - 1))), Err(FetchError::OutOfRange));
+    assert_eq!(world.fetch(spec(a, Offset(kept - 1))), Err(FetchError::OutOfRange));
     world.restart();
     assert_eq!(start(&world, a), 0, "nothing on flash says so yet");
     // The log start joins another partition's commit in the meta lane, or its own partition's
@@ -131,7 +131,7 @@ fn a_full_log_rejects_user_data_only_and_expires_records_early() {
 }
 
 #[test]
-fn a_full_log_makes_room_without_new_writes() {
+fn a_full_log_reclaims_space_without_new_writes() {
     let mut world = World::with(u64::MAX, 0);
     let a = PartitionNumber(1);
     let yields = Retention { yields_to_pressure: true, ..Retention::FOR_EVER };
@@ -209,7 +209,7 @@ fn a_small_log_keeps_working_beside_records_that_never_expire() {
 }
 
 #[test]
-fn a_timestamp_leads_to_the_first_record_that_is_not_older() {
+fn a_timestamp_search_finds_the_first_record_that_is_not_older() {
     for (tail_cache_bytes, packed) in [(0, false), (0, true), (1 << 20, false), (1 << 20, true)] {
         let mut world = World::with(128 << 10, tail_cache_bytes);
         let a = world.add(1, RetentionClass::Short);
@@ -232,7 +232,7 @@ fn a_timestamp_leads_to_the_first_record_that_is_not_older() {
 }
 
 #[test]
-fn many_searches_take_turns_and_all_are_answered() {
+fn concurrent_searches_are_queued_and_all_complete() {
     let mut world = World::with(128 << 10, 0);
     let a = world.add(1, RetentionClass::Short);
     let plain = batch(&["t"; 50], 0, None);
@@ -305,7 +305,7 @@ fn a_new_log_is_zeroed_for_small_commits_and_not_for_large_ones() {
 }
 
 #[test]
-fn write_amplification_is_that_of_the_whole_life() {
+fn write_amplification_covers_the_devices_lifetime() {
     let mut world = World::new();
     let a = world.add(1, RetentionClass::Short);
     let life = Life { written_bytes: 3 << 20, payload_bytes: 1 << 20, ..Life::default() };

@@ -130,7 +130,7 @@ fn damaged_headers_and_footers_are_rewritten_without_loss() {
 }
 
 #[test]
-fn a_header_that_a_power_cut_tore_is_no_damage() {
+fn a_header_that_a_power_cut_tore_is_not_damage() {
     let mut world = World::with(u64::MAX, 0);
     let a = world.add(1, RetentionClass::Long);
     world.write(a, &["a"]);
@@ -218,7 +218,7 @@ fn the_scrub_keeps_its_pace() {
 
 /// Recovery uses such a checkpoint. If it is the first group in its slot, no group there is valid.
 #[test]
-fn a_checkpoint_that_outlives_the_rest_of_its_commit_is_no_damage() {
+fn a_checkpoint_that_outlives_the_rest_of_its_commit_is_not_damage() {
     let cases = (0..SLOT / 4096).flat_map(|before| [(before, 0), (before, 1)]);
     for (checkpoints_before, dropped) in cases {
         let mut world = World::new();

@@ -57,15 +57,15 @@ impl Model {
 
     fn truncate(&mut self, rng: &mut Rng, at: usize) {
         let last = at.checked_sub(1).map(|last| self.slots[last]);
-        let behind = self.sizes.iter().zip(&self.slots).skip(at);
-        let gone = behind.filter(|&(_, slot)| Some(*slot) == last).map(|(bytes, _)| bytes);
-        let gone = rng.percent(50).then(|| gone.sum::<u32>() + rng.below(9) as u32);
-        self.partition.truncate(&Truncation { end: Offset(at as i64), restart: false }, gone);
+        let following = self.sizes.iter().zip(&self.slots).skip(at);
+        let removed = following.filter(|&(_, slot)| Some(*slot) == last).map(|(bytes, _)| bytes);
+        let removed = rng.percent(50).then(|| removed.sum::<u32>() + rng.below(9) as u32);
+        self.partition.truncate(&Truncation { end: Offset(at as i64), restart: false }, removed);
         self.sizes.truncate(at);
         self.slots.truncate(at);
     }
 
-    /// Finishes one measurement and begins the next.
+    /// Finishes one measurement and starts the next.
     fn measure(&mut self) {
         if let Some((from, bytes)) = self.measured {
             self.partition.finish_measurement(from, bytes);
@@ -133,7 +133,7 @@ fn reliable_runs_are_not_overestimated_while_batches_are_rewritten_and_measured(
 }
 
 #[test]
-fn a_checkpoint_tells_which_runs_are_estimated_even_if_an_older_release_wrote_it() {
+fn estimated_runs_are_recovered_even_from_an_older_releases_checkpoint() {
     // The end of the compacted range and the field after it as varlongs, and the expected offset.
     for (cleaned, dirty, estimated_end) in [(0, 1, 0), (20, 1, 50), (0, 2, 50), (0, 61, 30)] {
         let mut stream = Vec::new();
@@ -160,7 +160,7 @@ fn expire(world: &mut World, a: PartitionNumber) -> Offset {
 fn read_bytes(world: &mut World, a: PartitionNumber) -> i64 {
     let (mut from, mut bytes) = (world.log.partition(a).unwrap().log_start, 0);
     while from < world.end(a) {
-        let batches = world.ask(spec(a, from)).unwrap();
+        let batches = world.fetch(spec(a, from)).unwrap();
         bytes += batches.iter().map(|batch| batch.len() as i64).sum::<i64>();
         from = BatchHeader::parse(batches.last().unwrap()).unwrap().last_offset().plus(1);
     }

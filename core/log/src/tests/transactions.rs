@@ -48,7 +48,7 @@ fn transact(world: &mut World, rng: &mut Rng, number: PartitionNumber, sequences
 }
 
 #[test]
-fn transactions_are_known_after_each_recovery() {
+fn transaction_state_survives_every_kind_of_recovery() {
     for seed in 0..8 {
         let mut rng = Rng::new(seed);
         let mut world = World::with(u64::MAX, 0);
@@ -64,7 +64,7 @@ fn transactions_are_known_after_each_recovery() {
             assert_eq!(known(&world, number), truth, "seed {seed} round {round}");
             // With every checkpoint lost, footers alone cannot restore transaction state.
             for root in roots(&world) {
-                world.harm(&root);
+                world.corrupt(&root);
             }
             world.restart();
             assert_eq!(known(&world, number), truth, "seed {seed} round {round}, by footers");

@@ -37,7 +37,7 @@ impl World {
     }
 
     /// Checks the partition's values, both now and after a restart.
-    fn holds(&mut self, number: PartitionNumber, values: &[&str]) {
+    fn assert_values(&mut self, number: PartitionNumber, values: &[&str]) {
         assert_eq!(self.values(number, 0), values);
         self.restart();
         assert_eq!(self.values(number, 0), values, "after a start");
@@ -55,24 +55,24 @@ impl World {
 }
 
 #[test]
-fn truncated_records_are_gone_and_stay_away() {
+fn truncated_records_are_removed_and_do_not_return() {
     let (mut world, a) = world_with(&["a", "b", "c", "d"]);
     world.truncate(a, 2);
     let view = world.log.partition(a).unwrap();
     assert_eq!((view.log_end, view.durable_end, view.truncations), (Offset(2), Offset(2), 1));
     assert_eq!(view.max_timestamp, 3_000, "no less than what is there");
-    assert_eq!(world.ask(spec(a, Offset(3))), Err(FetchError::OutOfRange));
-    assert_eq!(world.ask(spec(a, Offset(2))), Ok(Vec::new()));
+    assert_eq!(world.fetch(spec(a, Offset(3))), Err(FetchError::OutOfRange));
+    assert_eq!(world.fetch(spec(a, Offset(2))), Ok(Vec::new()));
     world.events.clear();
     world.run();
     assert_eq!(world.log.partition(a).unwrap().truncations, 0);
     assert!(world.events.iter().any(|event| {
         matches!(event, Event::Durable { partitions } if partitions.contains(&a))
     }));
-    world.holds(a, &["a", "b"]);
+    world.assert_values(a, &["a", "b"]);
     world.append_in(a, 4, &["x"]);
     world.run();
-    world.holds(a, &["a", "b", "x"]);
+    world.assert_values(a, &["a", "b", "x"]);
     assert_eq!(world.log.epoch_end(a, LeaderEpoch(3)), Some((LeaderEpoch(3), Offset(2))));
     assert_eq!(world.log.epoch_end(a, LeaderEpoch(9)), Some((LeaderEpoch(4), Offset(3))));
     let bytes = world.log.partition(a).unwrap().bytes;
@@ -85,7 +85,7 @@ impl World {
         let mut bytes = 0;
         let mut from = self.log.partition(number).unwrap().log_start;
         while from < self.end(number) {
-            for batch in self.ask(spec(number, from)).unwrap() {
+            for batch in self.fetch(spec(number, from)).unwrap() {
                 from = BatchHeader::parse(&batch).unwrap().last_offset().plus(1);
                 bytes += batch.len() as u64;
             }
@@ -121,7 +121,7 @@ fn truncating_beyond_the_end_does_nothing_and_below_the_start_empties() {
 }
 
 #[test]
-fn pending_batches_are_truncated_in_whole() {
+fn a_truncation_does_not_split_pending_batches() {
     let (mut world, a) = world_with(&["a"]);
     world.append(a, &["b"]).unwrap();
     world.append(a, &["c", "d", "e"]).unwrap();
@@ -129,7 +129,7 @@ fn pending_batches_are_truncated_in_whole() {
     assert_eq!(world.end(a), Offset(2), "the batch that holds it goes");
     world.append_in(a, 4, &["x"]);
     world.run();
-    world.holds(a, &["a", "b", "x"]);
+    world.assert_values(a, &["a", "b", "x"]);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn batches_in_flight_are_truncated_whether_their_commit_fails_or_not() {
         world.run();
         assert_eq!(world.log.partition(a).unwrap().truncations, 0);
         assert_eq!(world.log.stats().write_failures, u64::from(fails));
-        world.holds(a, &["a", "b", "z"]);
+        world.assert_values(a, &["a", "b", "z"]);
     }
 }
 
@@ -166,7 +166,7 @@ fn a_truncation_whose_commit_fails_is_written_again_before_what_follows() {
     assert_eq!(world.log.partition(a).unwrap().truncations, 1);
     world.append_in(a, 4, &["y"]);
     world.run();
-    world.holds(a, &["a", "x", "y"]);
+    world.assert_values(a, &["a", "x", "y"]);
 }
 
 #[test]
@@ -212,13 +212,13 @@ fn pending_batches_are_in_no_run() {
     rest.into_iter().for_each(|io| world.perform(io));
     assert_eq!(runs(&world), [(0, 2)], "the commit failed");
     world.run();
-    world.holds(a, &["a", "b", "x", "y", "z"]);
+    world.assert_values(a, &["a", "b", "x", "y", "z"]);
 }
 
 #[test]
 fn moved_batches_leave_no_run_behind_while_others_are_pending() {
     let (mut world, a) = world_with(&["a", "b"]);
-    let batches = world.ask(spec(a, Offset(0))).unwrap();
+    let batches = world.fetch(spec(a, Offset(0))).unwrap();
     let replacements = batches.into_iter().map(Replacement::Batch).collect();
     world.log.replace(world.now, a, replacements).unwrap();
     let rest = world.begin_commit(1);
@@ -229,7 +229,7 @@ fn moved_batches_leave_no_run_behind_while_others_are_pending() {
     let bases: Vec<i64> =
         world.log.store.partitions()[&a].runs.iter().map(|run| run.base_offset.0).collect();
     assert_eq!(bases, [0, 2]);
-    world.holds(a, &["a", "b", "c"]);
+    world.assert_values(a, &["a", "b", "c"]);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_partition_that_changes_its_lane_is_truncated_in_the_order_of_the_log() {
         world.run();
         assert_eq!(world.values(a, 0), ["a", "b", "x", "y"]);
     }
-    world.holds(a, &["a", "b", "x", "y"]);
+    world.assert_values(a, &["a", "b", "x", "y"]);
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn a_waiting_reader_does_not_get_truncated_records() {
 fn moved_batches_do_not_supersede_newer_ones() {
     for (done, to) in [(0, 1), (2, 1), (0, 2)] {
         let (mut world, a) = world_with(&["a", "b", "c"]);
-        let batches = world.ask(spec(a, Offset(1))).unwrap();
+        let batches = world.fetch(spec(a, Offset(1))).unwrap();
         let replacements = batches.into_iter().map(Replacement::Batch).collect();
         world.log.replace(world.now, a, replacements).unwrap();
         let rest = if done > 0 { world.begin_commit(1) } else { Vec::new() };
@@ -348,11 +348,11 @@ fn moved_batches_do_not_supersede_newer_ones() {
         world.run();
         let values = [&["a", "b"][..to as usize], &["x"]].concat();
         assert_eq!(world.values(a, 0), values);
-        // Another rewrite may begin.
-        let batches = world.ask(spec(a, Offset(0))).unwrap();
+        // Another rewrite may start.
+        let batches = world.fetch(spec(a, Offset(0))).unwrap();
         let replacements = batches.into_iter().map(Replacement::Batch).collect();
         world.replace(a, replacements);
-        world.holds(a, &values);
+        world.assert_values(a, &values);
     }
 }
 
@@ -366,12 +366,12 @@ fn batches_copied_by_recovery_do_not_supersede_newer_ones() {
     world.run();
     // This hole lies inside the first one, and in the same slot.
     world.replace(a, vec![hole(2, 3)]);
-    world.holds(a, &["a", "x", "z"]);
-    world.holds(a, &["a", "x", "z"]);
+    world.assert_values(a, &["a", "x", "z"]);
+    world.assert_values(a, &["a", "x", "z"]);
 }
 
 #[test]
-fn truncated_records_stay_away_when_the_truncate_frame_is_lost() {
+fn truncated_records_do_not_return_when_the_truncate_frame_is_lost() {
     for by_footers in [false, true] {
         let (mut world, a) = world_with(&["a", "b", "c", "d", "e", "f"]);
         world.checkpoint();
@@ -381,11 +381,11 @@ fn truncated_records_stay_away_when_the_truncate_frame_is_lost() {
         world.append_in(a, 4, &["z"]);
         world.run();
         let said = world.groups_with(Kind::Truncate)[0];
-        let (at, end) = (world.place(said.header.slot, said.at), said.header.bytes as usize);
+        let (at, end) = (world.position(said.header.slot, said.at), said.header.bytes as usize);
         world.flash[at + GROUP_HEADER_BYTES..at + end].fill(0xee);
         for _ in 0..2 {
             if by_footers {
-                roots(&world).iter().for_each(|root| world.harm(root));
+                roots(&world).iter().for_each(|root| world.corrupt(root));
             }
             world.restart();
             assert_eq!(read_all(&mut world, a), (vec![0, 1, 4], vec![(2, 4)]), "{by_footers}");
@@ -402,7 +402,7 @@ fn a_batch_divided_by_a_truncation_becomes_a_hole() {
     assert_eq!(world.end(a), Offset(3));
     world.append_in(a, 4, &["x"]);
     world.run();
-    world.holds(a, &["a", "x"]);
+    world.assert_values(a, &["a", "x"]);
 }
 
 #[test]
@@ -448,7 +448,7 @@ fn slots_are_not_free_before_the_truncation_is_durable() {
     world.run();
     world.checkpoint();
     assert!(world.log.stats().slots_free > free + 3, "{}", world.log.stats().slots_free);
-    world.holds(a, &[&big]);
+    world.assert_values(a, &[&big]);
 }
 
 #[test]

@@ -33,9 +33,9 @@ macro_rules! codes {
             /// Parses a name, ignoring case and accepting `-` for `_`.
             pub fn named(name: &str) -> Option<$type> {
                 let same = |one: &$type| {
-                    let (wanted, name) = (one.name().bytes(), name.bytes());
-                    wanted.len() == name.len()
-                        && wanted.zip(name).all(|(a, b)| {
+                    let (expected, name) = (one.name().bytes(), name.bytes());
+                    expected.len() == name.len()
+                        && expected.zip(name).all(|(a, b)| {
                             a == b.to_ascii_uppercase() || a == b'_' && b == b'-'
                         })
                 };
@@ -151,15 +151,15 @@ impl Acl {
 impl Permission {
     /// Whether an ACL for one operation also applies to the requested one. As in
     /// `StandardAuthorizerData`, permission to use a resource implies permission to describe it.
-    pub(super) fn covers(self, said: Operation, asked: Operation) -> bool {
+    pub(super) fn covers(self, granted: Operation, requested: Operation) -> bool {
         use Operation::*;
-        if said == All || said == asked {
+        if granted == All || granted == requested {
             return true;
         }
         self == Permission::Allow
-            && match asked {
-                Describe => matches!(said, Read | Write | Delete | Alter),
-                DescribeConfigs => said == AlterConfigs,
+            && match requested {
+                Describe => matches!(granted, Read | Write | Delete | Alter),
+                DescribeConfigs => granted == AlterConfigs,
                 _ => false,
             }
     }

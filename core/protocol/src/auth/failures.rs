@@ -46,13 +46,13 @@ impl Failures {
         now: Time,
         address: Option<IpAddr>,
         user: &str,
-        is_right: bool,
+        succeeded: bool,
     ) -> Nanos {
         // A name can be as long as a message. This prefix is enough to distinguish names.
         let name = Source::User(user.chars().take(64).collect());
         let address = address.map(|address| Source::Address(network(address)));
         let sources = || address.iter().chain([&name]);
-        if !is_right {
+        if !succeeded {
             sources().for_each(|source| self.failed(now, source));
         }
         let pause_ms = |source: &Source| {
@@ -92,9 +92,9 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    fn pause_ms(failures: &mut Failures, address: &str, user: &str, is_right: bool) -> u64 {
+    fn pause_ms(failures: &mut Failures, address: &str, user: &str, succeeded: bool) -> u64 {
         let address = Some(address.parse().expect("an address"));
-        failures.judged(Time(1), address, user, is_right).0 / 1_000_000
+        failures.judged(Time(1), address, user, succeeded).0 / 1_000_000
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_keep_out_others_for_long() {
+    fn one_client_cannot_lock_out_others_for_long() {
         let mut failures = Failures::default();
         for host in 1..200 {
             pause_ms(&mut failures, &format!("10.0.0.{host}"), "ann", false);

@@ -26,11 +26,11 @@
 
 mod acl;
 mod acls;
+mod authorizer;
 mod decision;
 mod failures;
 mod local;
 mod mqtt;
-mod rights;
 pub mod scram;
 mod sorted;
 
@@ -42,12 +42,12 @@ mod tests;
 
 pub use acl::{Acl, Operation, PLACEHOLDER, PatternType, Permission, ResourceType};
 pub use acls::Acls;
+pub use authorizer::is_loopback;
+pub use authorizer::{ANY_HOST, Client, Rights};
 pub use decision::Decision;
 pub use failures::{Failures, network};
 pub use local::{AclFile, LOCAL_SETTINGS, Local, Mapping};
 pub use mqtt::{MqttAction, MqttRule, matches};
-pub use rights::is_loopback;
-pub use rights::{ANY_HOST, Client, Rights};
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -106,7 +106,7 @@ impl Device<'_> {
     }
 
     fn scopes(&self) -> [Scope; 2] {
-        [Scope::Client(self.client.principal.clone()), Scope::Everybody]
+        [Scope::Client(self.client.principal.clone()), Scope::AllClients]
     }
 }
 
@@ -126,7 +126,7 @@ struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     Client(Principal),
-    Everybody,
+    AllClients,
     /// All rules, to find out whether a topic has any.
     Any,
 }
@@ -272,7 +272,7 @@ impl Rule {
             true => levels.collect::<Vec<_>>().join("/").into(),
             false => filter.clone(),
         };
-        let own = self.rule.principal.clone().map_or(Scope::Everybody, Scope::Client);
+        let own = self.rule.principal.clone().map_or(Scope::AllClients, Scope::Client);
         let rule = Arc::new(self);
         [own, Scope::Any].map(|scope| Entry { scope, shape: shape.clone(), rule: rule.clone() })
     }
@@ -314,7 +314,7 @@ impl Rule {
     }
 }
 
-/// Whether a topic filter matches a topic. Wildcards at the beginning are not for topics that begin
+/// Whether a topic filter matches a topic. A leading wildcard does not match a topic that starts
 /// with `$` (MQTT-4.7.2-1).
 pub fn matches(filter: &str, topic: &str) -> bool {
     !(filter.starts_with(['+', '#']) && topic.starts_with('$')) && covers(filter, topic)

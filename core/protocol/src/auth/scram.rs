@@ -167,9 +167,9 @@ pub struct Exchange {
     user: String,
     credential: Credential,
     /// Whether the user exists.
-    is_known: bool,
+    user_exists: bool,
     /// The messages exchanged so far, which the proof covers (the RFC's `AuthMessage`).
-    said: String,
+    auth_message: String,
     nonce: String,
 }
 
@@ -195,22 +195,22 @@ impl Exchange {
             return Err(Failed::Malformed);
         };
         // Logging in on behalf of another user is not supported.
-        let is_he = authorized.is_empty()
+        let is_same_user = authorized.is_empty()
             || authorized.strip_prefix("a=").and_then(unescape).is_some_and(|it| it == user);
-        if client_nonce.is_empty() || user.is_empty() || !is_he {
+        if client_nonce.is_empty() || user.is_empty() || !is_same_user {
             return Err(Failed::Malformed);
         }
         let found = find(&user).filter(|found| found.mechanism == mechanism);
-        let is_known = found.is_some();
+        let user_exists = found.is_some();
         let credential = found.unwrap_or_else(|| {
             let salt = mechanism.mac(decoy_key, user.as_bytes());
             Credential::new(mechanism, &salt[..24], ITERATIONS_MIN, &salt)
         });
         let nonce = format!("{client_nonce}{nonce}");
         let salt = Base64::encode_string(&credential.salt);
-        let answer = format!("r={nonce},s={salt},i={}", credential.iterations);
-        let said = format!("{bare},{answer}");
-        Ok((Exchange { user, credential, is_known, said, nonce }, answer.into_bytes()))
+        let response = format!("r={nonce},s={salt},i={}", credential.iterations);
+        let auth_message = format!("{bare},{response}");
+        Ok((Exchange { user, credential, user_exists, auth_message, nonce }, response.into_bytes()))
     }
 
     pub fn user(&self) -> &str {
@@ -228,7 +228,7 @@ impl Exchange {
         // `biws` is `n,,` in base64. A client that sent an authorization id repeats it here.
         let is_unbound = binding
             .and_then(|text| Base64::decode_vec(text).ok())
-            .is_some_and(|said| matches!(said.first(), Some(b'n' | b'y')));
+            .is_some_and(|header| matches!(header.first(), Some(b'n' | b'y')));
         // librdkafka before 2.6.1 prepends its own nonce a second time, which Kafka also accepts.
         // The proof covers the entire exchange, so this does not allow replays.
         let is_ours = nonce.is_some_and(|nonce| nonce.ends_with(&self.nonce));
@@ -237,17 +237,17 @@ impl Exchange {
         }
         let proof = Base64::decode_vec(proof).map_err(|_| Failed::Malformed)?;
         let Credential { mechanism, stored_key, server_key, .. } = &self.credential;
-        let said = format!("{},{without_proof}", self.said);
-        let signature = mechanism.mac(stored_key, said.as_bytes());
+        let auth_message = format!("{},{without_proof}", self.auth_message);
+        let signature = mechanism.mac(stored_key, auth_message.as_bytes());
         if proof.len() != signature.len() {
             return Err(Failed::Malformed);
         }
         let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        if !is_same(&mechanism.hash(&client_key), stored_key) || !self.is_known {
+        if !is_same(&mechanism.hash(&client_key), stored_key) || !self.user_exists {
             return Err(Failed::Wrong);
         }
-        let answer = mechanism.mac(server_key, said.as_bytes());
-        Ok((self.user, format!("v={}", Base64::encode_string(&answer)).into_bytes()))
+        let response = mechanism.mac(server_key, auth_message.as_bytes());
+        Ok((self.user, format!("v={}", Base64::encode_string(&response)).into_bytes()))
     }
 }
 
@@ -291,14 +291,14 @@ impl Login {
         let salted = salted(&salt, iterations);
         let credential = Credential::new(self.mechanism, &salt, iterations, &salted);
         let without_proof = format!("c=biws,r={nonce}");
-        let said = format!("{},{message},{without_proof}", self.bare);
-        let signature = self.mechanism.mac(&credential.stored_key, said.as_bytes());
+        let auth_message = format!("{},{message},{without_proof}", self.bare);
+        let signature = self.mechanism.mac(&credential.stored_key, auth_message.as_bytes());
         let client_key = self.mechanism.mac(&salted, b"Client Key");
         let proof: Vec<u8> = client_key.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        let answer = format!("{without_proof},p={}", Base64::encode_string(&proof));
-        let expected = self.mechanism.mac(&credential.server_key, said.as_bytes());
+        let response = format!("{without_proof},p={}", Base64::encode_string(&proof));
+        let expected = self.mechanism.mac(&credential.server_key, auth_message.as_bytes());
         let expected = format!("v={}", Base64::encode_string(&expected));
-        Ok((answer.into_bytes(), expected.into_bytes()))
+        Ok((response.into_bytes(), expected.into_bytes()))
     }
 }
 

@@ -9,7 +9,7 @@ use super::*;
 use alloc::vec;
 
 #[test]
-fn the_exchange_of_rfc_7677_is_spoken_on_both_sides() {
+fn client_and_server_reproduce_the_exchange_of_rfc_7677() {
     let mechanism = Mechanism::Sha256;
     let salt = Base64::decode_vec("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
     let password = |salt: &[u8], iterations| salted(mechanism, "pencil", salt, iterations);
@@ -73,7 +73,7 @@ fn a_client_that_repeats_its_nonce_as_librdkafka_did_logs_in() {
 
 /// CVE-2024-56128 (Kafka): the nonce of the last message was not compared.
 #[test]
-fn a_server_takes_no_other_nonce_and_no_other_name() {
+fn a_server_rejects_a_different_nonce_or_authorization_id() {
     let begin = |message: &str| {
         let find = |_: &str| Some(credential(Mechanism::Sha256, "right"));
         Exchange::begin(Mechanism::Sha256, message.as_bytes(), "def", b"key", find)
@@ -97,11 +97,11 @@ fn rights(anonymous: bool, acls: &[&str]) -> Rights {
 
 const ADMINISTRATOR: &str = "allow root all cluster kafka-cluster";
 
-fn check(rights: &Rights, user: &str, host: &str, question: &str) -> bool {
+fn check(rights: &Rights, user: &str, host: &str, request: &str) -> bool {
     let principal =
         if user.is_empty() { Principal::Anonymous } else { Principal::User(user.into()) };
     let client = Client { principal: &principal, host };
-    let words: Vec<&str> = question.split(' ').collect();
+    let words: Vec<&str> = request.split(' ').collect();
     let operation = Operation::named(words[0]).unwrap();
     rights.allows(&client, operation, ResourceType::named(words[1]).unwrap(), words[2])
 }
@@ -120,7 +120,7 @@ fn kafkas_rules_hold() {
             "allow bob read group *",
         ],
     );
-    for (user, question, answer) in [
+    for (user, request, answer) in [
         ("ann", "write topic plant", true),
         ("ann", "describe topic plant", true),
         ("ann", "delete topic plant", false),
@@ -139,7 +139,7 @@ fn kafkas_rules_hold() {
         ("root", "read topic __consumer_offsets", true),
         ("ann", "read topic __consumer_offsets", false),
     ] {
-        assert_eq!(check(&rights, user, "10.0.0.9", question), answer, "{user}: {question}");
+        assert_eq!(check(&rights, user, "10.0.0.9", request), answer, "{user}: {request}");
     }
 }
 
@@ -173,7 +173,7 @@ fn mqtt(rights: &Rights, user: &str, client_id: &str, action: MqttAction, topic:
 }
 
 #[test]
-fn devices_have_topics_of_their_own() {
+fn patterns_give_each_device_its_own_topics() {
     use MqttAction::{Publish, Receive};
     let rights = rights(
         false,
@@ -206,7 +206,7 @@ fn devices_have_topics_of_their_own() {
 }
 
 #[test]
-fn with_a_file_of_rules_only_what_it_allows_is_open() {
+fn an_acl_file_closes_every_topic_that_it_does_not_allow() {
     let rule = |user: Option<&str>, filter: &str, publish, receive, permission| MqttRule {
         principal: user.map(|name| Principal::User(name.into())),
         filter: filter.into(),
@@ -245,7 +245,7 @@ fn with_a_file_of_rules_only_what_it_allows_is_open() {
 }
 
 #[test]
-fn names_of_kafka_are_read_as_people_write_them() {
+fn kafka_names_are_parsed_leniently() {
     assert_eq!(Operation::named("describe-configs"), Some(Operation::DescribeConfigs));
     assert_eq!(ResourceType::named("Transactional_Id"), Some(ResourceType::TransactionalId));
     assert_eq!(Operation::named("reed"), None);

@@ -172,7 +172,7 @@ impl Producers {
         if self.by_id.len() >= PRODUCERS_PER_PARTITION_MAX
             && !self.by_id.contains_key(&header.producer_id)
         {
-            self.forget_idlest();
+            self.evict_idlest();
         }
         let producer = self.by_id.entry(header.producer_id).or_insert_with(|| {
             Box::new(Producer {
@@ -207,10 +207,11 @@ impl Producers {
         let Some(producer) = known.filter(|producer| producer.last_offset >= last_offset) else {
             return self.apply(header, base_offset);
         };
-        let stands = producer.batches.iter().position(|it| it.last_offset >= last_offset);
-        let at = stands.unwrap_or(producer.batches.len());
-        let there = producer.batches.iter().nth(at).is_some_and(|it| it.last_offset == last_offset);
-        if header.is_control() || there || at == 0 && producer.batches.is_full() {
+        let position = producer.batches.iter().position(|it| it.last_offset >= last_offset);
+        let at = position.unwrap_or(producer.batches.len());
+        let is_present =
+            producer.batches.iter().nth(at).is_some_and(|it| it.last_offset == last_offset);
+        if header.is_control() || is_present || at == 0 && producer.batches.is_full() {
             return;
         }
         if producer.batches.is_full() {
@@ -298,7 +299,7 @@ impl Producers {
 
     /// Evicts the least recently active producer that has no open transaction. The scan takes
     /// microseconds and runs only when a new producer finds the table full.
-    fn forget_idlest(&mut self) {
+    fn evict_idlest(&mut self) {
         let open: BTreeSet<i64> = self.transactions.open_producers().collect();
         let idle = self.by_id.iter().filter(|(id, _)| !open.contains(id));
         let idlest = idle.min_by_key(|(_, producer)| producer.last_offset);

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_records_are_refused_and_never_panic() {
+    fn bad_records_are_rejected_and_never_panic() {
         let batch = ten();
         let (old, _) = read(&batch);
         let mut rng = Rng::new(3);

@@ -84,7 +84,7 @@ fn the_builder_writes_the_bytes_that_kcat_writes() {
 }
 
 #[test]
-fn every_prefix_and_every_flipped_bit_is_refused() {
+fn every_prefix_and_every_flipped_bit_is_rejected() {
     let bytes = kcat();
     for len in 1..bytes.len() {
         assert_eq!(read_all(&bytes[..len]), Err(BatchError::Truncated));
@@ -98,7 +98,7 @@ fn every_prefix_and_every_flipped_bit_is_refused() {
 }
 
 #[test]
-fn damage_under_a_right_checksum_never_panics_or_reads_beyond() {
+fn damage_under_a_valid_checksum_never_panics_or_reads_out_of_bounds() {
     let mut rng = Rng::new(1);
     for _ in 0..20_000 {
         let mut damaged = kcat();
@@ -132,7 +132,7 @@ fn wrong_magic_and_lengths_have_kafkas_codes() {
 }
 
 #[test]
-fn what_only_a_broker_may_write_is_refused_from_a_client() {
+fn a_client_cannot_produce_broker_only_header_fields() {
     let check = |change: fn(&mut Header), what: &str| {
         let (mut header, batch) = first(&kcat()).unwrap();
         change(&mut header);
@@ -146,7 +146,7 @@ fn what_only_a_broker_may_write_is_refused_from_a_client() {
 }
 
 #[test]
-fn a_record_count_that_is_not_that_of_the_records_is_refused() {
+fn a_wrong_record_count_is_rejected() {
     let (mut header, batch) = first(&kcat()).unwrap();
     for count in [1, 3, i32::MAX] {
         (header.records_count, header.last_offset_delta) = (count, count - 1);
@@ -155,7 +155,7 @@ fn a_record_count_that_is_not_that_of_the_records_is_refused() {
 }
 
 #[test]
-fn stamps_keep_the_checksum_right() {
+fn stamps_keep_the_checksum_valid() {
     let mut batch = kcat();
     stamp(&mut batch, Offset(77), 5);
     let (header, _) = first(&batch).unwrap();
@@ -167,7 +167,7 @@ fn stamps_keep_the_checksum_right() {
 }
 
 #[test]
-fn built_records_come_back_and_kept_headers_stand_before_new_ones() {
+fn built_records_round_trip_and_copied_headers_precede_new_ones() {
     let mut rng = Rng::new(2);
     for _ in 0..500 {
         let mut builder = Builder::new();
@@ -217,7 +217,7 @@ fn sent(producer_id: i64, producer_epoch: i16, base_sequence: i32, records_count
 }
 
 /// Appends one producer's batches `(epoch, base sequence, records)` and checks the last one.
-fn judge(batches: &[(i16, i32, i32)]) -> Result<Sequence, ErrorCode> {
+fn validate(batches: &[(i16, i32, i32)]) -> Result<Sequence, ErrorCode> {
     let mut producers = Producers::default();
     let mut offset = Offset(1000);
     let (last, before) = batches.split_last().unwrap();
@@ -241,7 +241,7 @@ const OUT_OF_ORDER: Result<Sequence, ErrorCode> = Err(ErrorCode::OUT_OF_ORDER_SE
 const APPEND: Result<Sequence, ErrorCode> = Ok(Sequence::Append);
 
 #[test]
-fn a_batch_that_is_found_late_is_known_as_if_it_had_been_found_in_its_place() {
+fn inserting_a_batch_out_of_order_gives_the_same_state_as_in_order() {
     let batches: Vec<(Header, Offset)> =
         (0..4).map(|n| (sent(7, 0, n * 2, 2), Offset(i64::from(n) * 10))).collect();
     let mut whole = Producers::default();
@@ -260,15 +260,15 @@ fn a_batch_that_is_found_late_is_known_as_if_it_had_been_found_in_its_place() {
 
 #[test]
 fn sequences_follow_one_another_without_gaps() {
-    assert_eq!(judge(&[(0, 0, 3), (0, 3, 2)]), APPEND);
-    assert_eq!(judge(&[(0, 0, 3), (0, 4, 2)]), OUT_OF_ORDER);
-    assert_eq!(judge(&[(0, 0, 3), (0, 1, 2)]), OUT_OF_ORDER);
+    assert_eq!(validate(&[(0, 0, 3), (0, 3, 2)]), APPEND);
+    assert_eq!(validate(&[(0, 0, 3), (0, 4, 2)]), OUT_OF_ORDER);
+    assert_eq!(validate(&[(0, 0, 3), (0, 1, 2)]), OUT_OF_ORDER);
 }
 
 #[test]
-fn a_repeated_batch_is_answered_with_its_old_offset_while_it_is_one_of_the_last_five() {
+fn a_duplicate_of_the_last_five_batches_gets_its_original_offset() {
     let six = [(0, 0, 1), (0, 1, 2), (0, 3, 1), (0, 4, 1), (0, 5, 1), (0, 6, 1)];
-    let repeat = |batch| judge(&[&six[..], &[batch]].concat());
+    let repeat = |batch| validate(&[&six[..], &[batch]].concat());
     assert_eq!(repeat((0, 6, 1)), duplicate(1006));
     assert_eq!(repeat((0, 1, 2)), duplicate(1001));
     assert_eq!(repeat((0, 1, 1)), OUT_OF_ORDER);
@@ -277,19 +277,19 @@ fn a_repeated_batch_is_answered_with_its_old_offset_while_it_is_one_of_the_last_
 }
 
 #[test]
-fn an_old_epoch_is_fenced_and_a_new_one_begins_with_zero() {
+fn an_old_epoch_is_fenced_and_a_new_one_starts_at_zero() {
     let fenced = Err(ErrorCode::INVALID_PRODUCER_EPOCH);
-    assert_eq!(judge(&[(1, 0, 1), (0, 1, 1)]), fenced);
-    assert_eq!(judge(&[(0, 0, 1), (1, 1, 1)]), OUT_OF_ORDER);
-    assert_eq!(judge(&[(0, 0, 1), (1, 0, 1)]), APPEND);
-    assert_eq!(judge(&[(0, 0, 1), (1, 0, 2), (0, 0, 1)]), fenced);
-    assert_eq!(judge(&[(0, 0, 1), (1, 0, 2), (1, 0, 1)]), OUT_OF_ORDER);
+    assert_eq!(validate(&[(1, 0, 1), (0, 1, 1)]), fenced);
+    assert_eq!(validate(&[(0, 0, 1), (1, 1, 1)]), OUT_OF_ORDER);
+    assert_eq!(validate(&[(0, 0, 1), (1, 0, 1)]), APPEND);
+    assert_eq!(validate(&[(0, 0, 1), (1, 0, 2), (0, 0, 1)]), fenced);
+    assert_eq!(validate(&[(0, 0, 1), (1, 0, 2), (1, 0, 1)]), OUT_OF_ORDER);
 }
 
 #[test]
-fn a_producer_that_is_not_known_may_begin_anywhere_and_one_without_id_is_not_judged() {
-    assert_eq!(judge(&[(3, 500, 1)]), APPEND);
-    assert_eq!(judge(&[(3, 500, 1), (3, 501, 1)]), APPEND);
+fn an_unknown_producer_may_start_anywhere_and_one_without_an_id_is_not_checked() {
+    assert_eq!(validate(&[(3, 500, 1)]), APPEND);
+    assert_eq!(validate(&[(3, 500, 1), (3, 501, 1)]), APPEND);
     let mut producers = Producers::default();
     producers.apply(&sent(-1, -1, -1, 4), Offset(0));
     assert_eq!((producers.len(), producers.check(&sent(-1, -1, -1, 4))), (0, APPEND));
@@ -307,7 +307,7 @@ fn truncated(batches: &[(i16, i32)], to: i64, next: (i16, i32)) -> Result<Sequen
 }
 
 #[test]
-fn a_truncated_batch_is_expected_again_and_the_acknowledged_one_before_it_stays_known() {
+fn a_truncated_batch_is_expected_again_and_its_predecessor_is_still_tracked() {
     let ten: Vec<(i16, i32)> = (0..10).map(|sequence| (0, sequence)).collect();
     for to in 5..=10 {
         assert_eq!(truncated(&ten, to, (0, to as i32)), APPEND);
@@ -323,11 +323,11 @@ fn a_truncated_batch_is_expected_again_and_the_acknowledged_one_before_it_stays_
 }
 
 #[test]
-fn a_sequence_goes_on_with_zero_after_the_largest() {
-    assert_eq!(judge(&[(0, i32::MAX, 1), (0, 0, 1)]), APPEND);
-    assert_eq!(judge(&[(0, i32::MAX - 1, 4), (0, 2, 1)]), APPEND);
-    assert_eq!(judge(&[(0, i32::MAX - 1, 4), (0, i32::MAX - 1, 4)]), duplicate(1000));
-    assert_eq!(judge(&[(0, i32::MAX, 1), (0, 1, 1)]), OUT_OF_ORDER);
+fn a_sequence_wraps_to_zero_after_the_maximum() {
+    assert_eq!(validate(&[(0, i32::MAX, 1), (0, 0, 1)]), APPEND);
+    assert_eq!(validate(&[(0, i32::MAX - 1, 4), (0, 2, 1)]), APPEND);
+    assert_eq!(validate(&[(0, i32::MAX - 1, 4), (0, i32::MAX - 1, 4)]), duplicate(1000));
+    assert_eq!(validate(&[(0, i32::MAX, 1), (0, 1, 1)]), OUT_OF_ORDER);
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn a_full_table_forgets_the_producer_that_appended_longest_ago() {
 /// Simulates producers with five batches in flight over a network that duplicates, drops and
 /// reorders, and a broker that forgets everything but its log and checkpoint. `Err` holds the first
 /// out-of-order sequence.
-fn disorder(seed: u64, judge: impl Fn(&Producers, &Header) -> bool) -> Result<(), i32> {
+fn disorder(seed: u64, validate: impl Fn(&Producers, &Header) -> bool) -> Result<(), i32> {
     let mut rng = Rng::new(seed);
     let mut producers = Producers::default();
     let mut log: Vec<Header> = Vec::new();
@@ -357,7 +357,7 @@ fn disorder(seed: u64, judge: impl Fn(&Producers, &Header) -> bool) -> Result<()
         let id = rng.below(3);
         let base = first_unanswered[id as usize];
         let header = sent(id as i64, 0, base + rng.below(5) as i32, 1);
-        if judge(&producers, &header) {
+        if validate(&producers, &header) {
             producers.apply(&header, Offset(log.len() as i64));
             log.push(header);
         }
@@ -402,7 +402,7 @@ fn every_sequence_is_appended_once_and_in_order_whatever_the_network_does() {
 }
 
 #[test]
-fn a_damaged_checkpoint_of_producers_is_malformed_or_something_else_that_is_valid() {
+fn damaged_producer_state_decodes_as_malformed_or_as_valid_state() {
     let mut producers = Producers::default();
     for id in 0..5 {
         for sequence in 0..7 {

@@ -49,7 +49,7 @@ pub struct Transactions {
     aborted: VecDeque<Aborted>,
     /// Transactions that ended below this offset are no longer in `ended`, so their first offsets
     /// are unknown.
-    settled: Offset,
+    forgotten_end: Offset,
     rebuilding: Option<Rebuilding>,
 }
 
@@ -84,7 +84,7 @@ struct Rebuilding {
     /// The offset at which the read ends and the buffered events start.
     until: Offset,
     /// Events from `until` onwards, in order.
-    later: Vec<Event>,
+    buffered: Vec<Event>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ struct Event {
 
 /// Maximum number of events buffered during a rebuild. On overflow, the read is extended to cover
 /// them instead.
-const LATER_MAX: usize = 10_000;
+const BUFFERED_EVENTS_MAX: usize = 10_000;
 
 impl Event {
     fn of(header: &Header, base_offset: Offset) -> Option<Event> {
@@ -135,22 +135,21 @@ impl Transactions {
 
     /// The offset below which all transactions have irrevocably ended, capped at `high_watermark`.
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
-        let unsettled = self.ended.iter().filter(|ended| ended.marker >= high_watermark);
-        let unsettled = unsettled.map(|ended| ended.first);
+        let uncommitted = self.ended.iter().filter(|ended| ended.marker >= high_watermark);
+        let uncommitted = uncommitted.map(|ended| ended.first);
         let open = self.open.first().map(|open| open.first);
         let read = self.rebuilding.as_ref().map(|rebuilding| rebuilding.at);
-        unsettled.chain(open).chain(read).fold(high_watermark, Offset::min)
+        uncommitted.chain(open).chain(read).fold(high_watermark, Offset::min)
     }
 
     /// The aborted transactions that overlap `range`, in marker order.
     pub fn aborted(&self, range: Range<Offset>) -> impl Iterator<Item = &Aborted> {
         let first = self.aborted.partition_point(|aborted| aborted.marker < range.start);
-        let mut over = false;
-        let behind = self
-            .aborted
-            .range(first..)
-            .take_while(move |aborted| !core::mem::replace(&mut over, aborted.stable >= range.end));
-        behind.filter(move |aborted| aborted.first < range.end)
+        let mut is_done = false;
+        let candidates = self.aborted.range(first..).take_while(move |aborted| {
+            !core::mem::replace(&mut is_done, aborted.stable >= range.end)
+        });
+        candidates.filter(move |aborted| aborted.first < range.end)
     }
 
     /// Whether the batch of a producer at that offset was aborted.
@@ -161,15 +160,15 @@ impl Transactions {
     /// Applies a batch that was appended or recovered at the end of the partition.
     pub(super) fn apply(&mut self, header: &Header, base_offset: Offset) {
         let Some(event) = Event::of(header, base_offset) else { return };
-        let Some(rebuilding) = &mut self.rebuilding else { return self.take(event) };
-        rebuilding.later.push(event);
-        if rebuilding.later.len() > LATER_MAX {
+        let Some(rebuilding) = &mut self.rebuilding else { return self.apply_event(event) };
+        rebuilding.buffered.push(event);
+        if rebuilding.buffered.len() > BUFFERED_EVENTS_MAX {
             rebuilding.until = base_offset.plus(i64::from(header.last_offset_delta) + 1);
-            rebuilding.later.clear();
+            rebuilding.buffered.clear();
         }
     }
 
-    fn take(&mut self, event: Event) {
+    fn apply_event(&mut self, event: Event) {
         let Event { producer_id, at, marker } = event;
         let known = self.open.iter().position(|open| open.producer_id == producer_id);
         let Some(marker) = marker else {
@@ -194,7 +193,7 @@ impl Transactions {
     }
 
     /// Drops ended transactions below the high watermark, which can no longer be truncated.
-    pub fn settle(&mut self, high_watermark: Offset) {
+    pub fn forget_ended_below(&mut self, high_watermark: Offset) {
         while self.ended.front().is_some_and(|ended| ended.marker < high_watermark) {
             self.forget_first_ended();
         }
@@ -202,7 +201,7 @@ impl Transactions {
 
     fn forget_first_ended(&mut self) {
         if let Some(ended) = self.ended.pop_front() {
-            self.settled = ended.marker.plus(1);
+            self.forgotten_end = ended.marker.plus(1);
         }
     }
 
@@ -213,20 +212,20 @@ impl Transactions {
             return;
         }
         let read = self.rebuilding.as_ref().map(|rebuilding| rebuilding.at);
-        if to < self.settled || read.is_some_and(|read| to < read) {
+        if to < self.forgotten_end || read.is_some_and(|read| to < read) {
             return self.rebuild(to);
         }
         if let Some(rebuilding) = &mut self.rebuilding {
             rebuilding.until = to.min(rebuilding.until);
-            rebuilding.later.retain(|event| event.at < to);
+            rebuilding.buffered.retain(|event| event.at < to);
         }
         self.open.retain(|open| open.first < to);
         while let Some(ended) = self.ended.back().copied().filter(|ended| ended.marker >= to) {
             self.ended.pop_back();
             if ended.first < to {
                 let open = Open { producer_id: ended.producer_id, first: ended.first };
-                let place = self.open.partition_point(|other| other.first < open.first);
-                self.open.insert(place, open);
+                let index = self.open.partition_point(|other| other.first < open.first);
+                self.open.insert(index, open);
             }
         }
         while self.aborted.back().is_some_and(|aborted| aborted.marker >= to) {
@@ -251,7 +250,7 @@ impl Transactions {
 
     /// Discards the state and starts rebuilding it from the batches below `end`.
     pub fn rebuild(&mut self, end: Offset) {
-        let rebuilding = Rebuilding { at: Offset::ZERO, until: end, later: Vec::new() };
+        let rebuilding = Rebuilding { at: Offset::ZERO, until: end, buffered: Vec::new() };
         *self = Transactions { rebuilding: Some(rebuilding), ..Transactions::default() };
     }
 
@@ -264,7 +263,9 @@ impl Transactions {
     pub fn read(&mut self, header: &Header) {
         let expected = self.to_read().filter(|offsets| header.last_offset() >= offsets.start);
         if expected.is_some_and(|offsets| header.base_offset < offsets.end) {
-            Event::of(header, header.base_offset).into_iter().for_each(|event| self.take(event));
+            Event::of(header, header.base_offset)
+                .into_iter()
+                .for_each(|event| self.apply_event(event));
             self.read_up_to(header.last_offset().plus(1));
         }
     }
@@ -274,9 +275,9 @@ impl Transactions {
         let Some(rebuilding) = &mut self.rebuilding else { return };
         rebuilding.at = offset.max(rebuilding.at);
         if rebuilding.at >= rebuilding.until {
-            let later = core::mem::take(&mut rebuilding.later);
+            let buffered = core::mem::take(&mut rebuilding.buffered);
             self.rebuilding = None;
-            later.into_iter().for_each(|event| self.take(event));
+            buffered.into_iter().for_each(|event| self.apply_event(event));
         }
     }
 
@@ -301,10 +302,10 @@ impl Transactions {
             put_varlong(out, aborted.marker.0 - aborted.stable.0);
             (id_before, marker_before) = (aborted.producer_id, aborted.marker.0);
         }
-        put_varlong(out, self.settled.0);
+        put_varlong(out, self.forgotten_end.0);
         // After a restart, the rebuild also covers the buffered events.
         let rebuilding = self.rebuilding.as_ref();
-        let end = rebuilding.map(|it| it.later.last().map_or(it.until, |last| last.at.plus(1)));
+        let end = rebuilding.map(|it| it.buffered.last().map_or(it.until, |last| last.at.plus(1)));
         put_varlong(out, end.map_or(-1, |end| end.0));
     }
 
@@ -325,7 +326,7 @@ impl Transactions {
             let (first, stable) = (Offset(below()?), Offset(below()?));
             found.aborted.push_back(Aborted { producer_id, first, marker, stable });
         }
-        found.settled = offset(reader, 0)?;
+        found.forgotten_end = offset(reader, 0)?;
         let end = reader.varlong()?;
         if end >= 0 {
             found.rebuild(Offset(end));

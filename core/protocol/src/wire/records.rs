@@ -10,10 +10,10 @@ use core::fmt;
 /// Record batches inside a message, passed through unchanged. Decoding yields at most one chunk,
 /// while a response may be assembled from any number. Encoding shares the chunks' buffers.
 #[derive(Clone)]
-pub struct Records(Pieces);
+pub struct Records(Chunks);
 
 #[derive(Clone)]
-enum Pieces {
+enum Chunks {
     Null,
     /// Saves an allocation for each partition of a Produce request.
     One(Bytes),
@@ -21,7 +21,7 @@ enum Pieces {
 }
 
 impl Records {
-    pub const NULL: Records = Records(Pieces::Null);
+    pub const NULL: Records = Records(Chunks::Null);
 
     pub fn pieces(&self) -> &[Bytes] {
         self.nullable().unwrap_or_default()
@@ -30,9 +30,9 @@ impl Records {
     /// The first chunk, which is the only one after decoding.
     pub fn into_first(self) -> Option<Bytes> {
         match self.0 {
-            Pieces::Null => None,
-            Pieces::One(bytes) => Some(bytes),
-            Pieces::Many(pieces) => pieces.into_iter().next(),
+            Chunks::Null => None,
+            Chunks::One(bytes) => Some(bytes),
+            Chunks::Many(pieces) => pieces.into_iter().next(),
         }
     }
 
@@ -51,9 +51,9 @@ impl Records {
 
     fn nullable(&self) -> Option<&[Bytes]> {
         match &self.0 {
-            Pieces::Null => None,
-            Pieces::One(bytes) => Some(core::slice::from_ref(bytes)),
-            Pieces::Many(pieces) => Some(pieces),
+            Chunks::Null => None,
+            Chunks::One(bytes) => Some(core::slice::from_ref(bytes)),
+            Chunks::Many(pieces) => Some(pieces),
         }
     }
 }
@@ -75,19 +75,19 @@ impl fmt::Debug for Records {
 /// Empty but not null, which is what brokers return for a partition without records.
 impl Default for Records {
     fn default() -> Records {
-        Records(Pieces::Many(Vec::new()))
+        Records(Chunks::Many(Vec::new()))
     }
 }
 
 impl From<Bytes> for Records {
     fn from(bytes: Bytes) -> Records {
-        Records(Pieces::One(bytes))
+        Records(Chunks::One(bytes))
     }
 }
 
 impl From<Vec<Bytes>> for Records {
     fn from(pieces: Vec<Bytes>) -> Records {
-        Records(Pieces::Many(pieces))
+        Records(Chunks::Many(pieces))
     }
 }
 
@@ -102,8 +102,8 @@ impl Field for Records {
 
     fn write(&self, writer: &mut Writer, version: Version) {
         write_len(self.nullable().map(|_| self.len()), writer, version);
-        for piece in self.pieces() {
-            writer.share(piece);
+        for chunk in self.pieces() {
+            writer.share(chunk);
         }
     }
 }

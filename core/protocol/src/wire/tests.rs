@@ -10,15 +10,15 @@ use super::*;
 use crate::bytes::Malformed;
 use alloc::vec;
 
-fn one_piece(frame: &Frame) -> Bytes {
+fn concatenated(frame: &Frame) -> Bytes {
     let mut all = Vec::new();
-    frame.0.iter().for_each(|piece| all.extend_from_slice(piece));
+    frame.0.iter().for_each(|chunk| all.extend_from_slice(chunk));
     all.into()
 }
 
 /// The frame as a peer decodes it, without its size prefix.
 fn received(frame: &Frame) -> Bytes {
-    let bytes = one_piece(frame);
+    let bytes = concatenated(frame);
     assert_eq!(bytes.len() - 4, u32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize);
     bytes.slice(4..)
 }
@@ -41,7 +41,7 @@ fn a_request_of_a_flexible_version_has_tags_in_header_and_message() {
 }
 
 #[test]
-fn an_api_versions_request_from_the_future_is_answered_in_version_0() {
+fn an_unsupported_api_versions_request_gets_a_version_0_response() {
     let frame = encode_request(&ApiVersionsRequest::default(), 99, 5, None);
     let (header, _) = decode_request_header(&received(&frame)).unwrap();
     assert_eq!((header.api_version, header.served_api()), (99, None));
@@ -65,7 +65,7 @@ fn records_of_a_response_share_the_buffer_that_they_were_read_into() {
     for version in 4..=18 {
         let frame = encode_response(&response, ApiKey::Fetch, version, 1);
         for batch in &batches {
-            assert!(frame.0.iter().any(|piece| piece.as_ptr() == batch.as_ptr()));
+            assert!(frame.0.iter().any(|chunk| chunk.as_ptr() == batch.as_ptr()));
         }
         let bytes = received(&frame);
         let (_, decoded) = decode_response::<fetch::FetchRequest>(&bytes, version).unwrap();
@@ -76,7 +76,7 @@ fn records_of_a_response_share_the_buffer_that_they_were_read_into() {
 }
 
 #[test]
-fn null_stands_only_where_its_version_allows_it() {
+fn null_is_accepted_only_in_versions_that_allow_it() {
     let decode = |version, bytes: &'static [u8]| {
         MetadataRequest::decode(&mut Reader::new(bytes.into()), version)
     };
@@ -104,7 +104,7 @@ fn unknown_tags_are_skipped_and_known_ones_must_fill_their_size() {
 }
 
 #[test]
-fn claims_of_what_is_not_there_are_malformed() {
+fn lengths_and_counts_beyond_the_input_are_malformed() {
     let decode = |version, bytes: &[u8]| {
         AnyRequest::decode(
             ApiKey::Produce,
@@ -143,7 +143,7 @@ fn arrays_of_one_message_share_a_bound_on_their_memory() {
 }
 
 #[test]
-fn a_string_that_an_old_version_cannot_carry_is_cut() {
+fn a_string_too_long_for_an_old_version_is_truncated() {
     let long = "é".repeat(20_000);
     let frame = encode_request(&ProduceRequest::default(), 3, 1, Some(&long));
     let (header, _) = decode_request_header(&received(&frame)).unwrap();

@@ -13,14 +13,14 @@ const SHARED_BYTES_MIN: usize = 1024;
 /// Collects the chunks of a frame.
 #[derive(Debug, Default)]
 pub struct Writer {
-    done: Vec<Piece>,
+    done: Vec<Chunk>,
     open: Vec<u8>,
     /// Bytes in `done`.
     done_bytes: usize,
 }
 
 #[derive(Debug)]
-enum Piece {
+enum Chunk {
     Own(Vec<u8>),
     Shared(Bytes),
 }
@@ -48,7 +48,7 @@ impl Writer {
         }
         self.close();
         self.done_bytes += bytes.len();
-        self.done.push(Piece::Shared(bytes.clone()));
+        self.done.push(Chunk::Shared(bytes.clone()));
     }
 
     /// Appends the contents of `other`.
@@ -78,10 +78,10 @@ impl Writer {
         }
         self.close();
         let mut all = Vec::with_capacity(self.done_bytes);
-        for piece in &self.done {
-            all.extend_from_slice(match piece {
-                Piece::Own(bytes) => bytes,
-                Piece::Shared(bytes) => bytes,
+        for chunk in &self.done {
+            all.extend_from_slice(match chunk {
+                Chunk::Own(bytes) => bytes,
+                Chunk::Shared(bytes) => bytes,
             });
         }
         all
@@ -90,20 +90,20 @@ impl Writer {
     pub(super) fn into_frame(mut self) -> Frame {
         let size = u32::try_from(self.len() - 4).expect("a frame is far below 2 GiB");
         self.close();
-        if let Some(Piece::Own(first)) = self.done.first_mut() {
+        if let Some(Chunk::Own(first)) = self.done.first_mut() {
             first[..4].copy_from_slice(&size.to_be_bytes());
         }
-        let pieces = self.done.into_iter().map(|piece| match piece {
-            Piece::Own(bytes) => Bytes::from(bytes),
-            Piece::Shared(bytes) => bytes,
+        let chunks = self.done.into_iter().map(|chunk| match chunk {
+            Chunk::Own(bytes) => Bytes::from(bytes),
+            Chunk::Shared(bytes) => bytes,
         });
-        Frame(pieces.collect())
+        Frame(chunks.collect())
     }
 
     fn close(&mut self) {
         if !self.open.is_empty() {
             self.done_bytes += self.open.len();
-            self.done.push(Piece::Own(core::mem::take(&mut self.open)));
+            self.done.push(Chunk::Own(core::mem::take(&mut self.open)));
         }
     }
 }

@@ -10,8 +10,8 @@
 //! contiguous.
 //!
 //! Compaction keeps the newest record for each key; tombstones until `delete.retention.ms` after
-//! this gateway first saw them, and until the mirrors have sent them; [pinned](selection::is_pinned)
-//! batches, emptied if necessary; and all records beyond the map.
+//! this gateway first saw them, and until the mirrors have sent them;
+//! [pinned](selection::is_pinned) batches, emptied if necessary; and all records beyond the map.
 //!
 //! A batch that cannot be read, or has more records than fit in the map, is kept intact. So are all
 //! tombstones after it, because it may contain records that they delete. An interrupted job leaves
@@ -25,12 +25,12 @@
 mod selection;
 
 use crate::api::{FetchSpec, Replacement};
+use crate::maintenance::compaction::map::OffsetMap;
+use crate::maintenance::rewrite::Request;
 use crate::policy::Compaction;
 use crate::stats::CompactionStats;
 use crate::store::index::partition::Partition;
 use crate::store::layout::frame::FRAME_HEADER_BYTES;
-use crate::maintenance::compaction::map::OffsetMap;
-use crate::maintenance::rewrite::Want;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -44,11 +44,11 @@ use weir_protocol::types::{Offset, PartitionNumber};
 enum Pass {
     Fill,
     Rewrite,
-    Over,
+    Done,
 }
 
 #[derive(Debug)]
-struct Open {
+struct CurrentBatch {
     header: Header,
     stored: Bytes,
     /// The uncompressed batch, once it is available.
@@ -56,7 +56,7 @@ struct Open {
     /// Whether decompression or compression failed.
     opaque: bool,
     /// The rewritten batch, compressed.
-    less: Option<Bytes>,
+    rewritten: Option<Bytes>,
 }
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ pub struct Job {
     at: Offset,
     map: OffsetMap,
     read: VecDeque<Bytes>,
-    open: Option<Open>,
+    current: Option<CurrentBatch>,
     /// A range of removed offsets that has not been added to `out` yet.
     hole: Option<Range<Offset>>,
     /// All batches below this offset are rewritten, even if they are unchanged.
@@ -125,7 +125,7 @@ impl Job {
             at: dirty,
             map,
             read: VecDeque::new(),
-            open: None,
+            current: None,
             hole: None,
             copy_until: Offset::ZERO,
             keeps_tombstones: false,
@@ -149,8 +149,8 @@ impl Job {
 
     /// Aborts the job after a truncation, because the map may refer to truncated records.
     pub fn abort(&mut self) {
-        (self.pass, self.end) = (Pass::Over, Offset::ZERO);
-        (self.open, self.hole) = (None, None);
+        (self.pass, self.end) = (Pass::Done, Offset::ZERO);
+        (self.current, self.hole) = (None, None);
         self.read.clear();
         self.out.clear();
         self.out_bytes = 0;
@@ -160,44 +160,44 @@ impl Job {
         self.map.keys()
     }
 
-    /// Runs until the job needs something, and returns that request. [`Want::Nothing`] means that
-    /// the job has finished.
-    pub fn next(&mut self, partition: &Partition) -> Want {
+    /// Runs until the job needs something, and returns that request. [`Request::Nothing`] means
+    /// that the job has finished.
+    pub fn next(&mut self, partition: &Partition) -> Request {
         loop {
             if self.out_bytes >= self.part_bytes {
-                return Want::Replace(self.number, self.take_part());
+                return Request::Replace(self.number, self.take_part());
             }
             if self.worked >= TURN_BYTES {
                 self.worked = 0;
-                return Want::Turn;
+                return Request::Yield;
             }
-            if self.pass == Pass::Over {
+            if self.pass == Pass::Done {
                 return match self.out.is_empty() {
-                    true => Want::Nothing,
-                    false => Want::Replace(self.number, core::mem::take(&mut self.out)),
+                    true => Request::Nothing,
+                    false => Request::Replace(self.number, core::mem::take(&mut self.out)),
                 };
             }
-            let Some(open) = self.open.take() else {
-                if let Some(want) = self.next_batch(partition) {
-                    return want;
+            let Some(current) = self.current.take() else {
+                if let Some(request) = self.next_batch(partition) {
+                    return request;
                 }
                 continue;
             };
-            if !open.is_readable() {
-                let batch = open.stored.clone();
-                self.open = Some(open);
-                return Want::Unpack(batch);
+            if !current.is_readable() {
+                let batch = current.stored.clone();
+                self.current = Some(current);
+                return Request::Unpack(batch);
             }
-            self.worked += open.plain.as_ref().map_or(0, Bytes::len);
-            let want = match self.pass {
+            self.worked += current.plain.as_ref().map_or(0, Bytes::len);
+            let request = match self.pass {
                 Pass::Fill => {
-                    self.fill(open, partition);
+                    self.fill(current, partition);
                     None
                 }
-                _ => self.rewrite(open, partition),
+                _ => self.rewrite(current, partition),
             };
-            if let Some(want) = want {
-                return want;
+            if let Some(request) = request {
+                return request;
             }
         }
     }
@@ -216,7 +216,7 @@ impl Job {
     }
 
     /// Makes the next buffered batch the current one, or returns a request to read more.
-    fn next_batch(&mut self, partition: &Partition) -> Option<Want> {
+    fn next_batch(&mut self, partition: &Partition) -> Option<Request> {
         if self.at < partition.log_start {
             self.at = partition.log_start;
             self.hole = None;
@@ -226,7 +226,7 @@ impl Job {
             return None;
         }
         let Some(stored) = self.read.pop_front() else {
-            return Some(Want::Read(FetchSpec {
+            return Some(Request::Read(FetchSpec {
                 partition: self.number,
                 from: self.at,
                 end: self.end,
@@ -246,7 +246,7 @@ impl Job {
         }
         let plain = header.codec() == Some(Codec::None);
         let plain = plain.then(|| stored.clone());
-        self.open = Some(Open { header, stored, plain, opaque: false, less: None });
+        self.current = Some(CurrentBatch { header, stored, plain, opaque: false, rewritten: None });
         None
     }
 
@@ -259,7 +259,7 @@ impl Job {
             }
             _ => {
                 self.write_hole();
-                self.pass = Pass::Over;
+                self.pass = Pass::Done;
             }
         }
     }
@@ -285,16 +285,16 @@ impl Job {
 
     /// Handles the result of decompressing or compressing the current batch.
     pub fn repacked(&mut self, batch: Option<Bytes>) {
-        let Some(open) = &mut self.open else { return };
+        let Some(current) = &mut self.current else { return };
         match batch {
-            Some(batch) if open.plain.is_none() => open.plain = Some(batch),
-            Some(batch) => open.less = Some(batch),
-            None => open.opaque = true,
+            Some(batch) if current.plain.is_none() => current.plain = Some(batch),
+            Some(batch) => current.rewritten = Some(batch),
+            None => current.opaque = true,
         }
     }
 
-    fn fill(&mut self, open: Open, partition: &Partition) {
-        let header = &open.header;
+    fn fill(&mut self, current: CurrentBatch, partition: &Partition) {
+        let header = &current.header;
         let end = header.last_offset().plus(1);
         let too_young = end > self.young;
         // The newest batch is not compacted, as in Kafka's active segment, so that the last offset
@@ -306,8 +306,8 @@ impl Job {
         }
         let keys = header.records_count as usize;
         let counts = !header.is_control() && !is_aborted(header, partition);
-        if let Some(plain) = open.records().filter(|_| counts) {
-            if self.map.has_room(keys, header.last_offset()) {
+        if let Some(plain) = current.records().filter(|_| counts) {
+            if self.map.has_space(keys, header.last_offset()) {
                 let section = plain.get(batch::HEADER_BYTES..).unwrap_or_default();
                 for record in batch::records(section, header.records_count).flatten() {
                     if let Some(key) = record.key {
@@ -315,7 +315,7 @@ impl Job {
                         self.map.put(key, offset);
                     }
                 }
-            } else if !self.map.never_holds(keys) {
+            } else if !self.map.exceeds_capacity(keys) {
                 self.end = self.at;
                 return;
             }
@@ -323,14 +323,14 @@ impl Job {
         self.at = end;
     }
 
-    fn rewrite(&mut self, mut open: Open, partition: &Partition) -> Option<Want> {
-        let header = open.header;
-        if let Some(less) = open.less.take() {
-            self.replace(&open, less, partition);
+    fn rewrite(&mut self, mut current: CurrentBatch, partition: &Partition) -> Option<Request> {
+        let header = current.header;
+        if let Some(rewritten) = current.rewritten.take() {
+            self.replace(&current, rewritten, partition);
             return None;
         }
         if header.is_control() {
-            self.rewrite_marker(open, partition);
+            self.rewrite_marker(current, partition);
             return None;
         }
         if header.is_transactional() && header.records_count > 0 {
@@ -339,44 +339,44 @@ impl Job {
         let is_pinned = selection::is_pinned(&header, partition);
         if is_aborted(&header, partition) {
             match is_pinned {
-                _ if header.records_count == 0 => self.keep(open),
-                true => self.replace(&open, Bytes::from(batch::emptied(&header)), partition),
+                _ if header.records_count == 0 => self.keep(current),
+                true => self.replace(&current, Bytes::from(batch::emptied(&header)), partition),
                 false => self.remove(&header, partition),
             }
             return None;
         }
-        let unmapped = self.map.never_holds(header.records_count as usize);
-        let Some(plain) = open.records().filter(|_| !unmapped).cloned() else {
+        let unmapped = self.map.exceeds_capacity(header.records_count as usize);
+        let Some(plain) = current.records().filter(|_| !unmapped).cloned() else {
             self.keeps_tombstones = true;
-            self.keep(open);
+            self.keep(current);
             return None;
         };
-        let verdict = self.select(&header, &plain, partition);
-        if verdict.kept == header.records_count && verdict.horizon.is_none() {
-            match verdict.kept == 0 && !is_pinned {
+        let selection = self.select(&header, &plain, partition);
+        if selection.kept == header.records_count && selection.horizon.is_none() {
+            match selection.kept == 0 && !is_pinned {
                 true => self.remove(&header, partition),
-                false => self.keep(open),
+                false => self.keep(current),
             }
             return None;
         }
-        let mut keeps = verdict.keeps.into_iter();
+        let mut keeps = selection.keeps.into_iter();
         let keep = |_: &Record<'_>| keeps.next().unwrap_or(true);
-        match batch::rewrite(&header, &plain, verdict.horizon, keep) {
-            Ok(Some(less)) => {
+        match batch::rewrite(&header, &plain, selection.horizon, keep) {
+            Ok(Some(rewritten)) => {
                 let codec = self.settings.codec.or(header.codec()).unwrap_or(Codec::None);
-                let less = Bytes::from(less);
-                let plain = codec == Codec::None && less.len() <= self.batch_bytes_max;
+                let rewritten = Bytes::from(rewritten);
+                let plain = codec == Codec::None && rewritten.len() <= self.batch_bytes_max;
                 if plain {
-                    self.replace(&open, less, partition);
+                    self.replace(&current, rewritten, partition);
                     return None;
                 }
                 let own = header.codec().filter(|own| *own != Codec::None);
                 let codec = if codec == Codec::None { own.unwrap_or(Codec::Zstd) } else { codec };
-                self.open = Some(open);
-                Some(Want::Pack(less, codec))
+                self.current = Some(current);
+                Some(Request::Pack(rewritten, codec))
             }
             Ok(None) if is_pinned => {
-                self.replace(&open, Bytes::from(batch::emptied(&header)), partition);
+                self.replace(&current, Bytes::from(batch::emptied(&header)), partition);
                 None
             }
             Ok(None) => {
@@ -388,31 +388,31 @@ impl Job {
     }
 
     /// Keeps a batch unchanged. It is copied if an earlier batch in its slot was rewritten.
-    fn keep(&mut self, open: Open) {
-        let header = open.header;
+    fn keep(&mut self, current: CurrentBatch) {
+        let header = current.header;
         self.write_hole();
-        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + open.stored.len() as u64);
+        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + current.stored.len() as u64);
         if header.last_offset() < self.copy_until {
-            self.push_batch(open.stored);
+            self.push_batch(current.stored);
         }
         self.at = header.last_offset().plus(1);
     }
 
-    fn replace(&mut self, open: &Open, less: Bytes, partition: &Partition) {
-        let header = open.header;
+    fn replace(&mut self, current: &CurrentBatch, rewritten: Bytes, partition: &Partition) {
+        let header = current.header;
         self.write_hole();
-        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + less.len() as u64);
-        match less.len() <= self.batch_bytes_max {
+        self.kept_bytes = self.kept_bytes.map(|bytes| bytes + rewritten.len() as u64);
+        match rewritten.len() <= self.batch_bytes_max {
             true => {
-                let left = Header::parse(&less).map_or(0, |less| less.records_count);
+                let left = Header::parse(&rewritten).map_or(0, |rewritten| rewritten.records_count);
                 self.stats.removed_records += u64::from(header.records_count.abs_diff(left));
-                self.push_batch(less);
+                self.push_batch(rewritten);
             }
             // The rewritten batch would be larger than the limit: the old one is kept.
             false => {
                 self.keeps_tombstones = true;
                 if header.last_offset() < self.copy_until {
-                    self.push_batch(open.stored.clone());
+                    self.push_batch(current.stored.clone());
                 }
             }
         }
@@ -466,7 +466,7 @@ impl Job {
     }
 }
 
-impl Open {
+impl CurrentBatch {
     /// Whether the batch needs no decompression before it is processed.
     fn is_readable(&self) -> bool {
         self.plain.is_some() || self.opaque || self.header.is_control()

@@ -30,8 +30,8 @@ pub struct OffsetMap {
 impl OffsetMap {
     /// Creates a map large enough for `offsets` distinct keys, up to the maximum size.
     pub fn new(secret: &[u8; 16], offsets: i64) -> OffsetMap {
-        let wanted = offsets.clamp(ENTRIES_MIN as i64, ENTRIES as i64) as usize * 2;
-        OffsetMap::with_entries(secret, wanted.next_power_of_two().min(ENTRIES))
+        let requested = offsets.clamp(ENTRIES_MIN as i64, ENTRIES as i64) as usize * 2;
+        OffsetMap::with_entries(secret, requested.next_power_of_two().min(ENTRIES))
     }
 
     pub fn with_entries(secret: &[u8; 16], entries: usize) -> OffsetMap {
@@ -57,11 +57,11 @@ impl OffsetMap {
     }
 
     /// Whether this many keys would not fit even in an empty map.
-    pub fn never_holds(&self, keys: usize) -> bool {
+    pub fn exceeds_capacity(&self, keys: usize) -> bool {
         keys > self.keys_max()
     }
 
-    pub fn has_room(&self, keys: usize, last: Offset) -> bool {
+    pub fn has_space(&self, keys: usize, last: Offset) -> bool {
         let within = self.used == 0 || last.0.saturating_sub(self.base.0) < i64::from(EMPTY);
         within && self.used.saturating_add(keys) <= self.keys_max()
     }
@@ -152,7 +152,7 @@ mod tests {
     use weir_protocol::rng::Rng;
 
     #[test]
-    fn hashes_are_those_of_the_reference() {
+    fn hashes_match_the_reference_implementation() {
         // The first and last test vectors of the authors' reference code. The key's bytes count
         // from 0 to 15, and the input's from 0.
         let key = [0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908];
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn the_map_knows_the_newest_offset_of_each_key_until_it_is_full() {
+    fn the_map_tracks_the_newest_offset_of_each_key_until_it_is_full() {
         for seed in 0..50 {
             let mut rng = Rng::new(seed);
             let mut map = OffsetMap::with_entries(b"a store's number", 64);
             let mut model: BTreeMap<Vec<u8>, Offset> = BTreeMap::new();
             for offset in 1000..1200 {
-                if !map.has_room(1, Offset(offset)) {
+                if !map.has_space(1, Offset(offset)) {
                     assert_eq!(model.len(), 48);
                     break;
                 }
@@ -181,7 +181,7 @@ mod tests {
                 let key = vec![b'k'; len];
                 assert_eq!(map.get(&key), model.get(&key).copied(), "seed {seed}");
             }
-            assert!(!map.has_room(0, Offset(1000 + i64::from(EMPTY))));
+            assert!(!map.has_space(0, Offset(1000 + i64::from(EMPTY))));
         }
     }
 }

@@ -19,14 +19,14 @@ mod job;
 mod map;
 
 use crate::api::{FetchError, ReplaceError};
+use crate::maintenance::compaction::job::Job;
+use crate::maintenance::compaction::map::OffsetMap;
+use crate::maintenance::rewrite::{Request, Response, Task};
 use crate::policy::{Compaction, RetentionClass};
 use crate::stats::CompactionStats;
 use crate::store::Store;
 use crate::store::index::partition::Partition;
-use crate::store::replace::Began;
-use crate::maintenance::compaction::job::Job;
-use crate::maintenance::compaction::map::OffsetMap;
-use crate::maintenance::rewrite::{Got, Task, Want};
+use crate::store::replace::CompactionStart;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use weir_protocol::types::{Offset, PartitionNumber};
@@ -63,17 +63,17 @@ pub struct Compactor {
     is_writing: bool,
     /// A finished job whose progress has not been recorded yet.
     ended: Option<Box<Job>>,
-    began: Began,
+    started: CompactionStart,
     is_internal: bool,
     /// The partition's end when the job began.
-    began_end: Offset,
+    end_at_start: Offset,
     /// The end offsets of partitions that had nothing to compact. They are skipped until they grow.
     fruitless: BTreeMap<PartitionNumber, Offset>,
     /// Bytes appended to compacted partitions since the last check.
     fresh_bytes: u64,
-    /// The free slots and the next `seg_seq` when a job last ended for lack of room. No job begins
+    /// The free slots and the next `seg_seq` when a job last ended for lack of space. No job starts
     /// until they change or retention is applied.
-    no_room_at: Option<(u32, u64)>,
+    no_space_at: Option<(u32, u64)>,
     pub stats: CompactionStats,
 }
 
@@ -82,7 +82,7 @@ impl Compactor {
         self.job.is_none()
     }
 
-    /// Whether the running job is one that [`Urgency::Internal`] would begin.
+    /// Whether the running job is one that [`Urgency::Internal`] would start.
     pub fn is_internal(&self) -> bool {
         self.job.is_some() && self.is_internal
     }
@@ -104,7 +104,7 @@ impl Compactor {
             && job.end() > from
         {
             job.abort();
-            self.began_end = Offset(-1);
+            self.end_at_start = Offset(-1);
         }
     }
 
@@ -119,21 +119,21 @@ impl Compactor {
         awaited
     }
 
-    /// Lets a job begin even if the last one found no room.
-    pub fn look_again(&mut self) {
-        self.no_room_at = None;
+    /// Lets a job start even if the last one found no space.
+    pub fn recheck(&mut self) {
+        self.no_space_at = None;
     }
 
     /// The dirty bytes of all partitions that urgent compaction would work on.
     pub fn backlog_bytes(&self, store: &Store) -> u64 {
-        self.candidates(store, Urgency::Urgent).map(|(dirt, ..)| dirt.bytes).sum()
+        self.candidates(store, Urgency::Urgent).map(|(dirtiness, ..)| dirtiness.bytes).sum()
     }
 
     fn candidates(
         &self,
         store: &Store,
         urgency: Urgency,
-    ) -> impl Iterator<Item = (Dirt, PartitionNumber, Compaction)> {
+    ) -> impl Iterator<Item = (Dirtiness, PartitionNumber, Compaction)> {
         let (clock, open_ms) = (store.clock().date_ms(), store.clock().open_ms);
         store.partitions().iter().filter_map(move |(&number, partition)| {
             let settings = partition.policy.cleanup.compact?;
@@ -148,24 +148,25 @@ impl Compactor {
             if urgency == Urgency::Usual && partition.needs_measuring() {
                 return None;
             }
-            let dirt = partition.dirt(&settings, open_ms, urgency)?;
-            let is_urgent = urgency != Urgency::Usual && dirt.ratio >= URGENT_RATIO_MIN;
-            let is_due = is_urgent || partition.is_due(dirt, &settings, clock);
-            is_due.then_some((dirt, number, settings))
+            let dirtiness = partition.dirtiness(&settings, open_ms, urgency)?;
+            let is_urgent = urgency != Urgency::Usual && dirtiness.ratio >= URGENT_RATIO_MIN;
+            let is_due = is_urgent || partition.is_due(dirtiness, &settings, clock);
+            is_due.then_some((dirtiness, number, settings))
         })
     }
 
     /// Starts a job for the partition that needs it most. Returns whether there is one.
     pub fn choose(&mut self, store: &Store, urgency: Urgency) -> bool {
         self.fresh_bytes = 0;
-        if self.no_room_at == Some((store.space().free(), store.space().next_seg_seq)) {
+        if self.no_space_at == Some((store.space().free(), store.space().next_seg_seq)) {
             return false;
         }
         let (clock, open_ms) = (store.clock().date_ms(), store.clock().open_ms);
-        let dirtiest = self.candidates(store, urgency).max_by_key(|(dirt, ..)| match urgency {
-            Urgency::Usual => dirt.ratio,
-            Urgency::Urgent | Urgency::Internal => dirt.bytes,
-        });
+        let dirtiest =
+            self.candidates(store, urgency).max_by_key(|(dirtiness, ..)| match urgency {
+                Urgency::Usual => dirtiness.ratio,
+                Urgency::Urgent | Urgency::Internal => dirtiness.bytes,
+            });
         let Some((_, number, settings)) = dirtiest else { return false };
         let partition = &store.partitions()[&number];
         // The log start may lie inside a batch, all of whose records then go into the map.
@@ -178,8 +179,8 @@ impl Compactor {
         job.part_bytes = store.move_bytes_max();
         self.job = Some(Box::new(job));
         self.is_internal = is_small_internal(store, partition);
-        self.began = Began { date_ms: clock, appended_bytes: partition.appended_bytes };
-        self.began_end = partition.final_end();
+        self.started = CompactionStart { date_ms: clock, appended_bytes: partition.appended_bytes };
+        self.end_at_start = partition.final_end();
         true
     }
 
@@ -188,60 +189,62 @@ impl Compactor {
         let Some(job) = self.ended.take() else { return false };
         let Some(partition) = store.partitions().get(&job.number) else { return false };
         let progress = job.end() > partition.cleaned;
-        store.note_compacted(job.number, job.end(), self.began);
+        store.note_compacted(job.number, job.end(), self.started);
         if let Some(bytes) = job.kept_bytes() {
             store.correct_runs(job.number, job.end(), bytes);
         }
         match progress {
             true => self.stats.jobs += 1,
-            false => drop(self.fruitless.insert(job.number, self.began_end)),
+            false => drop(self.fruitless.insert(job.number, self.end_at_start)),
         }
         progress
     }
 }
 
 impl Task for Compactor {
-    fn next(&mut self, store: &Store) -> Want {
-        let Some(job) = &mut self.job else { return Want::Nothing };
+    fn next(&mut self, store: &Store) -> Request {
+        let Some(job) = &mut self.job else { return Request::Nothing };
         let known = store.partitions().get(&job.number);
         let Some(partition) = known.filter(|one| one.policy.cleanup.compact.is_some()) else {
             self.job = None;
-            return Want::Nothing;
+            return Request::Nothing;
         };
-        let want = job.next(partition);
+        let request = job.next(partition);
         let CompactionStats { read_bytes, removed_records, .. } = core::mem::take(&mut job.stats);
         self.stats.read_bytes += read_bytes;
         self.stats.removed_records += removed_records;
         (self.stats.map_keys, self.stats.map_keys_max) = job.map_keys();
-        self.is_writing = matches!(want, Want::Replace(..));
-        if let Want::Nothing = want {
+        self.is_writing = matches!(request, Request::Replace(..));
+        if let Request::Nothing = request {
             self.ended = self.job.take();
         }
-        want
+        request
     }
 
-    fn take(&mut self, store: &Store, got: Got) -> Want {
+    fn on_response(&mut self, store: &Store, response: Response) -> Request {
         self.is_writing = false;
-        let Some(job) = &mut self.job else { return Want::Nothing };
-        match got {
-            Got::Batches(Ok(batches)) => job.feed(batches),
-            Got::Batches(Err(FetchError::Damaged { until })) => job.skip(until),
+        let Some(job) = &mut self.job else { return Request::Nothing };
+        match response {
+            Response::Batches(Ok(batches)) => job.feed(batches),
+            Response::Batches(Err(FetchError::Damaged { until })) => job.skip(until),
             // The log start has advanced, and the job's next read starts there.
-            Got::Batches(Err(FetchError::OutOfRange)) => {}
-            Got::Batches(Err(FetchError::UnknownPartition | FetchError::Device)) => self.job = None,
-            Got::Repacked(batch) => job.repacked(batch),
-            Got::Replaced(Err(ReplaceError::Full)) => {
+            Response::Batches(Err(FetchError::OutOfRange)) => {}
+            Response::Batches(Err(FetchError::UnknownPartition | FetchError::Device)) => {
+                self.job = None
+            }
+            Response::Repacked(batch) => job.repacked(batch),
+            Response::Replaced(Err(ReplaceError::Full)) => {
                 log::debug!("partition {}: compaction is waiting for free space", job.number.0);
-                self.no_room_at = Some((store.space().free(), store.space().next_seg_seq));
+                self.no_space_at = Some((store.space().free(), store.space().next_seg_seq));
                 self.job = None;
             }
-            Got::Replaced(Err(error)) => {
+            Response::Replaced(Err(error)) => {
                 log::warn!("partition {}: compaction failed: {error:?}", job.number.0);
                 self.job = None;
             }
-            Got::Replaced(Ok(_)) | Got::Index | Got::Slot(_) => {}
+            Response::Replaced(Ok(_)) | Response::Index | Response::Slot(_) => {}
         }
-        Want::Nothing
+        Request::Nothing
     }
 }
 
@@ -252,7 +255,7 @@ fn is_small_internal(store: &Store, partition: &Partition) -> bool {
 
 /// The part of a partition that has never been compacted and is old enough to be.
 #[derive(Clone, Copy, Debug)]
-struct Dirt {
+struct Dirtiness {
     bytes: u64,
     /// Its share of the partition's bytes, in thousandths.
     ratio: u64,
@@ -271,7 +274,12 @@ impl Partition {
         }
     }
 
-    fn dirt(&self, settings: &Compaction, open_ms: i64, urgency: Urgency) -> Option<Dirt> {
+    fn dirtiness(
+        &self,
+        settings: &Compaction,
+        open_ms: i64,
+        urgency: Urgency,
+    ) -> Option<Dirtiness> {
         let dirty = self.first_dirty();
         let young = self.young_from(settings, open_ms);
         let (mut dirty_bytes, mut dirty_bytes_max, mut bytes) = (0, 0, 0);
@@ -283,7 +291,7 @@ impl Partition {
                 dirty_bytes_max += u64::from(run.bytes);
             }
         }
-        // The estimate by offsets is far too low for a run that begins with a large hole, and in a
+        // The estimate by offsets is far too low for a run that starts with a large hole, and in a
         // full log no further run follows.
         let dirty_bytes = match urgency {
             Urgency::Usual => dirty_bytes,
@@ -291,13 +299,13 @@ impl Partition {
             Urgency::Internal => dirty_bytes_max,
         };
         let ratio = (dirty_bytes * 1000).checked_div(bytes)?;
-        (dirty_bytes > 0).then_some(Dirt { bytes: dirty_bytes, ratio })
+        (dirty_bytes > 0).then_some(Dirtiness { bytes: dirty_bytes, ratio })
     }
 
     /// Whether compaction is due according to the topic's configs.
-    fn is_due(&self, dirt: Dirt, settings: &Compaction, clock: Option<i64>) -> bool {
-        let enough = dirt.bytes >= DIRTY_BYTES_MIN
-            && dirt.ratio >= u64::from(settings.dirty_ratio_per_mille);
+    fn is_due(&self, dirtiness: Dirtiness, settings: &Compaction, clock: Option<i64>) -> bool {
+        let enough = dirtiness.bytes >= DIRTY_BYTES_MIN
+            && dirtiness.ratio >= u64::from(settings.dirty_ratio_per_mille);
         let waited = self
             .dirty_since
             .zip(clock)

@@ -5,10 +5,10 @@ mod transactions;
 use super::job::Job;
 use super::map::OffsetMap;
 use crate::flip;
+use crate::maintenance::rewrite::Request;
 use crate::store::index::partition::Partition;
 use crate::store::index::runs::Run;
 use crate::store::layout::arrivals::Mark;
-use crate::maintenance::rewrite::Want;
 use crate::{Compaction, Replacement, RetentionClass};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -118,11 +118,11 @@ impl World {
         let mut left = writes;
         loop {
             match job.next(&self.partition) {
-                Want::Read(spec) => self.read(&mut job, spec.from, spec.end),
-                Want::Unpack(batch) => job.repacked(flip::unpack(&batch).bytes()),
-                Want::Pack(batch, codec) => job.repacked(flip::pack(&batch, codec).bytes()),
-                Want::Turn => {}
-                Want::Replace(_, replacements) => {
+                Request::Read(spec) => self.read(&mut job, spec.from, spec.end),
+                Request::Unpack(batch) => job.repacked(flip::unpack(&batch).bytes()),
+                Request::Pack(batch, codec) => job.repacked(flip::pack(&batch, codec).bytes()),
+                Request::Yield => {}
+                Request::Replace(_, replacements) => {
                     for replacement in replacements {
                         if left == 0 {
                             return;
@@ -131,8 +131,8 @@ impl World {
                         self.replace(replacement);
                     }
                 }
-                Want::Nothing => break,
-                want => unreachable!("compaction wants {want:?}"),
+                Request::Nothing => break,
+                request => unreachable!("compaction wants {request:?}"),
             }
         }
         self.partition.cleaned = self.partition.cleaned.max(job.end());
@@ -169,8 +169,8 @@ impl World {
         if batch.is_none() {
             self.partition.producers.transactions.remove(&(base..end));
         }
-        let gone: Vec<Offset> = self.batches.range(base..end).map(|(base, _)| *base).collect();
-        for old in gone {
+        let removed: Vec<Offset> = self.batches.range(base..end).map(|(base, _)| *base).collect();
+        for old in removed {
             let old = self.batches.remove(&old).unwrap();
             let header = Header::parse(&old).unwrap();
             assert!(header.last_offset() < end, "whole batches are replaced");
@@ -267,7 +267,7 @@ fn check(seed: u64) {
 }
 
 #[test]
-fn a_compacted_partition_has_of_each_key_the_newest_record_where_it_was() {
+fn compaction_keeps_the_newest_record_of_each_key_at_its_offset() {
     for seed in 0..300 {
         check(seed);
     }
@@ -363,7 +363,7 @@ fn a_batch_with_too_many_keys_for_the_map_keeps_its_tombstones() {
 }
 
 #[test]
-fn young_records_and_those_of_transactions_are_left_alone() {
+fn young_records_and_open_transactions_are_not_compacted() {
     let mut world = World::new(1);
     world.settings.min_lag_ms = 100;
     for _ in 0..50 {

@@ -22,7 +22,7 @@ pub struct RetentionClock {
     /// The total time for which the log has been open, in milliseconds.
     pub open_ms: i64,
     /// The wall-clock time at which `open_ms` was 0, extrapolated from the first reading.
-    pub began: Option<WallTime>,
+    pub origin: Option<WallTime>,
     /// The latest reading of the wall clock.
     pub wall: Option<WallTime>,
     /// The time of that reading; `None` if it predates this restart.
@@ -35,13 +35,13 @@ impl RetentionClock {
     /// Resumes the clock when the log opens. If no wall-clock reading was stored, the newest record
     /// timestamp serves as the latest one.
     pub fn start(stored: StoredClock, now: Time, newest: i64) -> RetentionClock {
-        let StoredClock { open_ms, began, wall } = stored;
+        let StoredClock { open_ms, origin, wall } = stored;
         let wall = wall.or(Some(WallTime(newest)).filter(|newest| newest.0 > 0));
-        RetentionClock { open_ms, began, wall, wall_at: None, at: now }
+        RetentionClock { open_ms, origin, wall, wall_at: None, at: now }
     }
 
     pub fn stored(&self) -> StoredClock {
-        StoredClock { open_ms: self.open_ms, began: self.began, wall: self.wall }
+        StoredClock { open_ms: self.open_ms, origin: self.origin, wall: self.wall }
     }
 
     pub fn advance(&mut self, now: Time) {
@@ -53,13 +53,13 @@ impl RetentionClock {
     /// The clock as a date: the time that the wall clock would show if its first reading had been
     /// right and the gateway had never been off. `None` until the wall clock has been read once.
     pub fn date_ms(&self) -> Option<i64> {
-        self.began.map(|WallTime(began)| began.saturating_add(self.open_ms))
+        self.origin.map(|WallTime(origin)| origin.saturating_add(self.open_ms))
     }
 
     /// Logs a jump of the wall clock. Returns whether it jumped while the gateway ran.
     pub fn compare(&mut self, now: Time, WallTime(wall): WallTime) -> bool {
         self.advance(now);
-        self.began.get_or_insert(WallTime(wall.saturating_sub(self.open_ms)));
+        self.origin.get_or_insert(WallTime(wall.saturating_sub(self.open_ms)));
         let elapsed_ms = now.since(self.wall_at.unwrap_or(now)).0 / 1_000_000;
         let elapsed_ms = i64::try_from(elapsed_ms).unwrap_or(i64::MAX);
         let due = self.wall.map_or(wall, |WallTime(last)| last.saturating_add(elapsed_ms));

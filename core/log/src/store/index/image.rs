@@ -8,7 +8,7 @@
 //! root:    u8 version, 2
 //!          u64 as_of, the last group_seq that it covers
 //!          uvarint parts; for each:
-//!            uvarint slot, u64 seg_seq, uvarint where its frame begins, uvarint bytes of the frame
+//!            uvarint slot, u64 seg_seq, uvarint where its frame starts, uvarint bytes of the frame
 //!          the last chunk of the stream
 //! stream:  u32 boot_epoch, u64 next seg_seq
 //!          4 lanes: u64 last group_seq, u32 its checksum, u64 last seg_seq
@@ -59,7 +59,7 @@ const VERSION: u8 = 2;
 
 /// The position of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartPlace {
+pub struct PartPosition {
     pub slot: u32,
     pub seg_seq: u64,
     pub at: u32,
@@ -170,7 +170,7 @@ pub fn put_partition(
     }
 }
 
-pub fn root(as_of: u64, parts: &[PartPlace], last: &[u8]) -> Bytes {
+pub fn root(as_of: u64, parts: &[PartPosition], last: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(16 + parts.len() * 24 + last.len());
     out.push(VERSION);
     out.extend_from_slice(&as_of.to_be_bytes());
@@ -187,7 +187,7 @@ pub fn root(as_of: u64, parts: &[PartPlace], last: &[u8]) -> Bytes {
 
 /// Parses a root: the group_seq that it covers, the positions of its parts, and the end of the
 /// stream.
-pub fn parse_root(body: Bytes) -> Result<(u64, Vec<PartPlace>, Bytes)> {
+pub fn parse_root(body: Bytes) -> Result<(u64, Vec<PartPosition>, Bytes)> {
     let mut input = Reader::new(body);
     let version = input.u8()?;
     if version != VERSION {
@@ -197,7 +197,7 @@ pub fn parse_root(body: Bytes) -> Result<(u64, Vec<PartPlace>, Bytes)> {
     let as_of = input.u64()?;
     let mut parts = Vec::new();
     for _ in 0..input.uvarint()? {
-        parts.push(PartPlace {
+        parts.push(PartPosition {
             slot: input.uvarint()?,
             seg_seq: input.u64()?,
             at: input.uvarint()?,

@@ -113,7 +113,7 @@ impl Partition {
     pub fn note_epoch_anywhere(&mut self, epoch: LeaderEpoch, start: Offset) {
         match self.epochs.binary_search_by_key(&epoch, |&(known, _)| known) {
             Ok(found) => self.epochs[found].1 = self.epochs[found].1.min(start),
-            Err(place) => self.epochs.insert(place, (epoch, start)),
+            Err(position) => self.epochs.insert(position, (epoch, start)),
         }
     }
 
@@ -423,11 +423,11 @@ impl Partition {
         self.runs.get(last).map(|run| run.slot)
     }
 
-    /// Applies a truncation and returns the slots of the removed runs. `gone`, if known, is an
+    /// Applies a truncation and returns the slots of the removed runs. `removed`, if known, is an
     /// upper bound on the bytes removed from the last remaining run.
-    pub fn truncate(&mut self, truncation: &Truncation, gone: Option<u32>) -> Vec<u32> {
+    pub fn truncate(&mut self, truncation: &Truncation, removed: Option<u32>) -> Vec<u32> {
         let from = truncation.from();
-        let slots = self.truncate_runs(from, gone);
+        let slots = self.truncate_runs(from, removed);
         self.epochs.retain(|&(_, start)| start < from);
         self.producers.truncate(from);
         self.arrivals.truncate(from);
@@ -446,7 +446,7 @@ impl Partition {
         slots
     }
 
-    fn truncate_runs(&mut self, from: Offset, gone: Option<u32>) -> Vec<u32> {
+    fn truncate_runs(&mut self, from: Offset, removed: Option<u32>) -> Vec<u32> {
         let mut slots = Vec::new();
         let first = self.runs.below(from);
         for run in (first..self.runs.len()).map(|index| self.runs.at(index)) {
@@ -461,9 +461,9 @@ impl Partition {
         for index in (0..len).filter(|&index| hit(self.runs.at(index).slot)).collect::<Vec<_>>() {
             let run = self.runs.at(index);
             // The removed bytes may be counted in this run.
-            let gone = gone.filter(|_| index + 1 == len).unwrap_or(u32::MAX).min(run.bytes);
-            self.runs.set(index, Run { bytes: run.bytes - gone, ..run });
-            self.bytes -= u64::from(gone);
+            let removed = removed.filter(|_| index + 1 == len).unwrap_or(u32::MAX).min(run.bytes);
+            self.runs.set(index, Run { bytes: run.bytes - removed, ..run });
+            self.bytes -= u64::from(removed);
         }
         slots
     }

@@ -65,8 +65,8 @@ impl Pack for Run {
         if self.slot >> 20 != 0 || self.bytes >> 26 != 0 || timestamp >> 42 != 0 {
             return None;
         }
-        let place = u128::from(self.slot) << 26 | u128::from(self.bytes);
-        Some(place << 82 | u128::from(base_offset) << 42 | u128::from(timestamp))
+        let position = u128::from(self.slot) << 26 | u128::from(self.bytes);
+        Some(position << 82 | u128::from(base_offset) << 42 | u128::from(timestamp))
     }
 
     fn unpack(packed: u128, (): ()) -> Run {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_kept_exactly_in_16_bytes_or_more() {
+    fn runs_round_trip_in_packed_and_wide_form() {
         let most = Run {
             slot: (1 << 20) - 1,
             bytes: (1 << 26) - 1,

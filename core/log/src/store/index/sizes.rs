@@ -16,7 +16,7 @@ use weir_protocol::types::Offset;
 
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {
-    /// Runs that begin below this offset are estimated.
+    /// Runs that start below this offset are estimated.
     estimated_end: Offset,
     measurement: Option<Measurement>,
 }
@@ -33,7 +33,7 @@ impl Sizes {
         self.estimated_end
     }
 
-    /// Marks the runs that begin below `end` as estimated.
+    /// Marks the runs that start below `end` as estimated.
     pub fn mark_estimated(&mut self, end: Offset) {
         self.estimated_end = self.estimated_end.max(end);
         self.cancel_measurement();

@@ -84,7 +84,7 @@ pub struct Space {
     /// The number of runs in all slots.
     pub runs: u64,
     /// The number of runs that appends have added, or would have added if the index were not full.
-    runs_wanted: u64,
+    runs_requested: u64,
 }
 
 impl Space {
@@ -170,7 +170,7 @@ impl Space {
         self.low() + self.slack()
     }
 
-    /// The slot that [`Space::take`] returns next.
+    /// The slot that [`Space::allocate`] returns next.
     pub fn next_free(&self) -> Option<u32> {
         let count = self.count();
         let around = (0..count).map(|step| (self.cursor + step) % count);
@@ -182,7 +182,7 @@ impl Space {
     }
 
     /// Opens a free slot for a lane.
-    pub fn take(&mut self, lane: u8) -> Option<u32> {
+    pub fn allocate(&mut self, lane: u8) -> Option<u32> {
         let slot = self.next_free()?;
         self.cursor = (slot + 1) % self.count();
         let seg_seq = self.next_seg_seq;
@@ -289,25 +289,25 @@ impl Space {
     pub fn add_run(&mut self, slot: u32) {
         self.slot_mut(slot).runs += 1;
         self.runs += 1;
-        self.runs_wanted += 1;
+        self.runs_requested += 1;
     }
 
     /// Notes an append that was rejected because the index is full.
     pub fn deny_run(&mut self) {
-        self.runs_wanted += 1;
+        self.runs_requested += 1;
     }
 
-    pub fn runs_wanted(&self) -> u64 {
-        self.runs_wanted
+    pub fn runs_requested(&self) -> u64 {
+        self.runs_requested
     }
 
-    pub fn take_run(&mut self, slot: u32) {
+    pub fn remove_run(&mut self, slot: u32) {
         self.slot_mut(slot).runs -= 1;
         self.runs -= 1;
     }
 
     pub fn drop_run(&mut self, slot: u32) {
-        self.take_run(slot);
+        self.remove_run(slot);
         self.slot_mut(slot).copied = 0;
     }
 }

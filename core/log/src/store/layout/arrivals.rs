@@ -28,7 +28,7 @@ pub struct StoredClock {
     /// The total time for which the log has been open, in milliseconds.
     pub open_ms: i64,
     /// The wall-clock time at which `open_ms` was 0, extrapolated from the first reading.
-    pub began: Option<WallTime>,
+    pub origin: Option<WallTime>,
     /// The latest reading of the wall clock.
     pub wall: Option<WallTime>,
 }
@@ -47,7 +47,7 @@ impl Frames {
     pub fn new(clock: &StoredClock, bytes_max: usize) -> Frames {
         let mut head = Vec::new();
         put_varlong(&mut head, clock.open_ms);
-        for wall in [clock.began, clock.wall] {
+        for wall in [clock.origin, clock.wall] {
             put_varlong(&mut head, wall.map_or(-1, |WallTime(wall)| wall));
         }
         let body = head.clone();
@@ -85,7 +85,7 @@ pub fn parse(body: Bytes) -> Result<(StoredClock, Marks)> {
     let input = &mut Reader::new(body);
     let open_ms = input.varlong()?;
     let mut wall = || Ok(Some(input.varlong()?).filter(|wall| *wall >= 0).map(WallTime));
-    let clock = StoredClock { open_ms, began: wall()?, wall: wall()? };
+    let clock = StoredClock { open_ms, origin: wall()?, wall: wall()? };
     let mut partitions = Vec::new();
     while input.remaining() > 0 {
         let number = PartitionNumber(input.uvarint()?);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn arrival_marks_survive_encoding_and_a_truncated_frame_is_rejected() {
-        let clock = StoredClock { open_ms: 90_000, began: Some(WallTime(7)), wall: None };
+        let clock = StoredClock { open_ms: 90_000, origin: Some(WallTime(7)), wall: None };
         let mark = |open_ms, end| Mark { open_ms, end: Offset(end) };
         let all = [
             (PartitionNumber(3), Vec::from([mark(5, 10), mark(60_000, 11), mark(90_000, 1 << 40)])),

@@ -34,7 +34,7 @@ pub struct Origin {
 
 /// The delta encoding of an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct Delta {
     /// The number of groups since the partition's previous extent.
     pub groups: u32,
     /// Deltas of position, base offset, offset count, size and largest timestamp.
@@ -67,10 +67,10 @@ impl Origin {
     }
 }
 
-impl Step {
+impl Delta {
     /// Encodes `extent` against `prev`, the partition's previous extent, which is `groups` groups
     /// earlier.
-    pub fn new(groups: u32, prev: &Extent, origin: &Origin, extent: &Extent) -> Step {
+    pub fn new(groups: u32, prev: &Extent, origin: &Origin, extent: &Extent) -> Delta {
         let newest = origin.max_timestamp.unwrap_or(prev.max_timestamp);
         let fields = [
             i64::from(extent.at) - i64::from(origin.end),
@@ -79,17 +79,17 @@ impl Step {
             i64::from(extent.bytes) - i64::from(prev.bytes),
             extent.max_timestamp.wrapping_sub(newest),
         ];
-        Step { groups, fields }
+        Delta { groups, fields }
     }
 
     /// Decodes the extent.
     pub fn extent(&self, prev: &Extent, origin: &Origin) -> Result<Extent> {
-        let [place, base, offsets, more, newer] = self.fields;
+        let [position, base, offsets, more, newer] = self.fields;
         let sum = |from: u32, more: i64| u32::try_from(i64::from(from).saturating_add(more));
         let base_offset = Offset(prev.end_offset.0.wrapping_add(base));
         let offsets = prev.offsets().wrapping_add(offsets);
         let end_offset = Offset(base_offset.0.saturating_add(offsets.max(0)));
-        let at = sum(origin.end, place).map_err(|_| Malformed)?;
+        let at = sum(origin.end, position).map_err(|_| Malformed)?;
         let bytes = sum(prev.bytes, more).map_err(|_| Malformed)?;
         at.checked_add(bytes).ok_or(Malformed)?;
         let newest = origin.max_timestamp.unwrap_or(prev.max_timestamp);
@@ -111,7 +111,7 @@ impl Step {
         self.fields.iter().filter(|&&field| field != 0).for_each(|&field| put_varlong(out, field));
     }
 
-    pub fn parse(input: &mut Reader) -> Result<Step> {
+    pub fn parse(input: &mut Reader) -> Result<Delta> {
         let head = input.uvarint()?;
         let mut fields = [0; 5];
         for (bit, field) in fields.iter_mut().enumerate() {
@@ -119,7 +119,7 @@ impl Step {
                 *field = input.varlong()?;
             }
         }
-        Ok(Step { groups: head >> fields.len(), fields })
+        Ok(Delta { groups: head >> fields.len(), fields })
     }
 }
 
@@ -158,12 +158,13 @@ mod tests {
         ];
         for (extent, origin, len) in others {
             let mut out = Vec::new();
-            let step = Step::new(1, &prev, &origin, &extent);
-            step.put(&mut out);
-            assert_eq!((out.len(), step.encoded_bytes()), (len, len), "{extent:?}");
-            let parse = |bytes: &[u8]| Step::parse(&mut Reader::new(Bytes::copy_from_slice(bytes)));
-            assert_eq!(parse(&out).unwrap(), step);
-            assert_eq!(step.extent(&prev, &origin), Ok(extent));
+            let delta = Delta::new(1, &prev, &origin, &extent);
+            delta.put(&mut out);
+            assert_eq!((out.len(), delta.encoded_bytes()), (len, len), "{extent:?}");
+            let parse =
+                |bytes: &[u8]| Delta::parse(&mut Reader::new(Bytes::copy_from_slice(bytes)));
+            assert_eq!(parse(&out).unwrap(), delta);
+            assert_eq!(delta.extent(&prev, &origin), Ok(extent));
             for len in 0..out.len() {
                 assert_eq!(parse(&out[..len]), Err(Malformed), "{len} bytes");
             }
@@ -174,10 +175,11 @@ mod tests {
     fn an_extent_outside_of_its_slot_is_malformed() {
         let prev = Extent { bytes: 500, ..Extent::NONE };
         let origin = Origin { end: 9000, max_timestamp: None };
-        for (place, more) in [(-9001, 0), (0, -501), (i64::MAX, 0), (i64::from(u32::MAX) - 9000, 1)]
+        for (position, more) in
+            [(-9001, 0), (0, -501), (i64::MAX, 0), (i64::from(u32::MAX) - 9000, 1)]
         {
-            let step = Step { groups: 0, fields: [place, 0, 0, more, 0] };
-            assert_eq!(step.extent(&prev, &origin), Err(Malformed), "{place} {more}");
+            let delta = Delta { groups: 0, fields: [position, 0, 0, more, 0] };
+            assert_eq!(delta.extent(&prev, &origin), Err(Malformed), "{position} {more}");
         }
     }
 }

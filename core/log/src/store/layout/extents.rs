@@ -20,7 +20,7 @@ pub type Extents = List<Extent>;
 
 impl List<Extent> {
     /// The number of extents that start at or below `offset`. They must be in offset order.
-    pub fn begun(&self, offset: Offset) -> usize {
+    pub fn count_started(&self, offset: Offset) -> usize {
         self.partition_point(|extent| extent.base_offset <= offset)
     }
 }
@@ -41,20 +41,20 @@ impl Pack for Extent {
         if self.at >> 26 != 0 || self.bytes >> 22 != 0 {
             return None;
         }
-        let place = u64::from(self.at) << 38 | u64::from(self.bytes) << 16 | u64::from(offsets);
+        let position = u64::from(self.at) << 38 | u64::from(self.bytes) << 16 | u64::from(offsets);
         let low = u64::from(base_offset) << 32 | u64::from(max_timestamp);
-        Some(u128::from(place) << 64 | u128::from(low))
+        Some(u128::from(position) << 64 | u128::from(low))
     }
 
     fn unpack(packed: u128, first: (i64, i64)) -> Extent {
-        let (place, low) = ((packed >> 64) as u64, packed as u64);
+        let (position, low) = ((packed >> 64) as u64, packed as u64);
         let near = |value: u32, first: i64| first + i64::from(value as i32);
         let base_offset = Offset(near((low >> 32) as u32, first.0));
         Extent {
             base_offset,
-            end_offset: base_offset.plus((place & 0xffff) as i64),
-            at: (place >> 38) as u32,
-            bytes: (place >> 16) as u32 & 0x3f_ffff,
+            end_offset: base_offset.plus((position & 0xffff) as i64),
+            at: (position >> 38) as u32,
+            bytes: (position >> 16) as u32 & 0x3f_ffff,
             max_timestamp: near(low as u32, first.1),
         }
     }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn extents_are_kept_exactly_in_16_bytes_or_more() {
+    fn extents_round_trip_in_packed_and_wide_form() {
         let usual = Extent {
             base_offset: Offset(1 << 40),
             end_offset: Offset((1 << 40) + 9),

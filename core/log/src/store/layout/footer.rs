@@ -23,7 +23,7 @@
 //!    6      1  lane
 //!    7      1  zero
 //!    8      4  slot
-//!   12      4  bytes of the payload, which begins at a block
+//!   12      4  bytes of the payload, which starts at a block
 //!   16      8  seg_seq
 //!   24      8  lowest group_seq in the slot
 //!   32      8  highest group_seq in the slot
@@ -45,7 +45,7 @@
 //! partition's first extent is encoded relative to an all-zero extent in group 0.
 
 pub use super::entry::FrameEntry;
-use super::extent::{Extent, Origin, Step};
+use super::extent::{Delta, Extent, Origin};
 use super::extents::Extents;
 use super::group::{GROUP_HEADER_BYTES, GroupHeader};
 use super::groups::Groups;
@@ -66,7 +66,7 @@ const TRUNCATION_BYTES_MAX: usize = 48;
 pub const FRAME_FOOTER_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Part {
+pub struct PartitionIndex {
     pub log_start: Offset,
     pub end: Offset,
     pub batch_bytes: u32,
@@ -77,7 +77,7 @@ pub struct Part {
     shuffled: bool,
 }
 
-impl Part {
+impl PartitionIndex {
     /// Records the first offset of an epoch in this slot. Returns whether the epoch is new to the
     /// slot.
     fn note_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
@@ -86,8 +86,8 @@ impl Part {
                 self.epochs[found].1 = self.epochs[found].1.min(start);
                 false
             }
-            Err(place) => {
-                self.epochs.insert(place, (epoch, start));
+            Err(position) => {
+                self.epochs.insert(position, (epoch, start));
                 true
             }
         }
@@ -102,7 +102,7 @@ impl Part {
                 && extent.end() <= flushed_end
         };
         if !self.shuffled {
-            let found = self.extents.begun(offset).checked_sub(1)?;
+            let found = self.extents.count_started(offset).checked_sub(1)?;
             let extent = self.extents.get(found).filter(holds)?;
             return Some((found, extent.end_offset));
         }
@@ -145,7 +145,7 @@ impl Part {
     }
 
     /// The offset ranges for which the given extent is current.
-    pub fn counts_at(&self, index: usize) -> Vec<(Offset, Offset)> {
+    pub fn current_ranges(&self, index: usize) -> Vec<(Offset, Offset)> {
         let extent = self.extents.at(index);
         let (mut ranges, mut from) = (Vec::new(), extent.base_offset);
         while from < extent.end_offset {
@@ -172,7 +172,7 @@ pub struct SlotIndex {
     pub data_end: u32,
     /// Data at or after this position may not be durable yet.
     pub flushed_end: u32,
-    pub parts: BTreeMap<PartitionNumber, Part>,
+    pub parts: BTreeMap<PartitionNumber, PartitionIndex>,
     pub groups: Groups,
     encoded_bytes: usize,
     /// The origins of the last and the next extent in the group that is being written.
@@ -205,25 +205,25 @@ impl SlotIndex {
     /// The number of the group at a position, counted from 1. A group that is being written follows
     /// the last listed one.
     fn group_at(&self, at: u32) -> u32 {
-        let listed = self.groups.begun(at);
+        let listed = self.groups.count_started(at);
         listed as u32 + u32::from(at >= self.data_end)
     }
 
     /// The encoding of the next extent in the group that is being written.
-    fn step(&self, prev: &Extent, extent: &Extent) -> Step {
+    fn delta(&self, prev: &Extent, extent: &Extent) -> Delta {
         let groups = self.group_at(extent.at).saturating_sub(self.group_at(prev.at));
-        Step::new(groups, prev, &self.origins[0], extent)
+        Delta::new(groups, prev, &self.origins[0], extent)
     }
 
     pub fn set_log_start(&mut self, partition: PartitionNumber, log_start: Offset) {
         self.part(partition).log_start = log_start;
     }
 
-    fn part(&mut self, partition: PartitionNumber) -> &mut Part {
+    fn part(&mut self, partition: PartitionNumber) -> &mut PartitionIndex {
         let encoded_bytes = &mut self.encoded_bytes;
         self.parts.entry(partition).or_insert_with(|| {
             *encoded_bytes += 52;
-            Part { max_timestamp: -1, ..Part::default() }
+            PartitionIndex { max_timestamp: -1, ..PartitionIndex::default() }
         })
     }
 
@@ -266,8 +266,8 @@ impl SlotIndex {
             self.origins[0] = self.origins[1];
         }
         self.origins[1].pass(&extent);
-        let shrunk = last.map_or(0, |last| self.step(&prev, &last).encoded_bytes());
-        grown += self.step(&prev, &extent).encoded_bytes();
+        let shrunk = last.map_or(0, |last| self.delta(&prev, &last).encoded_bytes());
+        grown += self.delta(&prev, &extent).encoded_bytes();
         self.encoded_bytes = self.encoded_bytes + grown - shrunk;
     }
 
@@ -323,8 +323,8 @@ impl SlotIndex {
 
     /// Estimates the memory usage, assuming that map nodes are two thirds full.
     pub fn memory_bytes(&self) -> usize {
-        let part = size_of::<(PartitionNumber, Part)>() * 3 / 2;
-        let bytes = |one: &Part| {
+        let part = size_of::<(PartitionNumber, PartitionIndex)>() * 3 / 2;
+        let bytes = |one: &PartitionIndex| {
             part + one.extents.memory_bytes()
                 + one.epochs.capacity() * size_of::<(LeaderEpoch, Offset)>()
         };
@@ -360,9 +360,9 @@ impl SlotIndex {
             put_uvarint(&mut out, part.extents.len() as u32);
             let (mut prev, mut group) = (Extent::NONE, 0);
             for extent in part.extents.iter() {
-                let groups = self.groups.begun(extent.at).saturating_sub(group);
+                let groups = self.groups.count_started(extent.at).saturating_sub(group);
                 group += groups;
-                Step::new(groups as u32, &prev, &origins[group], &extent).put(&mut out);
+                Delta::new(groups as u32, &prev, &origins[group], &extent).put(&mut out);
                 origins[group].pass(&extent);
                 prev = extent;
             }
@@ -388,7 +388,7 @@ impl SlotIndex {
 }
 
 #[derive(Debug)]
-pub enum Tail {
+pub enum ParsedFooter {
     Footer(SlotIndex),
     /// The footer has this size, which is more than was read. Read again from the end of the slot.
     Longer(u32),
@@ -397,8 +397,8 @@ pub enum Tail {
 }
 
 /// Parses the footer of segment `seg_seq`, or of any segment if `None`, from a slot's last bytes.
-pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> Tail {
-    let Some(trailer) = end.last_chunk::<TRAILER_BYTES>() else { return Tail::Nothing };
+pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> ParsedFooter {
+    let Some(trailer) = end.last_chunk::<TRAILER_BYTES>() else { return ParsedFooter::Nothing };
     let fields = Fields(trailer);
     let payload_bytes = fields.u32(12) as usize;
     if trailer[..4] != MAGIC
@@ -407,15 +407,15 @@ pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> 
         || seg_seq.is_some_and(|seg_seq| seg_seq != fields.u64(16))
         || payload_bytes > super::SLOT_BYTES_MAX as usize
     {
-        return Tail::Nothing;
+        return ParsedFooter::Nothing;
     }
     let region = super::pad(payload_bytes + TRAILER_BYTES);
     let Some(start) = end.len().checked_sub(region) else {
-        return Tail::Longer(region as u32);
+        return ParsedFooter::Longer(region as u32);
     };
     let payload = end.slice(start..start + payload_bytes);
     if fields.u32(48) != checksum(store, &[&trailer[..48], &payload]) {
-        return Tail::Nothing;
+        return ParsedFooter::Nothing;
     }
     let mut index = SlotIndex::new(fields.u8(6), fields.u64(16));
     index.first_seq = fields.u64(24);
@@ -423,8 +423,8 @@ pub fn parse(end: &Bytes, store: &[u8; 16], slot: u32, seg_seq: Option<u64>) -> 
     index.data_end = fields.u32(40);
     index.last_crc = fields.u32(44);
     match parse_payload(&mut Reader::new(payload), &mut index) {
-        Ok(()) => Tail::Footer(index),
-        Err(bytes::Malformed) => Tail::Nothing,
+        Ok(()) => ParsedFooter::Footer(index),
+        Err(bytes::Malformed) => ParsedFooter::Nothing,
     }
 }
 
@@ -444,22 +444,22 @@ fn parse_payload(input: &mut Reader, index: &mut SlotIndex) -> bytes::Result<()>
     let mut origins = origins(&index.groups);
     for _ in 0..input.uvarint()? {
         let number = PartitionNumber(input.uvarint()?);
-        let mut part = Part {
+        let mut part = PartitionIndex {
             log_start: Offset(input.varlong()?),
             end: Offset(input.varlong()?),
             batch_bytes: input.uvarint()?,
             max_timestamp: input.varlong()?,
-            ..Part::default()
+            ..PartitionIndex::default()
         };
         for _ in 0..input.uvarint()? {
             part.epochs.push((LeaderEpoch(input.varlong()? as i32), Offset(input.varlong()?)));
         }
         let (mut prev, mut group) = (Extent::NONE, 0usize);
         for _ in 0..input.uvarint()? {
-            let step = Step::parse(input)?;
-            group = group.saturating_add(step.groups as usize);
+            let delta = Delta::parse(input)?;
+            group = group.saturating_add(delta.groups as usize);
             let origin = origins.get_mut(group).ok_or(bytes::Malformed)?;
-            let extent = step.extent(&prev, origin)?;
+            let extent = delta.extent(&prev, origin)?;
             origin.pass(&extent);
             part.shuffled |= extent.base_offset < prev.end_offset && !part.extents.is_empty();
             part.extents.push(extent);

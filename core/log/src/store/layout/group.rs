@@ -15,7 +15,7 @@
 //! 48      8  prev_group_seq: the lane's previous group, 0: none
 //! 56      4  prev_group_crc: its checksum
 //! 60      4  slot of the last durable checkpoint's root, 0xffffffff: none
-//! 64      4  where in that slot the root's group begins
+//! 64      4  where in that slot the root's group starts
 //! 68      4  zero
 //! 72      8  epoch_base: the last valid group_seq before this boot_epoch
 //! 80      8  epoch_first: the first group_seq of this boot_epoch
@@ -24,7 +24,7 @@
 //! 96      …  frames
 //! ```
 //!
-//! A `boot_epoch` begins at each restart and after each failed write or flush. It invalidates
+//! A `boot_epoch` starts at each restart and after each failed write or flush. It invalidates
 //! earlier groups above `epoch_base`, which must not come back.
 
 use super::{BLOCK, Fields, head};
@@ -88,7 +88,7 @@ impl GroupHeader {
 
     /// Whether the group at the start of `bytes`, from which `self` was peeked, is complete and its
     /// checksum is correct.
-    pub fn holds(&self, bytes: &[u8], seed: u32) -> bool {
+    pub fn verify(&self, bytes: &[u8], seed: u32) -> bool {
         let Some(group) = bytes.get(..self.bytes as usize) else { return false };
         checksum(group, 0, seed, &[]) == self.crc
     }
@@ -157,17 +157,23 @@ pub enum Found {
 }
 
 /// Looks for a group of `slot` at the start of `bytes`, in segment `seg_seq` or, if that is `None`,
-/// in any segment. `reserve` is the distance to the end of the slot.
-pub fn find(bytes: &Bytes, room: usize, slot: u32, seg_seq: Option<u64>, seed: u32) -> Found {
+/// in any segment. `slot_bytes_left` is the distance to the end of the slot.
+pub fn find(
+    bytes: &Bytes,
+    slot_bytes_left: usize,
+    slot: u32,
+    seg_seq: Option<u64>,
+    seed: u32,
+) -> Found {
     let Some(header) = GroupHeader::peek(bytes) else { return Found::Nothing };
     let ours = header.slot == slot && seg_seq.is_none_or(|seg_seq| seg_seq == header.seg_seq);
-    if !ours || header.padded_bytes() > room {
+    if !ours || header.padded_bytes() > slot_bytes_left {
         return Found::Nothing;
     }
     if header.bytes as usize > bytes.len() {
         return Found::Longer(header.padded_bytes());
     }
-    if !header.holds(bytes, seed) {
+    if !header.verify(bytes, seed) {
         return Found::Nothing;
     }
     Found::Group(header, bytes.slice(..header.bytes as usize))

@@ -1,4 +1,4 @@
-//! The groups of a slot, as its footer lists them: where each begins, and its `group_seq`.
+//! The groups of a slot, as its footer lists them: where each starts, and its `group_seq`.
 //!
 //! ```text
 //! uvarint groups; for each, in order: uvarint blocks from the start of the previous one, or of the
@@ -40,7 +40,7 @@ impl Groups {
     }
 
     /// The number of groups that start at or before position `at`.
-    pub fn begun(&self, at: u32) -> usize {
+    pub fn count_started(&self, at: u32) -> usize {
         self.all.partition_point(|&(begin, _)| begin <= at)
     }
 

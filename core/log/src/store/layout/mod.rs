@@ -7,8 +7,8 @@
 //! frame:   header, 32 bytes | body
 //! ```
 //!
-//! Integers are big-endian. Every checksum is CRC-32C and begins with the store's UUID, so neither
-//! data from another store nor a payload that looks like a group passes verification.
+//! Integers are big-endian. Every checksum is CRC-32C and is seeded with the store's UUID, so
+//! neither data from another store nor a payload that looks like a group passes verification.
 
 pub mod arrivals;
 mod entry;
@@ -74,13 +74,13 @@ pub struct Geometry {
 
 impl Geometry {
     /// Converts a position in a slot to a position on the device.
-    pub fn place(&self, slot: u32, at: u32) -> u64 {
+    pub fn position(&self, slot: u32, at: u32) -> u64 {
         (u64::from(slot) + 2) * u64::from(self.slot_bytes) + u64::from(at)
     }
 
     /// The size of the device once all slots have been used.
     pub fn bytes(&self) -> u64 {
-        self.place(self.slots, 0)
+        self.position(self.slots, 0)
     }
 
     /// The largest record batch that fits in an empty slot, between its header and its footer.

@@ -2,14 +2,14 @@
 //! or invalid data with a correct checksum.
 #![allow(clippy::unwrap_used)]
 
-use super::footer::{self, FrameEntry, SlotIndex, TRAILER_BYTES, Tail};
+use super::footer::{self, FrameEntry, ParsedFooter, SlotIndex, TRAILER_BYTES};
 use super::frame::{EpochAge, FRAME_HEADER_BYTES, FrameHeader, Kind};
 use super::group::{self, Found, GROUP_HEADER_BYTES, GroupHeader};
 use super::slot::SlotHeader;
 use super::superblock::{self, Bad};
 use super::*;
 use crate::RetentionClass;
-use crate::store::index::image::{self as checkpoint, Image, LaneTail, PartPlace, SlotImage};
+use crate::store::index::image::{self as checkpoint, Image, LaneTail, PartPosition, SlotImage};
 use crate::store::index::partition::Partition;
 use crate::store::index::runs::Run;
 use alloc::vec;
@@ -33,14 +33,14 @@ fn flips(bytes: &[u8], mut check: impl FnMut(usize, Bytes)) {
 #[test]
 fn positions_beyond_4_gib_do_not_wrap() {
     let geometry = Geometry { store: STORE, node: 1, slot_bytes: 4 << 20, slots: 4_096 };
-    assert_eq!(geometry.place(1_022, 7), (4 << 30) + 7);
-    assert_eq!(geometry.place(4_095, 7), 4_097 * (4 << 20) + 7);
+    assert_eq!(geometry.position(1_022, 7), (4 << 30) + 7);
+    assert_eq!(geometry.position(4_095, 7), 4_097 * (4 << 20) + 7);
     assert_eq!(geometry.slots_on(16 << 30), 4_094);
     assert_eq!(geometry.bytes(), 4_098 * (4 << 20));
 }
 
 #[test]
-fn a_superblock_is_whole_or_invalid_or_newer() {
+fn a_superblock_parses_as_intact_invalid_or_newer() {
     let geometry = Geometry { store: STORE, node: -3, slot_bytes: 4 << 20, slots: 2048 };
     let block = superblock::encode(&geometry);
     assert_eq!(superblock::parse(&block), Ok(geometry));
@@ -71,7 +71,7 @@ fn a_superblock_with_an_unusable_geometry_is_invalid() {
 }
 
 #[test]
-fn a_slot_header_is_whole_and_of_its_slot_or_none() {
+fn a_corrupt_or_misplaced_slot_header_is_rejected() {
     let header = SlotHeader { lane: 2, slot: 9, boot_epoch: 4, seg_seq: SEG_SEQ, prev_seg_seq: 70 };
     let block = header.encode(&STORE);
     assert_eq!(SlotHeader::parse(&block, &STORE, 9), Some(header));
@@ -102,7 +102,7 @@ fn frame(kind: Kind, base_offset: i64, body: &[u8]) -> FrameHeader {
 }
 
 #[test]
-fn a_frame_is_whole_or_none() {
+fn a_corrupt_frame_is_rejected() {
     let seed = frame_seed(&STORE, SEG_SEQ);
     let mut bytes = Vec::new();
     let header = frame(Kind::Checkpoint, 12, b"a body");
@@ -131,7 +131,7 @@ fn a_frame_is_whole_or_none() {
 }
 
 #[test]
-fn every_kind_of_frame_has_a_name_of_its_own_and_there_are_no_others() {
+fn frame_kinds_have_unique_names_and_unknown_kinds_are_rejected() {
     let mut names = Vec::new();
     for kind in 0..=255 {
         let mut bytes = vec![0; FRAME_HEADER_BYTES];
@@ -164,7 +164,7 @@ fn header() -> GroupHeader {
 }
 
 #[test]
-fn a_group_is_whole_and_of_its_slot_or_nothing() {
+fn a_corrupt_or_misplaced_group_is_rejected() {
     let seed = group_seed(&STORE);
     let mut bytes = vec![0; GROUP_HEADER_BYTES];
     let frame = frame(Kind::Checkpoint, 1, b"a body");
@@ -194,7 +194,7 @@ fn a_group_is_whole_and_of_its_slot_or_nothing() {
     endless[8..12].copy_from_slice(&[0xff; 4]);
     assert_eq!(find(&endless.into(), 4096, 9, None), "nothing", "its length is no length");
     let len = header.bytes as usize;
-    assert!(!header.holds(&bytes[..len - 1], seed), "not there in whole");
+    assert!(!header.verify(&bytes[..len - 1], seed), "not there in whole");
     for cut in 0..len {
         let expected = if cut < GROUP_HEADER_BYTES { "nothing" } else { "longer" };
         assert_eq!(find(&bytes.slice(..cut), 4096, 9, None), expected, "{cut} bytes");
@@ -236,32 +236,32 @@ fn index() -> SlotIndex {
 }
 
 #[test]
-fn a_footer_is_whole_and_of_its_slot_or_nothing() {
+fn a_corrupt_or_misplaced_footer_is_rejected() {
     let index = index();
     let bytes = index.encode(&STORE, 9);
     let parse = |bytes: &Bytes, slot: u32, seg_seq| footer::parse(bytes, &STORE, slot, seg_seq);
     for seg_seq in [None, Some(SEG_SEQ)] {
-        let Tail::Footer(found) = parse(&bytes, 9, seg_seq) else { panic!("there is one") };
+        let ParsedFooter::Footer(found) = parse(&bytes, 9, seg_seq) else { panic!("there is one") };
         assert_eq!(found.parts, index.parts);
         assert_eq!(found.groups, index.groups);
         assert_eq!((found.lane, found.last_seq, found.data_end), (2, 1000, 8192));
         assert_eq!((found.first_seq, found.last_crc), (1000, 123));
     }
-    assert!(matches!(parse(&bytes, 8, None), Tail::Nothing), "of another slot");
-    assert!(matches!(parse(&bytes, 9, Some(SEG_SEQ + 1)), Tail::Nothing), "of another use");
+    assert!(matches!(parse(&bytes, 8, None), ParsedFooter::Nothing), "of another slot");
+    assert!(matches!(parse(&bytes, 9, Some(SEG_SEQ + 1)), ParsedFooter::Nothing), "of another use");
     let mut lane = index.clone();
     lane.lane = 4;
     let lane = lane.encode(&STORE, 9);
-    assert!(matches!(parse(&lane, 9, None), Tail::Nothing), "no such lane");
+    assert!(matches!(parse(&lane, 9, None), ParsedFooter::Nothing), "no such lane");
     for len in 0..bytes.len() {
         match parse(&bytes.slice(bytes.len() - len..), 9, None) {
-            Tail::Longer(longer) => assert!(longer == 4096 && len >= TRAILER_BYTES),
-            other => assert!(matches!(other, Tail::Nothing) && len < TRAILER_BYTES),
+            ParsedFooter::Longer(longer) => assert!(longer == 4096 && len >= TRAILER_BYTES),
+            other => assert!(matches!(other, ParsedFooter::Nothing) && len < TRAILER_BYTES),
         }
     }
     let trailer = bytes.len() - TRAILER_BYTES;
     flips(&bytes, |at, flipped| match parse(&flipped, 9, Some(SEG_SEQ)) {
-        Tail::Footer(found) => {
+        ParsedFooter::Footer(found) => {
             // The checksum does not cover the padding between payload and trailer.
             assert!(
                 (payload_bytes(&bytes)..trailer).contains(&at) && found.parts == index.parts,
@@ -270,8 +270,8 @@ fn a_footer_is_whole_and_of_its_slot_or_nothing() {
         }
         // The version and the zero byte fail the checksum; the length is used before it is
         // verified.
-        Tail::Longer(_) => assert!((trailer + 12..trailer + 16).contains(&at), "byte {at}"),
-        Tail::Nothing => {}
+        ParsedFooter::Longer(_) => assert!((trailer + 12..trailer + 16).contains(&at), "byte {at}"),
+        ParsedFooter::Nothing => {}
     });
 }
 
@@ -293,12 +293,12 @@ fn resealed(bytes: &[u8], payload: &[u8]) -> Bytes {
 }
 
 #[test]
-fn a_random_footer_with_a_right_checksum_causes_no_panic() {
+fn a_random_footer_with_a_valid_checksum_causes_no_panic() {
     let bytes = index().encode(&STORE, 9);
     let payload = &bytes[..payload_bytes(&bytes)];
     let is_nothing = |payload: &[u8]| {
         let bytes = resealed(&bytes, payload);
-        matches!(footer::parse(&bytes, &STORE, 9, None), Tail::Nothing)
+        matches!(footer::parse(&bytes, &STORE, 9, None), ParsedFooter::Nothing)
     };
     assert!(!is_nothing(payload));
     for len in 0..payload.len() {
@@ -318,7 +318,7 @@ fn a_random_footer_with_a_right_checksum_causes_no_panic() {
             wrong[at] = rng.next_u64() as u8;
         }
         let bytes = resealed(&bytes, &wrong);
-        if let Tail::Footer(index) = footer::parse(&bytes, &STORE, 9, None) {
+        if let ParsedFooter::Footer(index) = footer::parse(&bytes, &STORE, 9, None) {
             for part in index.parts.values() {
                 for offset in 0..30 {
                     part.extent_at(Offset(offset), u32::MAX);
@@ -356,14 +356,16 @@ fn written(rng: &mut Rng) -> SlotIndex {
 }
 
 #[test]
-fn a_footer_survives_encoding_and_fits_the_reserved_room() {
+fn a_footer_survives_encoding_and_fits_the_reserved_space() {
     for seed in 0..300 {
         let index = written(&mut Rng::new(seed));
         let bytes = index.encode(&STORE, 9);
         assert!(bytes.len() <= index.footer_bytes(0), "seed {seed}");
         let spare = index.footer_bytes(0) - pad(payload_bytes(&bytes) + TRAILER_BYTES);
         assert!(spare <= 2 * BLOCK as usize, "seed {seed}: {spare} bytes for nothing");
-        let Tail::Footer(found) = footer::parse(&bytes, &STORE, 9, None) else { panic!("{seed}") };
+        let ParsedFooter::Footer(found) = footer::parse(&bytes, &STORE, 9, None) else {
+            panic!("{seed}")
+        };
         assert_eq!((&found.parts, &found.groups), (&index.parts, &index.groups), "seed {seed}");
     }
 }
@@ -410,7 +412,7 @@ fn an_extent_is_current_up_to_a_later_one_or_a_truncation() {
     let mut index = index();
     let number = PartitionNumber(5);
     let counts = |index: &SlotIndex, extent: usize| {
-        let ranges = index.parts[&number].counts_at(extent).into_iter();
+        let ranges = index.parts[&number].current_ranges(extent).into_iter();
         ranges.map(|(from, until)| (from.0, until.0)).collect::<Vec<_>>()
     };
     assert_eq!(counts(&index, 0), [(10, 12), (14, 15)]);
@@ -453,7 +455,7 @@ fn stream(image: &Image) -> Vec<u8> {
 }
 
 #[test]
-fn a_checkpoint_is_whole_or_malformed() {
+fn an_incomplete_checkpoint_is_malformed() {
     let image = image();
     let stream = stream(&image);
     let parsed = checkpoint::parse(50, Bytes::from(stream.clone())).unwrap();
@@ -474,8 +476,8 @@ fn a_checkpoint_is_whole_or_malformed() {
 }
 
 #[test]
-fn a_root_names_its_parts_and_holds_the_rest() {
-    let parts = [1, 2].map(|slot| PartPlace { slot, seg_seq: 300, at: 4096, bytes: 1000 });
+fn a_root_lists_its_parts_and_holds_the_end_of_the_stream() {
+    let parts = [1, 2].map(|slot| PartPosition { slot, seg_seq: 300, at: 4096, bytes: 1000 });
     let root = checkpoint::root(50, &parts, b"the rest");
     let parsed = checkpoint::parse_root(root.clone()).unwrap();
     assert_eq!(parsed, (50, parts.to_vec(), Bytes::from_static(b"the rest")));

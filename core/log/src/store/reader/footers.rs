@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 
 #[derive(Debug)]
-struct Kept {
+struct Cached {
     index: SlotIndex,
     bytes: usize,
     used: Cell<u64>,
@@ -22,7 +22,7 @@ pub struct Load {
     pub found: SlotIndex,
     pub waiting: Vec<Ticket>,
     /// Some of the groups could not be read. A card may succeed later, so the index is not cached.
-    pub unread: bool,
+    pub unreadable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -30,9 +30,9 @@ pub struct Footers {
     pub bytes_max: usize,
     pub bytes: usize,
     clock: Cell<u64>,
-    kept: BTreeMap<u32, Kept>,
+    cached: BTreeMap<u32, Cached>,
     /// Slots without a footer on flash. Their indexes are never evicted.
-    only_here: Vec<u32>,
+    pinned: Vec<u32>,
     pub loads: BTreeMap<u32, Load>,
 }
 
@@ -43,9 +43,9 @@ impl Footers {
 
     pub fn get(&self, slot: u32) -> Option<&SlotIndex> {
         let now = self.tick();
-        let kept = self.kept.get(&slot)?;
-        kept.used.set(now);
-        Some(&kept.index)
+        let cached = self.cached.get(&slot)?;
+        cached.used.set(now);
+        Some(&cached.index)
     }
 
     fn tick(&self) -> u64 {
@@ -54,7 +54,7 @@ impl Footers {
     }
 
     pub fn extents(&self) -> usize {
-        self.kept.values().map(|kept| kept.index.extents()).sum()
+        self.cached.values().map(|cached| cached.index.extents()).sum()
     }
 
     pub fn insert(&mut self, slot: u32, mut index: SlotIndex) {
@@ -62,33 +62,35 @@ impl Footers {
         index.shrink();
         let bytes = index.memory_bytes();
         self.bytes += bytes;
-        if let Some(old) = self.kept.insert(slot, Kept { index, bytes, used }) {
+        if let Some(old) = self.cached.insert(slot, Cached { index, bytes, used }) {
             self.bytes -= old.bytes;
         }
         // Never evict the new entry, or a footer larger than the cache could not be used.
         while self.bytes > self.bytes_max {
             let idlest = self
-                .kept
+                .cached
                 .iter()
-                .filter(|&(other, _)| *other != slot && !self.only_here.contains(other));
-            let Some((&idlest, _)) = idlest.min_by_key(|(_, kept)| kept.used.get()) else { break };
-            if let Some(kept) = self.kept.remove(&idlest) {
-                self.bytes -= kept.bytes;
+                .filter(|&(other, _)| *other != slot && !self.pinned.contains(other));
+            let Some((&idlest, _)) = idlest.min_by_key(|(_, cached)| cached.used.get()) else {
+                break;
+            };
+            if let Some(cached) = self.cached.remove(&idlest) {
+                self.bytes -= cached.bytes;
             }
         }
     }
 
     /// Pins the index of a slot that will never have a footer.
-    pub fn keep(&mut self, slot: u32, index: SlotIndex) {
-        self.only_here.push(slot);
+    pub fn pin(&mut self, slot: u32, index: SlotIndex) {
+        self.pinned.push(slot);
         self.insert(slot, index);
     }
 
     /// Drops the index of a slot that was freed or reused.
     pub fn forget(&mut self, slot: u32) {
-        self.only_here.retain(|&kept| kept != slot);
-        if let Some(kept) = self.kept.remove(&slot) {
-            self.bytes -= kept.bytes;
+        self.pinned.retain(|&cached| cached != slot);
+        if let Some(cached) = self.cached.remove(&slot) {
+            self.bytes -= cached.bytes;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::api::{Batches, FetchSpec, Ticket, TimestampHit};
 use crate::store::layout::extent::Extent;
-use crate::store::layout::footer::Part;
+use crate::store::layout::footer::PartitionIndex;
 use crate::store::reader::span::Span;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -17,7 +17,7 @@ pub const READ_BYTES_MAX: u32 = 1 << 20;
 pub const INDEX: Ticket = Ticket(0);
 
 #[derive(Clone, Copy, Debug)]
-pub enum Question {
+pub enum ReadRequest {
     Fetch(FetchSpec),
     /// A timestamp search. `from` advances past extents that turn out to have no match.
     Find {
@@ -27,25 +27,25 @@ pub enum Question {
     },
 }
 
-impl Question {
+impl ReadRequest {
     pub fn partition(&self) -> PartitionNumber {
         match self {
-            Question::Fetch(spec) => spec.partition,
-            Question::Find { partition, .. } => *partition,
+            ReadRequest::Fetch(spec) => spec.partition,
+            ReadRequest::Find { partition, .. } => *partition,
         }
     }
 
-    pub fn nothing(&self) -> Found {
+    pub fn nothing(&self) -> ReadResult {
         match self {
-            Question::Fetch(_) => Found::Batches(Vec::new()),
-            Question::Find { .. } => Found::Hit(None),
+            ReadRequest::Fetch(_) => ReadResult::Batches(Vec::new()),
+            ReadRequest::Find { .. } => ReadResult::Hit(None),
         }
     }
 
-    pub fn move_on(&mut self, next: Offset) {
+    pub fn advance(&mut self, next: Offset) {
         match self {
-            Question::Fetch(spec) => spec.from = next,
-            Question::Find { from, .. } => *from = next,
+            ReadRequest::Fetch(spec) => spec.from = next,
+            ReadRequest::Find { from, .. } => *from = next,
         }
     }
 
@@ -53,16 +53,16 @@ impl Question {
     /// which they are current. If there are none, `Err` holds the offset to continue at.
     pub fn choose(
         &self,
-        part: &Part,
+        part: &PartitionIndex,
         from: Offset,
         end: Offset,
         flushed_end: u32,
     ) -> Result<(Vec<Extent>, Offset), Offset> {
-        let behind = |offset| part.next_base(offset).unwrap_or(end).min(end);
+        let following = |offset| part.next_base(offset).unwrap_or(end).min(end);
         match self {
-            Question::Fetch(spec) => {
+            ReadRequest::Fetch(spec) => {
                 let found = part.extent_at(from, flushed_end);
-                let (first, mut until) = found.ok_or_else(|| behind(from))?;
+                let (first, mut until) = found.ok_or_else(|| following(from))?;
                 let begin = part.extents.at(first);
                 let mut chosen = alloc::vec![begin];
                 let mut bytes = begin.bytes as usize;
@@ -81,11 +81,11 @@ impl Question {
                 }
                 Ok((chosen, until))
             }
-            Question::Find { timestamp, .. } => {
+            ReadRequest::Find { timestamp, .. } => {
                 let mut at = from;
                 while at < end {
                     let found = part.extent_at(at, flushed_end);
-                    let until = found.map_or_else(|| behind(at), |(_, until)| until);
+                    let until = found.map_or_else(|| following(at), |(_, until)| until);
                     let extent = found.map(|(found, _)| part.extents.at(found));
                     if let Some(extent) = extent.filter(|e| e.max_timestamp >= *timestamp) {
                         // The extent may hold superseded records below `at`, so restart from there.
@@ -101,27 +101,27 @@ impl Question {
 }
 
 #[derive(Debug)]
-pub struct Waiting {
-    pub question: Question,
+pub struct PendingRead {
+    pub request: ReadRequest,
     pub span: Option<Span>,
     pub unpacking: Option<BatchHeader>,
 }
 
-impl Waiting {
-    pub fn new(question: Question) -> Waiting {
-        Waiting { question, span: None, unpacking: None }
+impl PendingRead {
+    pub fn new(request: ReadRequest) -> PendingRead {
+        PendingRead { request, span: None, unpacking: None }
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Questions {
+pub struct PendingReads {
     last: u64,
     /// Fetches and searches that are waiting.
-    pub open: BTreeMap<Ticket, Waiting>,
+    pub open: BTreeMap<Ticket, PendingRead>,
     pub searches: Searches,
 }
 
-impl Questions {
+impl PendingReads {
     pub fn next_ticket(&mut self) -> Ticket {
         self.last += 1;
         Ticket(self.last)
@@ -129,13 +129,13 @@ impl Questions {
 
     /// Invalidates the reads in flight for a truncated partition, so that they are re-evaluated.
     pub fn truncated(&mut self, number: PartitionNumber, from: Offset) {
-        for job in self.open.values_mut().filter(|job| job.question.partition() == number) {
+        for job in self.open.values_mut().filter(|job| job.request.partition() == number) {
             if let Some(span) = &mut job.span {
                 // Pretend that the slot has been reused.
                 span.seg_seq = u64::MAX;
             }
             job.unpacking = None;
-            if let Question::Find { from: next, .. } = &mut job.question {
+            if let ReadRequest::Find { from: next, .. } = &mut job.request {
                 *next = from.min(*next);
             }
         }
@@ -143,23 +143,23 @@ impl Questions {
 }
 
 #[derive(Debug)]
-pub enum Found {
+pub enum ReadResult {
     Batches(Batches),
     Hit(Option<TimestampHit>),
 }
 
-impl Found {
+impl ReadResult {
     pub fn into_batches(self) -> Batches {
         match self {
-            Found::Batches(batches) => batches,
-            Found::Hit(_) => unreachable!("a fetch is answered with batches"),
+            ReadResult::Batches(batches) => batches,
+            ReadResult::Hit(_) => unreachable!("a fetch is answered with batches"),
         }
     }
 
     pub fn into_hit(self) -> Option<TimestampHit> {
         match self {
-            Found::Hit(hit) => hit,
-            Found::Batches(_) => unreachable!("a search is answered with a hit"),
+            ReadResult::Hit(hit) => hit,
+            ReadResult::Batches(_) => unreachable!("a search is answered with a hit"),
         }
     }
 }

@@ -45,7 +45,7 @@ impl Scan {
         Scan { slot, seg_seq, end, store: geometry.store, at: BLOCK, len }
     }
 
-    pub fn wants(&self) -> (u32, u32) {
+    pub fn next_read(&self) -> (u32, u32) {
         (self.at, self.len)
     }
 
@@ -58,8 +58,8 @@ impl Scan {
         let begin = self.at;
         while self.at < end {
             let rest = bytes.slice((self.at - begin).min(bytes.len() as u32) as usize..);
-            let room = (self.end - self.at) as usize;
-            match group::find(&rest, room, self.slot, self.seg_seq, seed) {
+            let slot_bytes_left = (self.end - self.at) as usize;
+            match group::find(&rest, slot_bytes_left, self.slot, self.seg_seq, seed) {
                 Found::Group(header, group) => {
                     let at = self.at;
                     self.at += header.padded_bytes() as u32;

@@ -50,10 +50,10 @@ impl SlotReader {
     }
 
     /// The position in the slot and the length of the next read.
-    pub fn wants(&self) -> (u32, u32) {
+    pub fn next_read(&self) -> (u32, u32) {
         match &self.stage {
             Stage::Footer(len) => (self.geometry.slot_bytes - len, *len),
-            Stage::Groups(scan) => scan.wants(),
+            Stage::Groups(scan) => scan.next_read(),
         }
     }
 
@@ -65,11 +65,11 @@ impl SlotReader {
                 let whole = bytes.len() == *asked as usize;
                 let end = if whole { bytes.clone() } else { Bytes::new() };
                 match footer::parse(&end, &self.geometry.store, self.slot, self.seg_seq) {
-                    footer::Tail::Longer(longer) if longer < self.geometry.slot_bytes => {
+                    footer::ParsedFooter::Longer(longer) if longer < self.geometry.slot_bytes => {
                         *asked = longer;
                         SlotRead::More
                     }
-                    footer::Tail::Footer(index) => SlotRead::Footer(Some(index)),
+                    footer::ParsedFooter::Footer(index) => SlotRead::Footer(Some(index)),
                     _ => SlotRead::Footer(None),
                 }
             }

@@ -53,10 +53,10 @@ mod tests {
 
     #[test]
     fn distant_extents_are_separate_parts_of_a_read_and_close_ones_are_not() {
-        let span = |places: &[u32]| Span {
+        let span = |positions: &[u32]| Span {
             slot: 0,
             seg_seq: 1,
-            extents: places
+            extents: positions
                 .iter()
                 .map(|&at| Extent {
                     base_offset: Offset(0),

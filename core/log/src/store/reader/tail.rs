@@ -11,21 +11,22 @@ use bytes::Bytes;
 const OLD_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub struct Tail {
+pub struct TailCache {
     bytes_max: usize,
     bytes: usize,
     groups: BTreeMap<SlotPosition, Bytes>,
     order: VecDeque<SlotPosition>,
-    /// The number of groups at the front of `order` that predate the last [`Tail::forget_old`].
+    /// The number of groups at the front of `order` that predate the last
+    /// [`TailCache::forget_old`].
     old: usize,
     /// Whether the cache has been read since that call, and in the period before it.
     is_read: bool,
     was_read: bool,
 }
 
-impl Tail {
-    pub fn new(bytes_max: usize) -> Tail {
-        Tail { bytes_max, ..Tail::default() }
+impl TailCache {
+    pub fn new(bytes_max: usize) -> TailCache {
+        TailCache { bytes_max, ..TailCache::default() }
     }
 
     pub fn has_readers(&self) -> bool {
@@ -33,18 +34,18 @@ impl Tail {
     }
 
     /// Caches a durable group, evicting the oldest ones as needed.
-    pub fn push(&mut self, place: SlotPosition, group: Bytes) {
+    pub fn push(&mut self, position: SlotPosition, group: Bytes) {
         let bytes_max = match self.has_readers() {
             true => self.bytes_max,
             // Always keep this group: a consumer may be in a long poll for it.
             false => self.bytes_max.min(OLD_BYTES_MAX.max(group.len())),
         };
         self.bytes += group.len();
-        if let Some(old) = self.groups.insert(place, group) {
+        if let Some(old) = self.groups.insert(position, group) {
             self.bytes -= old.len();
-            self.order.retain(|&kept| kept != place);
+            self.order.retain(|&kept| kept != position);
         }
-        self.order.push_back(place);
+        self.order.push_back(position);
         while self.bytes > bytes_max && self.forget_oldest() {}
     }
 
@@ -66,25 +67,25 @@ impl Tail {
     }
 
     /// Returns `len` bytes of a slot, if they lie in a cached group.
-    pub fn get(&mut self, place: SlotPosition, len: u32) -> Option<Bytes> {
+    pub fn get(&mut self, position: SlotPosition, len: u32) -> Option<Bytes> {
         self.is_read = true;
-        let first = SlotPosition { slot: place.slot, at: 0 };
-        let (start, group) = self.groups.range(first..=place).next_back()?;
-        let from = (place.at - start.at) as usize;
+        let first = SlotPosition { slot: position.slot, at: 0 };
+        let (start, group) = self.groups.range(first..=position).next_back()?;
+        let from = (position.at - start.at) as usize;
         let end = from.checked_add(len as usize)?;
         (end <= group.len()).then(|| group.slice(from..end))
     }
 
     pub fn forget_slot(&mut self, slot: u32) {
-        let places = SlotPosition { slot, at: 0 }..=SlotPosition { slot, at: u32::MAX };
-        let gone: alloc::vec::Vec<SlotPosition> =
-            self.groups.range(places).map(|(&p, _)| p).collect();
-        for place in gone {
-            if let Some(group) = self.groups.remove(&place) {
+        let positions = SlotPosition { slot, at: 0 }..=SlotPosition { slot, at: u32::MAX };
+        let removed: alloc::vec::Vec<SlotPosition> =
+            self.groups.range(positions).map(|(&p, _)| p).collect();
+        for position in removed {
+            if let Some(group) = self.groups.remove(&position) {
                 self.bytes -= group.len();
             }
         }
-        self.order.retain(|place| place.slot != slot);
+        self.order.retain(|position| position.slot != slot);
         self.old = self.old.min(self.order.len());
     }
 }
@@ -95,38 +96,38 @@ mod tests {
 
     const GROUP: usize = OLD_BYTES_MAX / 2;
 
-    fn place(slot: u32) -> SlotPosition {
+    fn position(slot: u32) -> SlotPosition {
         SlotPosition { slot, at: 4_096 }
     }
 
-    fn push(tail: &mut Tail, slots: core::ops::Range<u32>) {
-        slots.for_each(|slot| tail.push(place(slot), Bytes::from(alloc::vec![0; GROUP])));
+    fn push(tail: &mut TailCache, slots: core::ops::Range<u32>) {
+        slots.for_each(|slot| tail.push(position(slot), Bytes::from(alloc::vec![0; GROUP])));
     }
 
     #[test]
-    fn a_load_leaves_little_in_memory_and_what_is_new_stays() {
-        let mut tail = Tail::new(16 * GROUP);
-        assert_eq!(tail.get(place(0), 1), None);
+    fn old_groups_are_evicted_after_a_burst_and_new_ones_stay() {
+        let mut tail = TailCache::new(16 * GROUP);
+        assert_eq!(tail.get(position(0), 1), None);
         push(&mut tail, 0..20);
-        assert_eq!((tail.bytes, tail.get(place(3), 1)), (16 * GROUP, None));
+        assert_eq!((tail.bytes, tail.get(position(3), 1)), (16 * GROUP, None));
         tail.forget_old();
         assert_eq!(tail.bytes, 16 * GROUP);
         push(&mut tail, 20..24);
         tail.forget_old();
         assert_eq!(tail.bytes, 4 * GROUP);
-        assert!(tail.get(place(20), 1).is_some());
+        assert!(tail.get(position(20), 1).is_some());
         tail.forget_old();
         assert_eq!(tail.bytes, OLD_BYTES_MAX);
-        assert!(tail.get(place(23), 1).is_some());
+        assert!(tail.get(position(23), 1).is_some());
     }
 
     #[test]
     fn without_readers_little_is_kept_but_always_the_newest_group() {
-        let mut tail = Tail::new(16 * GROUP);
+        let mut tail = TailCache::new(16 * GROUP);
         push(&mut tail, 0..20);
         assert_eq!(tail.bytes, OLD_BYTES_MAX);
-        tail.push(place(20), Bytes::from(alloc::vec![0; 8 * GROUP]));
-        assert!(tail.get(place(20), 1).is_some());
+        tail.push(position(20), Bytes::from(alloc::vec![0; 8 * GROUP]));
+        assert!(tail.get(position(20), 1).is_some());
         for (slots, bytes) in [(21..40, 16 * GROUP), (40..60, OLD_BYTES_MAX)] {
             tail.forget_old();
             push(&mut tail, slots);

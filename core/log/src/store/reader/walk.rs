@@ -61,8 +61,8 @@ impl Walk {
             while at < chunk.len().max(1) {
                 let Some(header) = self.frame(&chunk, at) else {
                     // Intact frames may follow a damaged one.
-                    match self.behind(&chunk, at) {
-                        Some(behind) => at = behind,
+                    match self.next_intact(&chunk, at) {
+                        Some(next_intact) => at = next_intact,
                         None => break,
                     }
                     continue;
@@ -77,10 +77,10 @@ impl Walk {
                 }
                 // Later offsets are either superseded by the next extent, or truncated. In the
                 // second case, the rest of the batch is a hole.
-                let counts_until = next.min(self.end);
-                if header.end_offset() > counts_until {
+                let current_until = next.min(self.end);
+                if header.end_offset() > current_until {
                     if body.is_empty() || header.end_offset() > next {
-                        expected = counts_until;
+                        expected = current_until;
                     }
                     if next < self.end {
                         break;
@@ -102,7 +102,7 @@ impl Walk {
     }
 
     /// Finds the next intact frame after a damaged one. Cached data is never damaged.
-    fn behind(&self, chunk: &Bytes, at: usize) -> Option<usize> {
+    fn next_intact(&self, chunk: &Bytes, at: usize) -> Option<usize> {
         let mut frames = search_frames(chunk, at + 1, self.seed?);
         frames.find(|(_, _, body)| body.is_some()).map(|(at, ..)| at as usize)
     }

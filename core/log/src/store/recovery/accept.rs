@@ -30,13 +30,13 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    pub fn place(&self) -> SlotPosition {
+    pub fn position(&self) -> SlotPosition {
         SlotPosition { slot: self.header.slot, at: self.at }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Validation {
     /// The valid groups, in order of `group_seq`.
     pub accepted: Vec<Candidate>,
     /// Groups that a power cut tore, or that follow one.
@@ -53,14 +53,14 @@ pub struct Verdict {
     pub last_seq: u64,
 }
 
-impl Verdict {
+impl Validation {
     /// Whether a damaged group was acknowledged, according to its header.
     pub fn was_acknowledged(&self, header: &GroupHeader) -> bool {
-        header.group_seq <= self.durable_seq && !self.was_given_up(header)
+        header.group_seq <= self.durable_seq && !self.was_invalidated(header)
     }
 
     /// Whether a later recovery invalidated a damaged group, according to its header.
-    pub fn was_given_up(&self, header: &GroupHeader) -> bool {
+    pub fn was_invalidated(&self, header: &GroupHeader) -> bool {
         let mut later = self.bases.range(header.boot_epoch.saturating_add(1)..);
         later.any(|(_, &base)| header.group_seq > base)
     }
@@ -70,7 +70,7 @@ impl Verdict {
 ///
 /// A misdirected write leaves an intact group among newer or older ones. A footer can describe only
 /// one order of groups, so such a group is treated as lost, and its frames are not salvaged.
-pub fn in_place(groups: &[Candidate]) -> Vec<Candidate> {
+pub fn in_write_order(groups: &[Candidate]) -> Vec<Candidate> {
     let seq = |group: &Candidate| group.header.group_seq;
     let (mut forward, mut backward): (Vec<Candidate>, Vec<Candidate>) = (Vec::new(), Vec::new());
     for group in groups {
@@ -79,7 +79,7 @@ pub fn in_place(groups: &[Candidate]) -> Vec<Candidate> {
         }
     }
     for group in groups.iter().rev() {
-        if backward.last().is_none_or(|behind| seq(group) < seq(behind)) {
+        if backward.last().is_none_or(|following| seq(group) < seq(following)) {
             backward.push(*group);
         }
     }
@@ -89,34 +89,40 @@ pub fn in_place(groups: &[Candidate]) -> Vec<Candidate> {
 
 /// Applies the rules to the groups found. The checkpoint covers everything up to `covered`; footers
 /// prove that everything up to `sealed` was flushed.
-pub fn judge(mut found: Vec<Candidate>, covered: u64, sealed: u64, faults: Faults) -> Verdict {
-    let mut verdict = Verdict { last_seq: covered, ..Verdict::default() };
+pub fn validate(
+    mut found: Vec<Candidate>,
+    covered: u64,
+    sealed: u64,
+    faults: Faults,
+) -> Validation {
+    let mut validation = Validation { last_seq: covered, ..Validation::default() };
     let owned = if faults.has(Fault::NoBootEpoch) {
         found.sort_by_key(|group| (group.header.group_seq, group.header.seg_seq));
         found.iter_mut().for_each(|group| group.header.epoch_first = group.header.epoch_base + 1);
         found
     } else {
-        drop_disowned(&mut found, &mut verdict)
+        drop_disowned(&mut found, &mut validation)
     };
-    let owned = drop_torn(owned, (covered, sealed), &mut verdict);
-    verdict.accepted =
-        if faults.has(Fault::NoChain) { owned } else { drop_unchained(owned, &mut verdict) };
-    verdict.last_seq = verdict.accepted.last().map_or(covered, |group| group.header.group_seq);
-    verdict.last_seq = verdict.last_seq.max(covered);
-    verdict
+    let owned = drop_torn(owned, (covered, sealed), &mut validation);
+    validation.accepted =
+        if faults.has(Fault::NoChain) { owned } else { drop_unchained(owned, &mut validation) };
+    validation.last_seq =
+        validation.accepted.last().map_or(covered, |group| group.header.group_seq);
+    validation.last_seq = validation.last_seq.max(covered);
+    validation
 }
 
 /// Applies rule 1. Returns the remaining groups in `group_seq` order.
-fn drop_disowned(found: &mut [Candidate], verdict: &mut Verdict) -> Vec<Candidate> {
+fn drop_disowned(found: &mut [Candidate], validation: &mut Validation) -> Vec<Candidate> {
     found.sort_by_key(|group| core::cmp::Reverse(group.header.boot_epoch));
     let mut owned: Vec<Candidate> = Vec::with_capacity(found.len());
     let mut limit = u64::MAX;
     for epoch in found.chunk_by(|a, b| a.header.boot_epoch == b.header.boot_epoch) {
         let before = owned.len();
         owned.extend(epoch.iter().filter(|group| group.header.group_seq <= limit));
-        verdict.stale += (epoch.len() - (owned.len() - before)) as u64;
+        validation.stale += (epoch.len() - (owned.len() - before)) as u64;
         let first = owned.get(before).map(|group| &group.header);
-        verdict.bases.extend(first.map(|header| (header.boot_epoch, header.epoch_base)));
+        validation.bases.extend(first.map(|header| (header.boot_epoch, header.epoch_base)));
         let bases = owned[before..].iter().map(|group| group.header.epoch_base);
         limit = bases.min().map_or(limit, |base| base.min(limit));
     }
@@ -128,7 +134,7 @@ fn drop_disowned(found: &mut [Candidate], verdict: &mut Verdict) -> Vec<Candidat
 fn drop_torn(
     owned: Vec<Candidate>,
     (covered, sealed): (u64, u64),
-    verdict: &mut Verdict,
+    validation: &mut Validation,
 ) -> Vec<Candidate> {
     // Between the base of an epoch and its first group there are no valid groups.
     let firsts: BTreeMap<u64, u64> =
@@ -136,44 +142,44 @@ fn drop_torn(
     let after = |seq: u64| firsts.get(&seq).copied().unwrap_or(seq + 1);
     let durable = owned.iter().map(|group| group.header.durable_seq);
     let durable = durable.fold(covered.max(sealed), u64::max);
-    verdict.durable_seq = durable;
+    validation.durable_seq = durable;
     let mut expected = after(covered);
-    let mut counts = Vec::with_capacity(owned.len());
+    let mut valid = Vec::with_capacity(owned.len());
     let mut rest = owned.into_iter();
     for group in rest.by_ref() {
         let seq = group.header.group_seq;
         if seq > covered {
             if expected <= durable && expected < seq {
-                verdict.missing += seq.min(durable + 1) - expected;
+                validation.missing += seq.min(durable + 1) - expected;
                 expected = if seq <= durable { seq } else { after(durable) };
             }
             if seq != expected {
-                verdict.torn += 1;
+                validation.torn += 1;
                 break;
             }
             expected = after(seq);
         }
-        counts.push(group);
+        valid.push(group);
     }
-    verdict.torn += rest.count() as u64;
+    validation.torn += rest.count() as u64;
     if expected <= durable {
-        verdict.missing += durable + 1 - expected;
+        validation.missing += durable + 1 - expected;
     }
-    counts
+    valid
 }
 
 /// Rule 4.
-fn drop_unchained(counts: Vec<Candidate>, verdict: &mut Verdict) -> Vec<Candidate> {
+fn drop_unchained(valid: Vec<Candidate>, validation: &mut Validation) -> Vec<Candidate> {
     let mut named: [Option<(u64, u32)>; 4] = [None; 4];
-    let mut chained: Vec<Candidate> = Vec::with_capacity(counts.len());
-    for group in counts.into_iter().rev() {
+    let mut chained: Vec<Candidate> = Vec::with_capacity(valid.len());
+    for group in valid.into_iter().rev() {
         let header = &group.header;
         let named = &mut named[usize::from(header.lane)];
         let skipped = named.is_some_and(|(seq, crc)| {
             header.group_seq > seq || (header.group_seq == seq && header.crc != crc)
         });
         if skipped {
-            verdict.stale += 1;
+            validation.stale += 1;
         } else {
             *named = Some((header.prev_group_seq, header.prev_group_crc));
             chained.push(group);

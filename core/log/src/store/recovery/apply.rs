@@ -41,12 +41,12 @@ impl Recovery {
         let mut all = core::mem::take(&mut self.visited);
         for (&slot, visited) in &mut all {
             let Some(seg_seq) = visited.seg_seq else { continue };
-            if let Some(index) = visited.stands_alone.take() {
+            if let Some(index) = visited.trusted_footer.take() {
                 applying.by_footers.add(slot, index, &self.faults);
                 continue;
             }
             let groups =
-                visited.groups.iter().filter(|group| self.accepted.contains(&group.place()));
+                visited.groups.iter().filter(|group| self.accepted.contains(&group.position()));
             let groups: Vec<Candidate> = groups.copied().collect();
             if groups.is_empty() && self.was_free(slot, seg_seq) {
                 continue;
@@ -55,7 +55,7 @@ impl Recovery {
             let lane = lane.or_else(|| self.lane_of_damaged(slot, visited));
             let Some(lane) = lane else { continue };
             let after = firsts.range((lane, seg_seq + 1)..=(lane, u64::MAX)).next();
-            let next = after.map_or(self.verdict.last_seq + 1, |(_, &group_seq)| group_seq);
+            let next = after.map_or(self.validation.last_seq + 1, |(_, &group_seq)| group_seq);
             let regions = self.regions((slot, seg_seq), visited, &groups, next);
             if regions.is_empty() {
                 continue;
@@ -65,7 +65,7 @@ impl Recovery {
                 index.last_seq = next - 1;
             }
             for region in regions {
-                // In a slot without a header, a gap may begin at an earlier segment's group.
+                // In a slot without a header, a gap may start at an earlier segment's group.
                 let is_gap = matches!(region.content, Content::Gap { .. });
                 if is_gap || !visited.outlines.contains_key(&region.from) {
                     let end = applying.ends.entry(slot).or_default();
@@ -92,12 +92,12 @@ impl Recovery {
 
     /// The first group of each segment for which it is known, keyed by lane and `seg_seq`.
     fn first_groups(&self) -> BTreeMap<(u8, u64), u64> {
-        let alone = self.visited.values().filter_map(|visited| visited.stands_alone.as_ref());
-        let alone = alone.map(|index| (index.lane, index.seg_seq, index.first_seq));
-        let accepted = self.verdict.accepted.iter().map(|group| &group.header);
+        let footers = self.visited.values().filter_map(|visited| visited.trusted_footer.as_ref());
+        let footers = footers.map(|index| (index.lane, index.seg_seq, index.first_seq));
+        let accepted = self.validation.accepted.iter().map(|group| &group.header);
         let accepted = accepted.map(|group| (group.lane, group.seg_seq, group.group_seq));
         let mut firsts = BTreeMap::new();
-        for (lane, seg_seq, group_seq) in alone.filter(|&(.., first)| first > 0).chain(accepted) {
+        for (lane, seg_seq, group_seq) in footers.filter(|&(.., first)| first > 0).chain(accepted) {
             let first = firsts.entry((lane, seg_seq)).or_insert(group_seq);
             *first = group_seq.min(*first);
         }
@@ -134,21 +134,21 @@ impl Recovery {
         let is_old = is_old && !self.faults.has(Fault::SalvageFreed);
         let seq = |group: &Candidate| group.header.group_seq;
         let whole = (slot, self.geometry.slot_bytes);
-        for (from, until) in salvage::damaged_regions(whole, visited, groups, &self.verdict) {
+        for (from, until) in salvage::damaged_regions(whole, visited, groups, &self.validation) {
             let before = groups.iter().rev().find(|group| group.at < from);
-            let behind = groups.iter().find(|group| group.at >= until);
-            let earlier = is_old || behind.is_some_and(|group| seq(group) <= covered);
-            let is_behind = before.is_some_and(|group| seq(group) >= covered);
-            let later = !is_old && (is_new || is_behind);
+            let following = groups.iter().find(|group| group.at >= until);
+            let earlier = is_old || following.is_some_and(|group| seq(group) <= covered);
+            let is_after = before.is_some_and(|group| seq(group) >= covered);
+            let later = !is_old && (is_new || is_after);
             let later = (later || earlier).then_some(later);
             let after = |group: &&Candidate| {
-                let counts = self.verdict.was_acknowledged(&group.header);
+                let applies = self.validation.was_acknowledged(&group.header);
                 let inside = from <= group.at && group.at < until;
-                inside && counts && before.is_none_or(|before| seq(before) < seq(group))
+                inside && applies && before.is_none_or(|before| seq(before) < seq(group))
             };
             // Damaged groups after the last valid one may be older than the region.
             let damaged = visited.damaged.iter().filter(after).map(seq).min();
-            let group_seq = behind.map(seq).or(damaged).or(before.map(seq)).unwrap_or(next);
+            let group_seq = following.map(seq).or(damaged).or(before.map(seq)).unwrap_or(next);
             for (from, until, later) in
                 salvage::split_by_age(visited, (from, until), later, covered)
             {
@@ -178,7 +178,7 @@ impl Recovery {
                 let len = (until - from).max(READ_BYTES.min(end - from));
                 applying.chunks[lane] = Chunk { slot, at: from, len, bytes: Bytes::new() };
                 applying.items.push_front(region);
-                disk.read(Purpose::Start(lane as u32), self.geometry.place(slot, from), len);
+                disk.read(Purpose::Start(lane as u32), self.geometry.position(slot, from), len);
                 self.step = Step::Apply(applying);
                 return None;
             };
@@ -190,7 +190,7 @@ impl Recovery {
         for (slot, index) in &mut applying.indexes {
             if index.used() > index.data_end {
                 let damaged = self.visited[slot].damaged.iter().map(|group| &group.header);
-                let damaged = damaged.filter(|header| self.verdict.was_acknowledged(header));
+                let damaged = damaged.filter(|header| self.validation.was_acknowledged(header));
                 let seqs = damaged.map(|header| header.group_seq);
                 index.last_seq = seqs.fold(index.last_seq, u64::max);
             }
@@ -206,12 +206,12 @@ impl Recovery {
         let store = &self.geometry.store;
         let Region { slot, from: at, .. } = *region;
         let (later, group_seq) = match region.content {
-            Content::Group(header) if header.holds(bytes, group_seed(store)) => {
+            Content::Group(header) if header.verify(bytes, group_seed(store)) => {
                 let group = bytes.slice(..header.bytes as usize);
                 let outlines = outlines(&group, frame_seed(store, header.seg_seq));
                 self.replay.group(&header, at, outlines, index);
-                for carry in &mut self.carried {
-                    carry.take((slot, at), &group, frame_seed(store, header.seg_seq));
+                for evacuation in &mut self.evacuations {
+                    evacuation.collect((slot, at), &group, frame_seed(store, header.seg_seq));
                 }
                 return;
             }
@@ -221,7 +221,7 @@ impl Recovery {
                     "slot {slot}: the commit group at {at} was intact earlier in recovery but now \
                      cannot be read"
                 );
-                self.verdict.missing += 1;
+                self.validation.missing += 1;
                 (Some(header.group_seq > self.replay.covered), header.group_seq)
             }
             Content::Gap { later } => (later, index.last_seq),
@@ -231,10 +231,10 @@ impl Recovery {
             // Frames older than the checkpoint are not applied, because they may have been
             // truncated since. If the age is unknown, a batch is applied if its leader epoch allows
             // it to follow the existing records; a replace frame never is.
-            let counts = later.unwrap_or_else(|| self.replay.may_follow(&header));
+            let applies = later.unwrap_or_else(|| self.replay.may_follow(&header));
             match body.map(|body| Outline::new(header, begin, &body)) {
-                Some(Some(outline)) => self.replay.frame(&source, &outline, at, index, counts),
-                None if counts => self.replay.note_damaged(&header),
+                Some(Some(outline)) => self.replay.frame(&source, &outline, at, index, applies),
+                None if applies => self.replay.note_damaged(&header),
                 _ => {}
             }
         }

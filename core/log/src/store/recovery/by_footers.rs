@@ -61,7 +61,7 @@ impl ByFooters {
             let due = |truncation: &&(u64, PartitionNumber, Offset)| truncation.0 <= until;
             while let Some(&(seq, number, from)) = self.truncations.first().filter(due) {
                 self.truncations.remove(&(seq, number, from));
-                replay.truncate_pieces(number, from);
+                replay.truncate_fragments(number, from);
             }
             let progress = next.and_then(|_| self.slots.pop_first());
             let Some(((seq, slot), mut progress)) = progress else { return done };

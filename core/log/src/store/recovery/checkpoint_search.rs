@@ -9,7 +9,7 @@ use crate::store::layout::{frame_seed, group, group_seed};
 use crate::store::reader::scan;
 use crate::store::recovery::Recovery;
 use crate::store::recovery::steps::{Outcome, Parts, Step};
-use crate::store::writer::checkpoint::Durable;
+use crate::store::writer::checkpoint::DurableCheckpoint;
 use crate::store::writer::lanes::GROUP_BYTES_MAX;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -41,12 +41,17 @@ impl Recovery {
         if self.faults.has(Fault::NoOlderCheckpoint) && !self.tried.is_empty() {
             self.roots.clear();
         }
-        while let Some(place) = self.roots.pop() {
-            let inside = place.slot < self.geometry.slots && place.at < self.geometry.slot_bytes;
-            if inside && self.tried.insert(place) && !self.faults.has(Fault::NoCheckpoints) {
-                let len = ROOT_GROUP_BYTES_MAX.min(self.geometry.slot_bytes - place.at);
-                self.step = Step::Root(place);
-                disk.read(Purpose::Start(0), self.geometry.place(place.slot, place.at), len);
+        while let Some(position) = self.roots.pop() {
+            let inside =
+                position.slot < self.geometry.slots && position.at < self.geometry.slot_bytes;
+            if inside && self.tried.insert(position) && !self.faults.has(Fault::NoCheckpoints) {
+                let len = ROOT_GROUP_BYTES_MAX.min(self.geometry.slot_bytes - position.at);
+                self.step = Step::Root(position);
+                disk.read(
+                    Purpose::Start(0),
+                    self.geometry.position(position.slot, position.at),
+                    len,
+                );
                 return None;
             }
         }
@@ -54,20 +59,25 @@ impl Recovery {
         // Otherwise most slots are applied from their footers. Until a new checkpoint exists,
         // groups keep pointing to the damaged one, so that the next recovery does the same.
         self.checkpoint =
-            self.tried.first().map(|&root| Durable { as_of: 0, root, slots: Vec::new() });
-        self.replay.pieces = self.checkpoint.is_some().then(BTreeMap::new);
+            self.tried.first().map(|&root| DurableCheckpoint { as_of: 0, root, slots: Vec::new() });
+        self.replay.fragments = self.checkpoint.is_some().then(BTreeMap::new);
         self.begin_visits(disk)
     }
 
-    pub fn root(&mut self, disk: &mut Disk, bytes: &Bytes, place: SlotPosition) -> Option<Outcome> {
-        let room = (self.geometry.slot_bytes - place.at) as usize;
+    pub fn root(
+        &mut self,
+        disk: &mut Disk,
+        bytes: &Bytes,
+        position: SlotPosition,
+    ) -> Option<Outcome> {
+        let slot_bytes_left = (self.geometry.slot_bytes - position.at) as usize;
         // If the write that opened the slot was lost, the slot still has an earlier segment's
         // header. Rejecting all its roots would fall back to a checkpoint whose slots have been
         // reused.
-        let seg_seq = self.headers.get(&place.slot).map(|header| header.seg_seq);
+        let seg_seq = self.headers.get(&position.slot).map(|header| header.seg_seq);
         let seg_seq = seg_seq.max(GroupHeader::peek(bytes).map(|group| group.seg_seq));
         let seed = group_seed(&self.geometry.store);
-        let found = group::find(bytes, room, place.slot, seg_seq, seed);
+        let found = group::find(bytes, slot_bytes_left, position.slot, seg_seq, seed);
         let Found::Group(header, group) = found else {
             // The damaged group's header may still point to the previous checkpoint.
             self.remember(GroupHeader::peek(bytes));
@@ -77,18 +87,23 @@ impl Recovery {
         let seed = frame_seed(&self.geometry.store, header.seg_seq);
         let root = scan::root(&group, seed);
         let parsed = root.and_then(|body| image::parse_root(body).ok());
-        let Some((as_of, mut places, last)) = parsed else { return self.next_root(disk) };
-        places.reverse();
+        let Some((as_of, mut positions, last)) = parsed else { return self.next_root(disk) };
+        positions.reverse();
         // Also pin the slot with the previous checkpoint's root. A small checkpoint lies entirely
         // in it.
         let before = header.checkpoint.map(|root| root.slot);
         let before = before.filter(|slot| *slot < self.geometry.slots);
-        self.checkpoint = Some(Durable {
+        self.checkpoint = Some(DurableCheckpoint {
             as_of,
-            root: place,
-            slots: places.iter().map(|part| part.slot).chain([place.slot]).chain(before).collect(),
+            root: position,
+            slots: positions
+                .iter()
+                .map(|part| part.slot)
+                .chain([position.slot])
+                .chain(before)
+                .collect(),
         });
-        self.next_part(disk, Parts { as_of, places, stream: Vec::new(), last })
+        self.next_part(disk, Parts { as_of, positions, stream: Vec::new(), last })
     }
 
     /// Queues the previous checkpoint, in case this one is damaged.
@@ -99,22 +114,22 @@ impl Recovery {
     }
 
     fn next_part(&mut self, disk: &mut Disk, parts: Parts) -> Option<Outcome> {
-        let Some(part) = parts.places.last() else { return self.whole(disk, parts) };
+        let Some(part) = parts.positions.last() else { return self.parse_checkpoint(disk, parts) };
         let end = part.at.checked_add(part.bytes);
         let inside = part.slot < self.geometry.slots
             && end.is_some_and(|end| end <= self.geometry.slot_bytes);
         if !inside {
             return self.bad_checkpoint(disk);
         }
-        let at = self.geometry.place(part.slot, part.at);
+        let at = self.geometry.position(part.slot, part.at);
         disk.read(Purpose::Start(0), at, part.bytes);
         self.step = Step::Parts(parts);
         None
     }
 
     pub fn part(&mut self, disk: &mut Disk, bytes: &Bytes, mut parts: Parts) -> Option<Outcome> {
-        let place = parts.places.pop().expect("a part is read while it is on the list");
-        let seed = frame_seed(&self.geometry.store, place.seg_seq);
+        let position = parts.positions.pop().expect("a part is read while it is on the list");
+        let seed = frame_seed(&self.geometry.store, position.seg_seq);
         let Some(header) = FrameHeader::verify(bytes, seed) else {
             return self.bad_checkpoint(disk);
         };
@@ -122,7 +137,7 @@ impl Recovery {
         self.next_part(disk, parts)
     }
 
-    fn whole(&mut self, disk: &mut Disk, parts: Parts) -> Option<Outcome> {
+    fn parse_checkpoint(&mut self, disk: &mut Disk, parts: Parts) -> Option<Outcome> {
         let Parts { as_of, mut stream, last, .. } = parts;
         stream.extend_from_slice(&last);
         let Ok(image) = image::parse(as_of, Bytes::from(stream)) else {

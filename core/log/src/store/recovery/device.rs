@@ -12,7 +12,7 @@ impl Recovery {
     /// Discards slot headers that are older than the checkpoint says they should be. In such a
     /// slot, or a blank one, a misdirected write has lost the newer header, but the newer segment's
     /// records still exist.
-    pub fn forget_outlived_headers(&mut self) {
+    pub fn drop_stale_headers(&mut self) {
         let Some(image) = &self.image else { return };
         for (&slot, entry) in &image.slots {
             let header = self.headers.get(&slot);
@@ -41,7 +41,7 @@ impl Recovery {
         let named = self.roots.iter().map(|root| root.slot);
         let used = self.image.iter().flat_map(|image| image.slots.keys().copied());
         let last = named.chain(used).filter(|slot| *slot < self.geometry.slots).max()?;
-        let needed = self.geometry.place(last + 1, 0);
+        let needed = self.geometry.position(last + 1, 0);
         let error = OpenError::MediumTooShort { bytes, needed };
         (last >= present).then_some(Err(error))
     }

@@ -13,14 +13,14 @@ use crate::policy::RetentionClass;
 use crate::store::layout::frame::FrameHeader;
 use crate::store::layout::slot::SlotHeader;
 use crate::store::recovery::Recovery;
-use crate::store::recovery::steps::Carry;
+use crate::store::recovery::steps::Evacuation;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Recovery {
     /// Prepares to copy a slot, unless it is known to hold too much. Drops the outlines of its
     /// batches, so that they are read again.
-    pub fn begin_carry(&mut self, slot: u32) -> Option<Carry> {
+    pub fn plan_evacuation(&mut self, slot: u32) -> Option<Evacuation> {
         let is_meta = |header: &SlotHeader| header.lane == RetentionClass::Meta as u8;
         let quarters = match self.headers.get(&slot).is_some_and(is_meta) && self.is_nearly_full() {
             true => 3,
@@ -34,7 +34,7 @@ impl Recovery {
             return None;
         }
         outlines.retain(|_, group| !group.iter().any(|outline| outline.header.kind.is_batch()));
-        Some(Carry { slot, bytes: 0, bytes_max, frames: Some(Vec::new()) })
+        Some(Evacuation { slot, bytes: 0, bytes_max, frames: Some(Vec::new()) })
     }
 
     /// Whether this restart may take the last free slot. Slots freed since the checkpoint are not

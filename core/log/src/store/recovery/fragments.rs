@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 use weir_protocol::types::{LeaderEpoch, Offset, PartitionNumber};
 
 /// The fragments of a partition, by base offset.
-pub type Pieces = BTreeMap<Offset, Piece>;
+pub type Fragments = BTreeMap<Offset, Fragment>;
 
 /// A range of offsets in one slot.
 #[derive(Clone, Copy, Debug)]
-pub struct Piece {
+pub struct Fragment {
     pub end: Offset,
     pub slot: u32,
     pub bytes: u32,
@@ -21,45 +21,45 @@ pub struct Piece {
     pub epoch: Option<LeaderEpoch>,
 }
 
-impl Piece {
+impl Fragment {
     /// Cuts offsets `from..until` out of this fragment, which starts at `base`.
-    pub fn part(self, base: Offset, from: Offset, until: Offset) -> Piece {
+    pub fn part(self, base: Offset, from: Offset, until: Offset) -> Fragment {
         let run = Run {
             slot: self.slot,
             bytes: self.bytes,
             base_offset: base,
             max_timestamp: self.max_timestamp,
         };
-        Piece { bytes: run.share(from, until, self.end), end: until, ..self }
+        Fragment { bytes: run.share(from, until, self.end), end: until, ..self }
     }
 }
 
 /// Inserts a fragment, which supersedes older ones at its offsets.
-pub fn overlay(pieces: &mut Pieces, base: Offset, mut piece: Piece) {
+pub fn overlay(fragments: &mut Fragments, base: Offset, mut fragment: Fragment) {
     let mut base = base;
     // Keep the parts of existing fragments that lie before and after the new one.
-    let first = pieces.range(..base).next_back().filter(|(_, before)| before.end > base);
+    let first = fragments.range(..base).next_back().filter(|(_, before)| before.end > base);
     let first = first.map_or(base, |(&first, _)| first);
-    let hit: Vec<(Offset, Piece)> =
-        pieces.range(first..piece.end).map(|(&from, &old)| (from, old)).collect();
+    let hit: Vec<(Offset, Fragment)> =
+        fragments.range(first..fragment.end).map(|(&from, &old)| (from, old)).collect();
     for (from, old) in hit {
-        pieces.remove(&from);
+        fragments.remove(&from);
         if from < base {
-            pieces.insert(from, old.part(from, from, base));
+            fragments.insert(from, old.part(from, from, base));
         }
-        if old.end > piece.end {
-            pieces.insert(piece.end, old.part(from, piece.end, old.end));
+        if old.end > fragment.end {
+            fragments.insert(fragment.end, old.part(from, fragment.end, old.end));
         }
     }
-    if let Some((&from, before)) = pieces.range(..base).next_back()
+    if let Some((&from, before)) = fragments.range(..base).next_back()
         && before.end == base
-        && (before.slot, before.epoch) == (piece.slot, piece.epoch)
+        && (before.slot, before.epoch) == (fragment.slot, fragment.epoch)
     {
-        piece.bytes += before.bytes;
-        piece.max_timestamp = piece.max_timestamp.max(before.max_timestamp);
+        fragment.bytes += before.bytes;
+        fragment.max_timestamp = fragment.max_timestamp.max(before.max_timestamp);
         base = from;
     }
-    pieces.insert(base, piece);
+    fragments.insert(base, fragment);
 }
 
 /// Drops fragments that were truncated by a frame whose slot has been freed.
@@ -67,14 +67,14 @@ pub fn overlay(pieces: &mut Pieces, base: Offset, mut piece: Piece) {
 /// Leader epochs never decrease along a partition's offsets, so a fragment with a lower epoch than
 /// an earlier one must have been truncated. At the end of the partition this moves the log end
 /// back; elsewhere, the records that replaced it are lost.
-pub fn drop_stale(partition: &mut Partition, pieces: &mut Pieces) {
+pub fn drop_stale(partition: &mut Partition, fragments: &mut Fragments) {
     let mut highest = None;
-    let last = pieces.last_key_value().map(|(&base, _)| base);
-    pieces.retain(|_, piece| {
-        highest = highest.max(piece.epoch);
-        piece.epoch.is_none() || piece.epoch == highest
+    let last = fragments.last_key_value().map(|(&base, _)| base);
+    fragments.retain(|_, fragment| {
+        highest = highest.max(fragment.epoch);
+        fragment.epoch.is_none() || fragment.epoch == highest
     });
-    let end = pieces.last_key_value().map(|(&base, piece)| (base, piece.end));
+    let end = fragments.last_key_value().map(|(&base, fragment)| (base, fragment.end));
     if end.map(|(base, _)| base) != last {
         let end = end.map_or(Offset::ZERO, |(_, end)| end);
         partition.log_end = end.max(partition.log_start);
@@ -83,9 +83,9 @@ pub fn drop_stale(partition: &mut Partition, pieces: &mut Pieces) {
 }
 
 /// Only for [`Fault::NoLostBegins`](crate::faults::Fault::NoLostBegins).
-pub fn trim_to_first(partition: &mut Partition, pieces: &Pieces) {
+pub fn trim_to_first(partition: &mut Partition, fragments: &Fragments) {
     let log_start = partition.log_start;
-    let mut there = pieces.iter().filter(|(_, piece)| piece.end > log_start);
+    let mut there = fragments.iter().filter(|(_, fragment)| fragment.end > log_start);
     if let Some((&base, _)) = there.next().filter(|(base, _)| **base > log_start) {
         partition.set_log_start(base);
     }
@@ -97,15 +97,17 @@ pub fn trim_to_first(partition: &mut Partition, pieces: &Pieces) {
 /// was in a slot that has been freed, trimmed records are mistaken for lost ones. That is the safer
 /// error: a replica requests lost records from its peers and continues without any that no peer
 /// has, but it would never request records that it considers trimmed.
-pub fn build_runs(number: PartitionNumber, partition: &mut Partition, pieces: Pieces) {
+pub fn build_runs(number: PartitionNumber, partition: &mut Partition, fragments: Fragments) {
     let log_start = partition.log_start;
     let mut end = log_start;
-    for (base_offset, piece) in pieces.into_iter().filter(|(_, piece)| piece.end > log_start) {
+    for (base_offset, fragment) in
+        fragments.into_iter().filter(|(_, fragment)| fragment.end > log_start)
+    {
         if base_offset > end {
             partition.mark_lost(number, end, base_offset);
         }
-        end = piece.end;
-        let Piece { slot, bytes, max_timestamp, .. } = piece;
+        end = fragment.end;
+        let Fragment { slot, bytes, max_timestamp, .. } = fragment;
         partition.bytes += u64::from(bytes);
         partition.max_timestamp = partition.max_timestamp.max(max_timestamp);
         partition.runs.push(Run { slot, bytes, base_offset, max_timestamp });
@@ -124,25 +126,26 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn pieces_of_a_lower_epoch_than_the_one_before_are_dropped() {
+    fn fragments_with_a_lower_epoch_than_their_predecessor_are_dropped() {
         let mut partition = Partition::new(RetentionClass::Short, Offset::ZERO);
-        let mut pieces = BTreeMap::new();
+        let mut fragments = BTreeMap::new();
         for (base, end, epoch) in
             [(0, 5, Some(1)), (5, 6, Some(2)), (6, 7, Some(1)), (7, 8, Some(2)), (8, 9, None)]
         {
             let epoch = epoch.map(LeaderEpoch);
             let end = Offset(end);
-            let piece = Piece { end, slot: 1, bytes: 100, max_timestamp: 0, epoch };
-            pieces.insert(Offset(base), piece);
+            let fragment = Fragment { end, slot: 1, bytes: 100, max_timestamp: 0, epoch };
+            fragments.insert(Offset(base), fragment);
             partition.log_end = end;
         }
-        let tail = Piece { end: Offset(12), epoch: Some(LeaderEpoch(1)), ..pieces[&Offset(5)] };
+        let tail =
+            Fragment { end: Offset(12), epoch: Some(LeaderEpoch(1)), ..fragments[&Offset(5)] };
         for stale in [None, Some(tail)] {
-            let mut pieces = pieces.clone();
-            pieces.extend(stale.map(|piece| (Offset(9), piece)));
-            partition.log_end = pieces.last_key_value().unwrap().1.end;
-            drop_stale(&mut partition, &mut pieces);
-            let left: Vec<i64> = pieces.keys().map(|base| base.0).collect();
+            let mut fragments = fragments.clone();
+            fragments.extend(stale.map(|fragment| (Offset(9), fragment)));
+            partition.log_end = fragments.last_key_value().unwrap().1.end;
+            drop_stale(&mut partition, &mut fragments);
+            let left: Vec<i64> = fragments.keys().map(|base| base.0).collect();
             assert_eq!((left, partition.log_end), (vec![0, 5, 7, 8], Offset(9)));
         }
     }

@@ -9,17 +9,17 @@
 
 use crate::store::disk::Disk;
 use crate::store::recovery::Recovery;
-use crate::store::recovery::steps::{Aim, Outcome, Step};
+use crate::store::recovery::steps::{Outcome, Step, VisitGoal};
 use crate::store::recovery::visit::{Visit, Visited};
 
 impl Recovery {
     /// Searches the next slot that may hold such a segment, or continues with the next step.
-    pub(super) fn search_unmarked(&mut self, disk: &mut Disk) -> Option<Outcome> {
-        let Some(slot) = self.next_suspect() else { return self.judge(disk) };
+    pub(super) fn search_hidden(&mut self, disk: &mut Disk) -> Option<Outcome> {
+        let Some(slot) = self.next_suspect() else { return self.validate(disk) };
         self.headerless.slots.push(slot);
         let visit = Visit::new(&self.geometry, slot, None, false);
-        visit.ask(disk, &self.geometry);
-        self.step = Step::Visit(Aim::Unmarked, visit);
+        visit.request_read(disk, &self.geometry);
+        self.step = Step::Visit(VisitGoal::Hidden, visit);
         None
     }
 
@@ -40,7 +40,7 @@ impl Recovery {
         let (count, first_new) = (self.geometry.slots, self.first_new_segment());
         let is_new = |slot: &u32| {
             self.visited.get(slot).is_some_and(|visited| {
-                let has_groups = !visited.groups.is_empty() || visited.stands_alone.is_some();
+                let has_groups = !visited.groups.is_empty() || visited.trusted_footer.is_some();
                 has_groups && visited.seg_seq >= Some(first_new)
             })
         };

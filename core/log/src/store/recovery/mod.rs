@@ -7,28 +7,30 @@
 //! - Checkpoint: read the root and parts of the newest intact checkpoint.
 //! - Visit: visit every slot that was not sealed at the checkpoint. A visit reads the footer, which
 //!   records where the slot ends, and then the groups. Without a checkpoint, a valid footer is
-//!   enough. Then search the next free slot, whose header may have been lost (see `hidden_segments`).
+//!   enough. Then search the next free slot, whose header may have been lost (see
+//!   `hidden_segments`).
 //! - Validate: select the valid groups (see `accept`) and apply them (see `apply`).
 //! - Seal: flush, write a footer to each slot that lacks one, and flush again. Nothing is ever
 //!   appended to those slots.
 //!
 //! Recovery reads the superblocks, 4.2 KiB per slot, the checkpoint, and the slots written after
 //! it. The last is bounded regardless of the log's size: see `checkpoint`. Everything is read once,
-//! except for batches that are copied (see `evacuate`) and groups whose outlines do not fit in memory.
+//! except for batches that are copied (see `evacuate`) and groups whose outlines do not fit in
+//! memory.
 
 pub mod accept;
 mod apply;
 mod arrivals;
 mod by_footers;
-pub mod evacuate;
 mod checkpoint_search;
 mod device;
+pub mod evacuate;
 mod fragments;
+mod hidden_segments;
 pub mod replay;
 pub mod resume;
 pub mod salvage;
 pub mod steps;
-mod hidden_segments;
 pub mod visit;
 
 use crate::api::{IoResult, OpenError, Settings, Start};
@@ -39,17 +41,19 @@ use crate::store::layout::footer::SlotIndex;
 use crate::store::layout::group::{GROUP_HEADER_BYTES, SlotPosition};
 use crate::store::layout::slot::SlotHeader;
 use crate::store::layout::{BLOCK, Geometry, superblock};
-use crate::store::recovery::accept::{Candidate, Verdict, in_place, judge};
+use crate::store::recovery::accept::{Candidate, Validation, in_write_order, validate};
 use crate::store::recovery::replay::Replay;
-use crate::store::recovery::steps::{Aim, Carry, Copies, Headerless, Headers, Outcome, Step};
+use crate::store::recovery::steps::{
+    Copies, Evacuation, Headerless, Headers, Outcome, Step, VisitGoal,
+};
 use crate::store::recovery::visit::{Visit, Visited};
-use crate::store::writer::checkpoint::Durable;
+use crate::store::writer::checkpoint::DurableCheckpoint;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// The number of slot headers that are read concurrently.
-const HEADERS_AT_ONCE: u32 = 64;
+const HEADER_READS_MAX: u32 = 64;
 /// The bytes read per slot: its header block and the header of its first group.
 const PEEK_BYTES: u32 = BLOCK + GROUP_HEADER_BYTES as u32;
 
@@ -69,14 +73,14 @@ pub struct Recovery {
     pub roots: Vec<SlotPosition>,
     pub tried: BTreeSet<SlotPosition>,
     pub image: Option<Image>,
-    pub checkpoint: Option<Durable>,
-    pub verdict: Verdict,
+    pub checkpoint: Option<DurableCheckpoint>,
+    pub validation: Validation,
     pub accepted: BTreeSet<SlotPosition>,
     pub replay: Replay,
     /// The footers of the slots that were visited.
     pub indexes: Vec<(u32, SlotIndex)>,
     /// Batches to be copied out of nearly empty slots.
-    pub carried: Vec<Carry>,
+    pub evacuations: Vec<Evacuation>,
     pub bytes_read: u64,
     /// The remaining memory budget for group outlines, in bytes. It borrows the budget of the
     /// footer cache, which is empty during recovery.
@@ -103,11 +107,11 @@ impl Recovery {
             tried: BTreeSet::new(),
             image: None,
             checkpoint: None,
-            verdict: Verdict::default(),
+            validation: Validation::default(),
             accepted: BTreeSet::new(),
             replay: Replay::default(),
             indexes: Vec::new(),
-            carried: Vec::new(),
+            evacuations: Vec::new(),
             bytes_read: 0,
             outlines_left: settings.footer_cache_bytes,
             repair: None,
@@ -134,13 +138,13 @@ impl Recovery {
     }
 
     /// Handles a completed operation, and returns the outcome once recovery has ended. `tag` is the
-    /// slot of a header read. If `unread` is set, unreadable blocks were replaced with zeros.
+    /// slot of a header read. If `unreadable` is set, unreadable blocks were replaced with zeros.
     pub fn done(
         &mut self,
         disk: &mut Disk,
         tag: u32,
         result: IoResult,
-        unread: bool,
+        unreadable: bool,
     ) -> Option<Outcome> {
         let done = result != IoResult::Failed;
         // Unreadable data is treated as damage.
@@ -155,9 +159,9 @@ impl Recovery {
             Step::Flush => self.flushed(disk),
             Step::Superblock => self.superblock(disk, &bytes),
             Step::Copies(copies) => self.copy(disk, &bytes, copies),
-            Step::Headers(headers) => self.header(disk, tag, (&bytes, unread), headers),
-            Step::Visit(aim, visit) => self.visited(disk, (&bytes, unread), aim, visit),
-            Step::Root(place) => self.root(disk, &bytes, place),
+            Step::Headers(headers) => self.header(disk, tag, (&bytes, unreadable), headers),
+            Step::Visit(goal, visit) => self.visited(disk, (&bytes, unreadable), goal, visit),
+            Step::Root(position) => self.root(disk, &bytes, position),
             Step::Parts(parts) => self.part(disk, &bytes, parts),
             Step::Apply(applying) => self.applied(disk, tag, bytes, applying),
         }
@@ -217,8 +221,8 @@ impl Recovery {
 
     fn more_headers(&mut self, disk: &mut Disk, mut headers: Headers) -> Option<Outcome> {
         let present = self.geometry.slots_on(self.settings.medium_bytes);
-        while headers.waiting < HEADERS_AT_ONCE && headers.next < present {
-            let at = self.geometry.place(headers.next, 0);
+        while headers.waiting < HEADER_READS_MAX && headers.next < present {
+            let at = self.geometry.position(headers.next, 0);
             disk.read(Purpose::Start(headers.next), at, PEEK_BYTES);
             headers.next += 1;
             headers.waiting += 1;
@@ -234,7 +238,7 @@ impl Recovery {
         &mut self,
         disk: &mut Disk,
         slot: u32,
-        (bytes, unread): (&Bytes, bool),
+        (bytes, unreadable): (&Bytes, bool),
         mut headers: Headers,
     ) -> Option<Outcome> {
         headers.waiting -= 1;
@@ -244,7 +248,7 @@ impl Recovery {
                 self.headers.insert(slot, header);
             }
             // A slot that was never used is all zeros.
-            None if bytes.is_empty() || unread || bytes.iter().any(|&byte| byte != 0) => {
+            None if bytes.is_empty() || unreadable || bytes.iter().any(|&byte| byte != 0) => {
                 self.headerless.note(slot, bytes, &self.geometry.store);
             }
             None => {}
@@ -260,29 +264,29 @@ impl Recovery {
         }
         self.to_visit = newest.into_values().map(|(_, slot)| slot).collect();
         self.to_visit.extend(&self.headerless.slots);
-        self.next_visit(disk, Aim::Newest)
+        self.next_visit(disk, VisitGoal::Newest)
     }
 
     /// Continues with the next visit, or with the next step.
-    fn next_visit(&mut self, disk: &mut Disk, aim: Aim) -> Option<Outcome> {
+    fn next_visit(&mut self, disk: &mut Disk, goal: VisitGoal) -> Option<Outcome> {
         while let Some(slot) = self.to_visit.pop() {
             if self.visited.contains_key(&slot) {
                 continue;
             }
-            let by_footers = self.replay.pieces.is_some();
+            let by_footers = self.replay.fragments.is_some();
             let seg_seq = self.headers.get(&slot).map(|header| header.seg_seq);
             let mut visit = Visit::new(&self.geometry, slot, seg_seq, by_footers);
             visit.faults = self.faults;
             visit.outlines_left = self.outlines_left;
-            visit.ask(disk, &self.geometry);
-            self.step = Step::Visit(aim, visit);
+            visit.request_read(disk, &self.geometry);
+            self.step = Step::Visit(goal, visit);
             return None;
         }
-        match aim {
-            Aim::All | Aim::Unmarked => self.search_unmarked(disk),
-            Aim::Newest => {
+        match goal {
+            VisitGoal::All | VisitGoal::Hidden => self.search_hidden(disk),
+            VisitGoal::Newest => {
                 if self.is_lane_unseen() {
-                    return self.next_visit(disk, aim);
+                    return self.next_visit(disk, goal);
                 }
                 self.find_roots();
                 self.next_root(disk)
@@ -315,30 +319,30 @@ impl Recovery {
     fn visited(
         &mut self,
         disk: &mut Disk,
-        (bytes, unread): (&Bytes, bool),
-        aim: Aim,
+        (bytes, unreadable): (&Bytes, bool),
+        goal: VisitGoal,
         mut visit: Visit,
     ) -> Option<Outcome> {
-        match visit.feed(&self.geometry, bytes, unread) {
+        match visit.feed(&self.geometry, bytes, unreadable) {
             None => {
-                visit.ask(disk, &self.geometry);
-                self.step = Step::Visit(aim, visit);
+                visit.request_read(disk, &self.geometry);
+                self.step = Step::Visit(goal, visit);
                 None
             }
-            Some(visited) if aim == Aim::Unmarked => {
+            Some(visited) if goal == VisitGoal::Hidden => {
                 self.searched(visit.slot, visited);
-                self.search_unmarked(disk)
+                self.search_hidden(disk)
             }
             Some(visited) => {
                 self.outlines_left = visit.outlines_left;
                 self.visited.insert(visit.slot, visited);
-                self.next_visit(disk, aim)
+                self.next_visit(disk, goal)
             }
         }
     }
 
     pub fn begin_visits(&mut self, disk: &mut Disk) -> Option<Outcome> {
-        self.forget_outlived_headers();
+        self.drop_stale_headers();
         let image = self.image.as_ref();
         // A slot that was last used before the checkpoint but is not listed in it was free then,
         // and still is.
@@ -350,45 +354,45 @@ impl Recovery {
         };
         let slots = self.headers.iter().filter(|&(&slot, header)| !is_known(slot, header));
         self.to_visit.extend(slots.map(|(&slot, _)| slot));
-        self.next_visit(disk, Aim::All)
+        self.next_visit(disk, VisitGoal::All)
     }
 
-    fn judge(&mut self, disk: &mut Disk) -> Option<Outcome> {
+    fn validate(&mut self, disk: &mut Disk) -> Option<Outcome> {
         // Without a checkpoint, footers substitute for their slots. Those slots' groups are not
         // listed here, so groups below the highest of them must not count as missing.
-        let alone = self.visited.values().filter(|visited| visited.stands_alone.is_some());
-        let alone = alone.filter_map(|visited| visited.sealed_seq).max().unwrap_or(0);
+        let by_footer = self.visited.values().filter(|visited| visited.trusted_footer.is_some());
+        let by_footer = by_footer.filter_map(|visited| visited.sealed_seq).max().unwrap_or(0);
         let sealed = self.visited.values().filter_map(|visited| visited.sealed_seq).max();
-        let covered = self.image.as_ref().map_or(alone, |image| image.as_of);
+        let covered = self.image.as_ref().map_or(by_footer, |image| image.as_of);
         let mut found: Vec<Candidate> = Vec::new();
         for (&slot, visited) in &self.visited {
             // Groups that the checkpoint covers are in slots that it lists. Any others belong to
             // segments that had been freed by then.
-            let counts = |group: &&Candidate| {
+            let is_current = |group: &&Candidate| {
                 let Some(image) = &self.image else { return true };
                 let entry = image.slots.get(&slot);
                 group.header.group_seq > covered
                     || entry.is_some_and(|entry| Some(entry.seg_seq) == visited.seg_seq)
             };
             match self.faults.has(Fault::NoPlaces) {
-                true => found.extend(visited.groups.iter().filter(counts)),
-                false => found.extend(in_place(&visited.groups).iter().filter(counts)),
+                true => found.extend(visited.groups.iter().filter(is_current)),
+                false => found.extend(in_write_order(&visited.groups).iter().filter(is_current)),
             }
         }
-        self.verdict = judge(found, covered, sealed.unwrap_or(0), self.faults);
+        self.validation = validate(found, covered, sealed.unwrap_or(0), self.faults);
         // Unreadable blocks at the very end are not a torn tail.
-        let unread = self.visited.values().filter(|visited| visited.unread);
-        let unread = unread.filter(|visited| visited.seg_seq.is_some()).count() as u64;
-        self.verdict.missing = self.verdict.missing.max(unread);
-        self.accepted = self.verdict.accepted.iter().map(Candidate::place).collect();
+        let unreadable = self.visited.values().filter(|visited| visited.unreadable);
+        let unreadable = unreadable.filter(|visited| visited.seg_seq.is_some()).count() as u64;
+        self.validation.missing = self.validation.missing.max(unreadable);
+        self.accepted = self.validation.accepted.iter().map(Candidate::position).collect();
         let mut newest: BTreeMap<u8, (u64, u32)> = BTreeMap::new();
-        for group in &self.verdict.accepted {
+        for group in &self.validation.accepted {
             let entry = newest.entry(group.header.lane).or_default();
             *entry = (*entry).max((group.header.seg_seq, group.header.slot));
         }
         self.replay.faults = self.faults;
         let newest = newest.into_values();
-        self.carried = newest.filter_map(|(_, slot)| self.begin_carry(slot)).collect();
+        self.evacuations = newest.filter_map(|(_, slot)| self.plan_evacuation(slot)).collect();
         if let Some(image) = &mut self.image {
             self.replay.begin(image, &self.headers);
         }
@@ -414,19 +418,19 @@ impl Recovery {
             }
             let footer = index.encode(&self.geometry.store, *slot);
             let at = self.geometry.slot_bytes.checked_sub(footer.len() as u32);
-            // The index of a damaged slot may need more room than was reserved.
+            // The index of a damaged slot may need more space than was reserved.
             let Some(at) = at.filter(|at| index.used() <= *at) else {
                 log::warn!(
                     "slot {slot} has no space for a footer: it will be scanned at every restart"
                 );
                 continue;
             };
-            disk.write(Purpose::Start(0), self.geometry.place(*slot, at), footer);
+            disk.write(Purpose::Start(0), self.geometry.position(*slot, at), footer);
             operations += 1;
         }
         for header in self.torn_headers() {
             let block = Bytes::copy_from_slice(&header.encode(&self.geometry.store));
-            disk.write(Purpose::Start(0), self.geometry.place(header.slot, 0), block);
+            disk.write(Purpose::Start(0), self.geometry.position(header.slot, 0), block);
             operations += 1;
         }
         if let Some(at) = self.repair.take() {

@@ -1,8 +1,8 @@
 //! Applies valid groups to partitions, in the order of the log.
 //!
 //! Without a checkpoint, free slots are missing, and cleaned records appear out of append order. In
-//! that case the offset ranges in each slot are collected as [`Piece`]s, and gaps between them are
-//! detected at the end.
+//! that case the offset ranges in each slot are collected as [`Fragment`]s, and gaps between them
+//! are detected at the end.
 
 use crate::faults::{Fault, Faults};
 use crate::policy::RetentionClass;
@@ -10,14 +10,14 @@ use crate::store::index::image::Image;
 use crate::store::index::partition::Partition;
 use crate::store::layout::arrivals::StoredClock;
 use crate::store::layout::extent::Extent;
-use crate::store::layout::footer::{FrameEntry, Part, SlotIndex};
+use crate::store::layout::footer::{FrameEntry, PartitionIndex, SlotIndex};
 use crate::store::layout::frame::{FrameHeader, Kind, Truncation};
 use crate::store::layout::group::GroupHeader;
 use crate::store::layout::pad;
 use crate::store::layout::slot::SlotHeader;
 use crate::store::reader::scan::Outline;
 use crate::store::recovery::fragments::{
-    Piece, Pieces, build_runs, drop_stale, overlay, trim_to_first,
+    Fragment, Fragments, build_runs, drop_stale, overlay, trim_to_first,
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 use weir_protocol::types::{Offset, PartitionNumber};
@@ -30,7 +30,7 @@ pub struct Replay {
     /// The number of damaged ranges already listed in the checkpoint.
     pub known_ranges: u32,
     /// Each partition's fragments; `Some` only in recovery without a checkpoint.
-    pub pieces: Option<BTreeMap<PartitionNumber, Pieces>>,
+    pub fragments: Option<BTreeMap<PartitionNumber, Fragments>>,
     /// For each slot, the last group that superseded records in it.
     pub moved: BTreeMap<u32, u64>,
     /// The last stored state of the retention clock.
@@ -80,23 +80,23 @@ impl Replay {
     }
 
     /// Adds a frame of the group or region at position `at` to its slot's index. Also applies it to
-    /// its partition if `counts` is set.
+    /// its partition if `applies` is set.
     pub fn frame(
         &mut self,
         source: &FrameSource,
         outline: &Outline,
         at: u32,
         index: &mut SlotIndex,
-        counts: bool,
+        applies: bool,
     ) {
         let header = &outline.header;
         if let Some(body) = outline.arrivals() {
-            if counts {
+            if applies {
                 self.arrivals(body);
             }
             return;
         }
-        if !counts {
+        if !applies {
             // The checkpoint already reflects any truncation of this frame.
             index.add_below_newer(outline, at, source.group_seq, &self.partitions);
             return;
@@ -129,7 +129,7 @@ impl Replay {
         let Some(partition) = self.partitions.get_mut(&header.partition) else { return };
         let plausible = header.kind.is_batch() && (0..1 << 20).contains(&header.last_offset_delta);
         if plausible && partition.log_end == header.base_offset {
-            let in_order = self.pieces.is_none();
+            let in_order = self.fragments.is_none();
             skip_to(header.partition, partition, header.end_offset(), in_order);
         }
     }
@@ -153,8 +153,8 @@ impl Replay {
         truncation: &Truncation,
         index: &SlotIndex,
     ) {
-        if self.pieces.is_some() {
-            self.truncate_pieces(number, truncation.from());
+        if self.fragments.is_some() {
+            self.truncate_fragments(number, truncation.from());
             if truncation.restart {
                 self.log_start(source, number, truncation.end);
             }
@@ -166,8 +166,8 @@ impl Replay {
         }
         let here = partition.last_slot_below(truncation.from()) == Some(source.slot);
         let part = index.parts.get(&number).filter(|_| here);
-        let gone = part.map(|part| part.bytes_beyond(truncation.from()));
-        for slot in partition.truncate(truncation, gone) {
+        let removed = part.map(|part| part.bytes_beyond(truncation.from()));
+        for slot in partition.truncate(truncation, removed) {
             let moved = self.moved.entry(slot).or_default();
             *moved = source.group_seq.max(*moved);
         }
@@ -186,11 +186,13 @@ impl Replay {
         let FrameHeader { kind, partition: number, leader_epoch, .. } = *header;
         let partition = self.partitions.get(&number).filter(|_| kind == Kind::Batch)?;
         let from = header.epoch_start().max(partition.log_start).min(header.base_offset);
-        let there = match &self.pieces {
+        let there = match &self.fragments {
             None => partition.epoch_at(from).filter(|_| from < partition.log_end),
-            Some(pieces) => {
-                let before = pieces.get(&number)?.range(..=from).next_back();
-                before.filter(|(_, piece)| piece.end > from).and_then(|(_, piece)| piece.epoch)
+            Some(fragments) => {
+                let before = fragments.get(&number)?.range(..=from).next_back();
+                before
+                    .filter(|(_, fragment)| fragment.end > from)
+                    .and_then(|(_, fragment)| fragment.epoch)
             }
         };
         there.filter(|there| *there < leader_epoch && !self.faults.has(Fault::NoEpochCuts))?;
@@ -204,13 +206,13 @@ impl Replay {
         if self.faults.has(Fault::NoHoles) && entry.is_hole() {
             return;
         }
-        let by_pieces = self.pieces.is_some();
+        let by_fragments = self.fragments.is_some();
         let partition = self.partition(lane, number);
         if entry.is_hole() {
             partition.producers.transactions.remove(&(entry.base_offset..entry.end_offset));
         }
         match outline.header.kind {
-            _ if by_pieces => {}
+            _ if by_fragments => {}
             // The frame may extend beyond the log end, if the records that it replaced no longer
             // exist.
             Kind::Replace if entry.base_offset < partition.log_end => {
@@ -218,7 +220,7 @@ impl Replay {
             }
             _ => partition.correct_log_end(entry.base_offset, entry.end_offset),
         }
-        skip_to(number, partition, entry.base_offset, !by_pieces);
+        skip_to(number, partition, entry.base_offset, !by_fragments);
         let new = entry.base_offset >= partition.log_end;
         if let Some(epoch) = entry.epoch().filter(|_| new) {
             let start = outline.header.epoch_start().max(partition.log_start);
@@ -230,15 +232,15 @@ impl Replay {
         if new {
             partition.log_end = entry.end_offset;
         }
-        if by_pieces {
-            let piece = Piece {
+        if by_fragments {
+            let fragment = Fragment {
                 end: entry.end_offset,
                 slot,
                 bytes: entry.batch_bytes,
                 max_timestamp: entry.max_timestamp,
                 epoch: entry.epoch(),
             };
-            self.insert_piece(lane, number, entry.base_offset, piece);
+            self.insert_fragment(lane, number, entry.base_offset, fragment);
         } else if new {
             partition.add_to_run(slot, &entry);
         } else if outline.header.kind == Kind::Replace {
@@ -272,13 +274,13 @@ impl Replay {
         &mut self,
         source: &FrameSource,
         number: PartitionNumber,
-        part: &Part,
+        part: &PartitionIndex,
         extent: &Extent,
         frames: u64,
     ) {
         let bytes = u64::from(extent.bytes) * u64::from(part.batch_bytes) / frames.max(1);
         let first = extent.base_offset;
-        let piece = Piece {
+        let fragment = Fragment {
             end: extent.end_offset,
             slot: source.slot,
             bytes: bytes as u32,
@@ -291,41 +293,41 @@ impl Replay {
         let mut base = first;
         for end in ends {
             let epoch = part.epoch_at(base);
-            let part = Piece { epoch, ..piece.part(first, base, end) };
-            self.insert_piece(source.lane, number, base, part);
+            let part = Fragment { epoch, ..fragment.part(first, base, end) };
+            self.insert_fragment(source.lane, number, base, part);
             base = end;
         }
     }
 
     /// Adds a fragment on top of the existing ones.
-    fn insert_piece(
+    fn insert_fragment(
         &mut self,
         lane: RetentionClass,
         number: PartitionNumber,
         base: Offset,
-        piece: Piece,
+        fragment: Fragment,
     ) {
         let partition = self.partition(lane, number);
-        if let Some(epoch) = piece.epoch {
+        if let Some(epoch) = fragment.epoch {
             partition.note_epoch_anywhere(epoch, base);
         }
-        partition.log_end = partition.log_end.max(piece.end);
-        let pieces = self.pieces.get_or_insert_default().entry(number).or_default();
-        overlay(pieces, base, piece);
+        partition.log_end = partition.log_end.max(fragment.end);
+        let fragments = self.fragments.get_or_insert_default().entry(number).or_default();
+        overlay(fragments, base, fragment);
     }
 
-    pub fn truncate_pieces(&mut self, number: PartitionNumber, from: Offset) {
+    pub fn truncate_fragments(&mut self, number: PartitionNumber, from: Offset) {
         let Some(partition) = self.partitions.get_mut(&number) else { return };
         if self.faults.has(Fault::NoTruncationByFooters) {
             return;
         }
         let from = from.max(Offset::ZERO);
-        let pieces = self.pieces.get_or_insert_default().entry(number).or_default();
-        pieces.split_off(&from);
-        if let Some((&base, &last)) = pieces.last_key_value()
+        let fragments = self.fragments.get_or_insert_default().entry(number).or_default();
+        fragments.split_off(&from);
+        if let Some((&base, &last)) = fragments.last_key_value()
             && last.end > from
         {
-            pieces.insert(base, last.part(base, base, from));
+            fragments.insert(base, last.part(base, base, from));
         }
         partition.epochs.retain(|&(_, start)| start < from);
         partition.producers.truncate(from);
@@ -347,17 +349,17 @@ impl Replay {
     }
 
     pub fn finish(&mut self) {
-        let mut pieces = self.pieces.take();
+        let mut fragments = self.fragments.take();
         for (&number, partition) in &mut self.partitions {
-            if let Some(pieces) = &mut pieces {
-                let mut pieces = pieces.remove(&number).unwrap_or_default();
+            if let Some(fragments) = &mut fragments {
+                let mut fragments = fragments.remove(&number).unwrap_or_default();
                 if !self.faults.has(Fault::NoTruncationByFooters) {
-                    drop_stale(partition, &mut pieces);
+                    drop_stale(partition, &mut fragments);
                 }
                 if self.faults.has(Fault::NoLostBegins) {
-                    trim_to_first(partition, &pieces);
+                    trim_to_first(partition, &fragments);
                 }
-                build_runs(number, partition, pieces);
+                build_runs(number, partition, fragments);
                 partition.producers.transactions.rebuild(partition.log_end);
             }
             partition.arrivals.truncate(partition.log_end);

@@ -17,7 +17,7 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
     let present = geometry.slots_on(medium_bytes);
     let mut space = Space::new(geometry.slots, present, geometry.slot_bytes);
     if let Some(last) = present.checked_sub(1) {
-        let zeroed = medium_bytes.saturating_sub(geometry.place(last, 0));
+        let zeroed = medium_bytes.saturating_sub(geometry.position(last, 0));
         space.slot_mut(last).zeroed = zeroed.min(u64::from(geometry.slot_bytes)) as u32;
     }
     let mut use_slot = |number: u32, slot: Slot| {
@@ -83,8 +83,8 @@ pub fn space_of(recovery: &Recovery, medium_bytes: u64) -> Space {
 impl Recovery {
     /// Whether a slot may have held acknowledged records that are lost.
     fn is_damaged(&self, visited: &Visited) -> bool {
-        let acknowledged = |group: &Candidate| self.verdict.was_acknowledged(&group.header);
-        visited.unread || visited.damaged.iter().any(acknowledged)
+        let acknowledged = |group: &Candidate| self.validation.was_acknowledged(&group.header);
+        visited.unreadable || visited.damaged.iter().any(acknowledged)
     }
 
     /// Rebuilds the headers of slots whose first group is valid but unacknowledged. Both were part
@@ -92,11 +92,11 @@ impl Recovery {
     /// is reported.
     pub fn torn_headers(&self) -> impl Iterator<Item = SlotHeader> {
         let mut firsts = BTreeMap::new();
-        for group in &self.verdict.accepted {
+        for group in &self.validation.accepted {
             firsts.entry(group.header.slot).or_insert(&group.header);
         }
         let torn = move |&(slot, group): &(u32, &GroupHeader)| {
-            !self.headers.contains_key(&slot) && !self.verdict.was_acknowledged(group)
+            !self.headers.contains_key(&slot) && !self.validation.was_acknowledged(group)
         };
         firsts.into_iter().filter(torn).map(|(slot, group)| SlotHeader {
             lane: group.lane,
@@ -145,13 +145,13 @@ pub fn writer_of(recovery: &Recovery) -> Writer {
         .max();
     let indexes = recovery.indexes.iter().map(|(_, index)| index);
     let sealed_seq = indexes.clone().map(|index| index.last_seq).max().unwrap_or(0);
-    let last_seq = recovery.verdict.last_seq.max(sealed_seq);
+    let last_seq = recovery.validation.last_seq.max(sealed_seq);
     let seen = match recovery.faults.has(Fault::NoBootEpoch) {
         true => last_seq,
         false => groups().map(|group| group.header.group_seq).fold(last_seq, u64::max),
     };
     // Never reuse the `group_seq` of acknowledged groups that were lost.
-    let next_group_seq = seen.max(recovery.verdict.durable_seq) + 1;
+    let next_group_seq = seen.max(recovery.validation.durable_seq) + 1;
     let mut writer = Writer {
         boot_epoch: boot_epoch.map_or(1, |epoch| epoch + 1),
         epoch_base: last_seq,

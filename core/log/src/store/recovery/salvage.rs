@@ -8,7 +8,7 @@
 
 use crate::store::index::partition::without;
 use crate::store::layout::BLOCK;
-use crate::store::recovery::accept::{Candidate, Verdict};
+use crate::store::recovery::accept::{Candidate, Validation};
 use crate::store::recovery::visit::Visited;
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ pub fn damaged_regions(
     (slot, slot_bytes): (u32, u32),
     visited: &Visited,
     accepted: &[Candidate],
-    verdict: &Verdict,
+    validation: &Validation,
 ) -> Vec<(u32, u32)> {
     let mut regions = Vec::new();
     let mut end = BLOCK;
@@ -28,7 +28,7 @@ pub fn damaged_regions(
         let is_successor = previous == Some(group.header.prev_group_seq);
         let mut within = visited.damaged.iter().filter(|it| (end..group.at).contains(&it.at));
         if group.at > end
-            && (!is_successor || within.any(|it| verdict.was_acknowledged(&it.header)))
+            && (!is_successor || within.any(|it| validation.was_acknowledged(&it.header)))
         {
             regions.push((end, group.at));
         }
@@ -36,20 +36,21 @@ pub fn damaged_regions(
         end = group.at + group.header.padded_bytes() as u32;
     }
     let epoch = accepted.last().map(|group| group.header.boot_epoch);
-    let counts = |group: &&Candidate| {
+    let is_acknowledged = |group: &&Candidate| {
         group.at >= end
             && group.header.slot == slot
             && epoch.is_none_or(|epoch| epoch == group.header.boot_epoch)
-            && verdict.was_acknowledged(&group.header)
+            && validation.was_acknowledged(&group.header)
     };
-    let damaged = visited.damaged.iter().filter(counts);
+    let damaged = visited.damaged.iter().filter(is_acknowledged);
     let damaged = damaged.map(|group| group.at.saturating_add(group.header.padded_bytes() as u32));
     // Everything after an invalidated group belongs to the same boot epoch, and is invalid too.
-    let given_up = |group: &&Candidate| group.at >= end && verdict.was_given_up(&group.header);
-    let given_up = visited.damaged.iter().find(given_up).map_or(slot_bytes, |group| group.at);
+    let invalidated =
+        |group: &&Candidate| group.at >= end && validation.was_invalidated(&group.header);
+    let invalidated = visited.damaged.iter().find(invalidated).map_or(slot_bytes, |group| group.at);
     // Length and epoch in a damaged header may have any value.
-    let said = damaged.max().unwrap_or(end).min(given_up);
-    let tail = visited.data_end.unwrap_or(said).min(slot_bytes);
+    let claimed_end = damaged.max().unwrap_or(end).min(invalidated);
+    let tail = visited.data_end.unwrap_or(claimed_end).min(slot_bytes);
     if tail > end {
         regions.push((end, tail));
     }

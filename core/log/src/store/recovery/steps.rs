@@ -1,7 +1,7 @@
 //! The steps of recovery, and the state of each.
 
 use crate::api::OpenError;
-use crate::store::index::image::PartPlace;
+use crate::store::index::image::PartPosition;
 use crate::store::layout::footer::SlotIndex;
 use crate::store::layout::group::{GroupHeader, SlotPosition};
 use crate::store::layout::slot::SlotHeader;
@@ -25,7 +25,7 @@ pub enum Step {
     Superblock,
     Copies(Copies),
     Headers(Headers),
-    Visit(Aim, Visit),
+    Visit(VisitGoal, Visit),
     Root(SlotPosition),
     Parts(Parts),
     Apply(Applying),
@@ -51,13 +51,13 @@ pub struct Headers {
 
 /// The purpose of a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
+pub enum VisitGoal {
     /// Find the newest groups, which point to the checkpoint.
     Newest,
     /// Read everything that the checkpoint does not cover.
     All,
     /// Search for a segment in a slot that looks free.
-    Unmarked,
+    Hidden,
 }
 
 /// The result of recovery. An error means that the device cannot be opened.
@@ -67,7 +67,7 @@ pub type Outcome = Result<(), OpenError>;
 #[derive(Debug)]
 pub struct Parts {
     pub as_of: u64,
-    pub places: Vec<PartPlace>,
+    pub positions: Vec<PartPosition>,
     pub stream: Vec<u8>,
     pub last: Bytes,
 }
@@ -160,7 +160,7 @@ impl Chunk {
 }
 
 #[derive(Debug)]
-pub struct Carry {
+pub struct Evacuation {
     pub slot: u32,
     pub bytes: usize,
     pub bytes_max: usize,
@@ -168,9 +168,9 @@ pub struct Carry {
     pub frames: Option<Vec<(u32, Pending)>>,
 }
 
-impl Carry {
+impl Evacuation {
     /// Collects the batches of a valid group at the given slot and position.
-    pub fn take(&mut self, (slot, at): (u32, u32), group: &Bytes, seed: u32) {
+    pub fn collect(&mut self, (slot, at): (u32, u32), group: &Bytes, seed: u32) {
         if slot != self.slot {
             return;
         }

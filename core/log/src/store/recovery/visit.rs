@@ -24,13 +24,13 @@ pub struct Visited {
     /// The footer's `seg_seq` if the header is lost, and otherwise 0.
     pub footer_seq: u64,
     /// The footer, if it was used instead of reading the groups.
-    pub stands_alone: Option<SlotIndex>,
+    pub trusted_footer: Option<SlotIndex>,
     /// Intact groups, except for those after the end recorded in the footer.
     pub groups: Vec<Candidate>,
     /// Damaged groups of this segment; their fields are not reliable.
     pub damaged: Vec<Candidate>,
     /// Whether a read failed or was short.
-    pub unread: bool,
+    pub unreadable: bool,
     /// The end position of the groups, as recorded in the footer.
     pub data_end: Option<u32>,
     /// The `group_seq` and position of each group that holds a checkpoint root.
@@ -69,15 +69,20 @@ impl Visit {
         }
     }
 
-    pub fn ask(&self, disk: &mut Disk, geometry: &Geometry) {
-        let (at, len) = self.reader.wants();
-        disk.read(Purpose::Start(0), geometry.place(self.slot, at), len);
+    pub fn request_read(&self, disk: &mut Disk, geometry: &Geometry) {
+        let (at, len) = self.reader.next_read();
+        disk.read(Purpose::Start(0), geometry.position(self.slot, at), len);
     }
 
-    /// Processes the bytes of one read, in which some blocks are missing if `unread` is set.
+    /// Processes the bytes of one read, in which some blocks are missing if `unreadable` is set.
     /// Returns `None` while there is more to read.
-    pub fn feed(&mut self, geometry: &Geometry, bytes: &Bytes, unread: bool) -> Option<Visited> {
-        let unread = unread || bytes.len() < self.reader.wants().1 as usize;
+    pub fn feed(
+        &mut self,
+        geometry: &Geometry,
+        bytes: &Bytes,
+        unreadable: bool,
+    ) -> Option<Visited> {
+        let unreadable = unreadable || bytes.len() < self.reader.next_read().1 as usize;
         let (found, last_seq, slot) = (&mut self.found, self.last_seq, self.slot);
         let outlines_left = &mut self.outlines_left;
         let read = self.reader.feed(bytes, |seen| {
@@ -108,10 +113,10 @@ impl Visit {
         });
         match read {
             SlotRead::Footer(footer) => return self.footer(footer),
-            SlotRead::More if self.is_walking => self.found.unread |= unread,
+            SlotRead::More if self.is_walking => self.found.unreadable |= unreadable,
             SlotRead::More => {}
             SlotRead::End => {
-                self.found.unread |= unread;
+                self.found.unreadable |= unreadable;
                 return Some(finish(core::mem::take(&mut self.found)));
             }
         }
@@ -128,7 +133,7 @@ impl Visit {
                 }
                 self.found.data_end = Some(index.data_end);
                 if self.footer_only {
-                    self.found.stands_alone = Some(index);
+                    self.found.trusted_footer = Some(index);
                     return Some(core::mem::take(&mut self.found));
                 }
             }

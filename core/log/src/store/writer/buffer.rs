@@ -89,15 +89,15 @@ impl GroupBuffer {
     pub fn finish(mut self, header: &mut GroupHeader, seed: u32) -> Vec<Bytes> {
         header.finish(&mut self.copied, self.start, seed, &self.summed);
         let (mut copied, mut done) = (Bytes::from(self.copied), 0);
-        let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
+        let mut chunks = Vec::with_capacity(2 * self.shared.len() + 1);
         for (at, blocks) in self.shared {
-            pieces.extend([copied.split_to(at - done), blocks]);
+            chunks.extend([copied.split_to(at - done), blocks]);
             done = at;
         }
         if !copied.is_empty() {
-            pieces.push(copied);
+            chunks.push(copied);
         }
-        pieces
+        chunks
     }
 }
 
@@ -130,15 +130,15 @@ mod tests {
             let first = frame(Kind::Batch, &noise[..200 + shift]);
             let frames = [first, large.clone(), large.clone()];
             let slot_header = &noise[..shift % 2 * block];
-            let pieces = assemble(slot_header, &frames, Sharing::ForMemory);
-            let joined = pieces.concat();
+            let chunks = assemble(slot_header, &frames, Sharing::ForMemory);
+            let joined = chunks.concat();
             let whole = assemble(slot_header, &frames, Sharing::Off);
             assert!(whole == [&joined], "shifted by {shift}");
             let group = &joined[slot_header.len()..];
-            assert!(GroupHeader::peek(group).unwrap().holds(group, 9));
-            assert!(pieces.iter().all(|piece| !piece.is_empty() && piece.len() % block == 0));
-            let is_shared = |piece: &&Bytes| large.body.as_ptr_range().contains(&piece.as_ptr());
-            assert_eq!(pieces.iter().filter(is_shared).count(), 2);
+            assert!(GroupHeader::peek(group).unwrap().verify(group, 9));
+            assert!(chunks.iter().all(|chunk| !chunk.is_empty() && chunk.len() % block == 0));
+            let is_shared = |chunk: &&Bytes| large.body.as_ptr_range().contains(&chunk.as_ptr());
+            assert_eq!(chunks.iter().filter(is_shared).count(), 2);
         }
     }
 
@@ -149,6 +149,6 @@ mod tests {
         body[20_000] = 1;
         moved.body = body.into();
         let group = assemble(&[], &[moved], Sharing::ForMemory).concat();
-        assert!(GroupHeader::peek(&group).unwrap().holds(&group, 9));
+        assert!(GroupHeader::peek(&group).unwrap().verify(&group, 9));
     }
 }

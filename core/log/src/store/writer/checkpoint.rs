@@ -20,7 +20,7 @@
 //! written between two checkpoints, so that a large index does not wear out the card.
 
 use crate::store::index::image;
-use crate::store::index::image::PartPlace;
+use crate::store::index::image::PartPosition;
 use crate::store::layout::frame::{FRAME_HEADER_BYTES, Kind};
 use crate::store::layout::group::SlotPosition;
 use crate::store::writer::pending::Pending;
@@ -38,19 +38,19 @@ enum State {
     Parts {
         as_of: u64,
         count: usize,
-        placed: Vec<PartPlace>,
+        placed: Vec<PartPosition>,
         last: Bytes,
     },
     Root {
         as_of: u64,
-        parts: Vec<PartPlace>,
-        place: Option<SlotPosition>,
+        parts: Vec<PartPosition>,
+        position: Option<SlotPosition>,
     },
 }
 
 /// The checkpoint that recovery would find.
 #[derive(Clone, Debug)]
-pub struct Durable {
+pub struct DurableCheckpoint {
     pub as_of: u64,
     pub root: SlotPosition,
     pub slots: Vec<u32>,
@@ -58,20 +58,24 @@ pub struct Durable {
 
 #[derive(Debug, Default)]
 pub struct Checkpointer {
-    pub wanted: bool,
+    pub requested: bool,
     /// Bytes of groups written since the last checkpoint was taken.
     pub written: u64,
     pub interval_bytes: u64,
     last_bytes: u64,
     state: State,
-    durable: Option<Durable>,
+    durable: Option<DurableCheckpoint>,
 }
 
 impl Checkpointer {
-    pub fn new(interval_bytes: u64, mut durable: Option<Durable>, written: u64) -> Checkpointer {
+    pub fn new(
+        interval_bytes: u64,
+        mut durable: Option<DurableCheckpoint>,
+        written: u64,
+    ) -> Checkpointer {
         // Recovery appends the previous checkpoint's slot after the root's. That slot is not needed
         // once there is a new checkpoint.
-        if let Some(Durable { root, slots, .. }) = &mut durable {
+        if let Some(DurableCheckpoint { root, slots, .. }) = &mut durable {
             slots.pop_if(|slot| *slot != root.slot);
         }
         Checkpointer { interval_bytes, durable, written, ..Checkpointer::default() }
@@ -83,12 +87,12 @@ impl Checkpointer {
         let bytes = self.interval_bytes.saturating_sub(open_bytes).max(self.interval_bytes / 2);
         let early = bytes.saturating_sub(sealed.unwrap_or(0)).max(bytes / 2);
         let due = self.written >= early.max(16 * self.last_bytes);
-        matches!(self.state, State::Idle) && (self.wanted || due)
+        matches!(self.state, State::Idle) && (self.requested || due)
     }
 
     /// Whether a checkpoint is requested or being written.
     pub fn is_busy(&self) -> bool {
-        self.wanted || !matches!(self.state, State::Idle)
+        self.requested || !matches!(self.state, State::Idle)
     }
 
     pub fn durable_root(&self) -> Option<SlotPosition> {
@@ -100,7 +104,7 @@ impl Checkpointer {
         let (parts, root) = match &self.state {
             State::Idle => (&[][..], None),
             State::Parts { placed, .. } => (&placed[..], None),
-            State::Root { parts, place, .. } => (&parts[..], place.map(|root| root.slot)),
+            State::Root { parts, position, .. } => (&parts[..], position.map(|root| root.slot)),
         };
         let durable = self.durable.iter().flat_map(|durable| durable.slots.iter().copied());
         durable.chain(parts.iter().map(|part| part.slot)).chain(root).collect()
@@ -119,14 +123,14 @@ impl Checkpointer {
     /// Records the position of a checkpoint frame, whose group starts at `group_at`.
     pub fn placed(&mut self, frame: &Pending, at: SlotPosition, seg_seq: u64, group_at: u32) {
         match &mut self.state {
-            State::Parts { placed, .. } => placed.push(PartPlace {
+            State::Parts { placed, .. } => placed.push(PartPosition {
                 slot: at.slot,
                 seg_seq,
                 at: at.at,
                 bytes: frame.header.frame_bytes() as u32,
             }),
-            State::Root { place, .. } => {
-                *place = Some(SlotPosition { slot: at.slot, at: group_at })
+            State::Root { position, .. } => {
+                *position = Some(SlotPosition { slot: at.slot, at: group_at })
             }
             State::Idle => {}
         }
@@ -141,7 +145,7 @@ impl Checkpointer {
         let body = image::root(*as_of, placed, last);
         let as_of = *as_of;
         let parts = core::mem::take(placed);
-        self.state = State::Root { as_of, parts, place: None };
+        self.state = State::Root { as_of, parts, position: None };
         Some(Pending::with_body(Kind::Checkpoint, image::ROOT, Offset(as_of as i64), body))
     }
 
@@ -151,9 +155,9 @@ impl Checkpointer {
     /// falls back to if the new one is damaged. The only other fallback is the footers, which lack
     /// producer sequences.
     pub fn root_durable(&mut self) -> Option<Vec<u32>> {
-        let State::Root { as_of, parts, place: Some(root) } = &self.state else { return None };
+        let State::Root { as_of, parts, position: Some(root) } = &self.state else { return None };
         let slots: Vec<u32> = parts.iter().map(|part| part.slot).chain([root.slot]).collect();
-        let newest = Durable { as_of: *as_of, root: *root, slots: slots.clone() };
+        let newest = DurableCheckpoint { as_of: *as_of, root: *root, slots: slots.clone() };
         let before = self.durable.replace(newest);
         self.state = State::Idle;
         Some(slots.into_iter().chain(before.into_iter().flat_map(|one| one.slots)).collect())
@@ -163,7 +167,7 @@ impl Checkpointer {
     pub fn abort(&mut self) {
         if !matches!(self.state, State::Idle) {
             self.state = State::Idle;
-            self.wanted = true;
+            self.requested = true;
         }
     }
 
@@ -174,7 +178,7 @@ impl Checkpointer {
         bytes_max: usize,
         mut push: impl FnMut(Pending),
     ) {
-        self.wanted = false;
+        self.requested = false;
         self.written = 0;
         self.last_bytes = stream.len() as u64 + FRAME_HEADER_BYTES as u64;
         let count = stream.len().div_ceil(bytes_max).saturating_sub(1);

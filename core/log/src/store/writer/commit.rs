@@ -32,7 +32,7 @@ pub struct Commit {
 pub struct Group {
     pub lane: RetentionClass,
     pub seq: u64,
-    pub place: SlotPosition,
+    pub position: SlotPosition,
     /// The group's padded size on flash.
     pub len: usize,
     /// The group's bytes for the tail cache; `None` if they are not contiguous.
@@ -68,7 +68,7 @@ impl Commit {
         self.frames().any(|frame| frame.header.kind == Kind::Replace)
     }
 
-    pub fn frames_that_count(&self) -> impl Iterator<Item = &Pending> {
+    pub fn untruncated_frames(&self) -> impl Iterator<Item = &Pending> {
         let until = |frame: &Pending| self.truncations.until(frame.header.partition);
         self.frames().filter(move |frame| frame.header.base_offset < until(frame))
     }

@@ -69,15 +69,15 @@ impl Writer {
 
     /// The time from which a commit is requested. It may be in the future while all frames are
     /// lazy.
-    pub fn wanted_at(&self) -> Option<Time> {
+    pub fn requested_at(&self) -> Option<Time> {
         self.since.into_iter().chain(self.lazy_until).min()
     }
 
-    /// Like [`Writer::wanted_at`], for the commit that is being closed.
-    pub fn take_wanted(&mut self) -> Option<Time> {
-        let wanted = self.wanted_at();
+    /// Like [`Writer::requested_at`], for the commit that is being closed.
+    pub fn take_requested(&mut self) -> Option<Time> {
+        let requested = self.requested_at();
         (self.since, self.lazy_until) = (None, None);
-        wanted
+        requested
     }
 
     pub fn wake(&mut self, now: Time) {
@@ -119,23 +119,23 @@ impl Writer {
     /// the partition has pending frames there. The lanes of a commit are written in a fixed order,
     /// so switching earlier could reorder its batches.
     pub fn lane_of(&self, number: PartitionNumber, partition: &Partition) -> RetentionClass {
-        let wanted = partition.policy.lane;
+        let requested = partition.policy.lane;
         let waits = |pending: &Pending| pending.header.partition == number;
-        match wanted != partition.lane {
+        match requested != partition.lane {
             true if self.lanes[partition.lane as usize].pending.iter().any(waits) => partition.lane,
-            _ => wanted,
+            _ => requested,
         }
     }
 
     /// The number of slots that must be opened for the pending frames of the data lanes and for
     /// `next`, which is the lane and body size of one more frame.
-    pub fn slots_wanted(&self, geometry: &Geometry, next: Option<(RetentionClass, usize)>) -> u32 {
+    pub fn slots_needed(&self, geometry: &Geometry, next: Option<(RetentionClass, usize)>) -> u32 {
         let data = RetentionClass::ALL.into_iter().filter(|&lane| lane != RetentionClass::Meta);
-        let wanted = data.map(|lane| {
-            let more = next.filter(|&(wanted, _)| wanted == lane).map(|(_, bytes)| bytes);
-            self.lanes[lane as usize].slots_wanted(geometry, more)
+        let requested = data.map(|lane| {
+            let more = next.filter(|&(requested, _)| requested == lane).map(|(_, bytes)| bytes);
+            self.lanes[lane as usize].slots_needed(geometry, more)
         });
-        wanted.sum()
+        requested.sum()
     }
 }
 
@@ -153,7 +153,7 @@ fn group_bytes(frame_bytes: usize) -> usize {
 
 #[derive(Debug, Default)]
 pub struct LaneWriter {
-    pub open: Option<Open>,
+    pub open: Option<OpenSlot>,
     pub pending: VecDeque<Pending>,
     pub pending_bytes: usize,
     pub pending_records: usize,
@@ -176,7 +176,7 @@ impl LaneWriter {
     }
 
     /// Whether the lane has a pending group with space for one more frame with a body of this size.
-    pub fn has_room_for(&self, geometry: &Geometry, body_bytes: usize) -> bool {
+    pub fn has_space_for(&self, geometry: &Geometry, body_bytes: usize) -> bool {
         let bytes = GROUP_HEADER_BYTES + self.pending_bytes + FRAME_HEADER_BYTES + body_bytes;
         let left = self.open.as_ref().map_or(0, |open| open.left(geometry, self.pending.len() + 1));
         !self.pending.is_empty() && bytes <= GROUP_BYTES_MAX && pad(bytes) <= left
@@ -184,7 +184,7 @@ impl LaneWriter {
 
     /// The number of slots that must be opened for the pending frames, and for one more with a body
     /// of this size.
-    pub fn slots_wanted(&self, geometry: &Geometry, body_bytes: Option<usize>) -> u32 {
+    pub fn slots_needed(&self, geometry: &Geometry, body_bytes: Option<usize>) -> u32 {
         let frames = self.pending.len() + usize::from(body_bytes.is_some());
         let bytes = self.pending_bytes + body_bytes.map_or(0, |body| FRAME_HEADER_BYTES + body);
         let left = self.open.as_ref().map_or(0, |open| open.left(geometry, frames));
@@ -207,7 +207,7 @@ impl LaneWriter {
 
 /// The slot that a lane writes to.
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenSlot {
     pub slot: u32,
     /// The position of the next group.
     pub at: u32,
@@ -216,7 +216,7 @@ pub struct Open {
     pub header: Option<SlotHeader>,
 }
 
-impl Open {
+impl OpenSlot {
     /// Bytes left for a group with this many frames.
     pub fn left(&self, geometry: &Geometry, frames: usize) -> usize {
         (geometry.slot_bytes as usize)
@@ -225,7 +225,7 @@ impl Open {
 }
 
 /// The number of the lane's pending frames that fit in one group in the open slot.
-pub fn fitting(writer: &LaneWriter, open: &Open, geometry: &Geometry) -> usize {
+pub fn fitting(writer: &LaneWriter, open: &OpenSlot, geometry: &Geometry) -> usize {
     let mut bytes = GROUP_HEADER_BYTES;
     for (count, frame) in writer.pending.iter().enumerate() {
         bytes += frame.header.frame_bytes();

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_waits_for_its_answer_is_delayed_in_one_commit_of_a_hundred_at_most() {
+    fn a_synchronous_client_is_delayed_in_at_most_one_commit_in_a_hundred() {
         let mut window = Window::new(None, FLUSH_WINDOW);
         let mut now = Time(1_000_000_000);
         let mut delayed = 0;
@@ -264,7 +264,7 @@ mod tests {
 
     /// A hundred clients each send again shortly after their response.
     #[test]
-    fn a_burst_is_waited_for_until_it_is_complete() {
+    fn a_commit_waits_until_a_burst_is_complete() {
         let mut window = Window::new(None, FLUSH_WINDOW);
         let mut coming: Vec<Time> = (0..100).map(|nth| Time(nth * 5_000)).collect();
         let (mut done, mut last) = (Time::ZERO, Vec::new());

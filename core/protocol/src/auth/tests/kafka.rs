@@ -131,20 +131,20 @@ fn with_hosts(acls: &[&str]) -> Rights {
 }
 
 #[test]
-fn the_cases_of_kafkas_authorizer_have_the_same_answers() {
-    for (acls, questions) in CASES {
+fn decisions_match_the_test_cases_of_kafkas_authorizer() {
+    for (acls, requests) in CASES {
         let rights = with_hosts(acls);
-        for (who, question, answer) in *questions {
+        for (who, request, answer) in *requests {
             let (user, host) = who.split_once('@').unwrap_or((who, "10.0.0.9"));
-            assert_eq!(check(&rights, user, host, question), *answer, "{acls:?} {who}: {question}");
+            assert_eq!(check(&rights, user, host, request), *answer, "{acls:?} {who}: {request}");
         }
     }
 }
 
 /// testFindResultImplication
 #[test]
-fn who_may_change_something_may_look_at_it_and_who_may_not_still_may() {
-    for (operation, asked, implied) in [
+fn a_permission_implies_describe_but_a_denial_does_not_deny_it() {
+    for (operation, requested, implied) in [
         ("describe", "describe", true),
         ("read", "describe", true),
         ("write", "describe", true),
@@ -157,15 +157,15 @@ fn who_may_change_something_may_look_at_it_and_who_may_not_still_may() {
     ] {
         let allowed = alloc::format!("allow bob {operation} topic foo_*");
         let rights_of = |acls: &[&str]| rights(false, acls);
-        let question = alloc::format!("{asked} topic foo_bar");
-        let may = check(&rights_of(&[ADMINISTRATOR, &allowed]), "bob", "", &question);
-        assert_eq!(may, implied, "{allowed}: {question}");
+        let request = alloc::format!("{requested} topic foo_bar");
+        let may = check(&rights_of(&[ADMINISTRATOR, &allowed]), "bob", "", &request);
+        assert_eq!(may, implied, "{allowed}: {request}");
         // A denial implies nothing.
         let (denied, open) = (
             alloc::format!("deny bob {operation} topic foo_*"),
-            alloc::format!("allow bob {asked} topic foo_*"),
+            alloc::format!("allow bob {requested} topic foo_*"),
         );
-        let may = check(&rights_of(&[ADMINISTRATOR, &denied, &open]), "bob", "", &question);
-        assert_eq!(may, operation != asked, "{denied}: {question}");
+        let may = check(&rights_of(&[ADMINISTRATOR, &denied, &open]), "bob", "", &request);
+        assert_eq!(may, operation != requested, "{denied}: {request}");
     }
 }

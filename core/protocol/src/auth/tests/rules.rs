@@ -31,15 +31,15 @@ fn file(lines: &[&str]) -> Option<AclFile> {
 }
 
 #[test]
-fn the_default_decides_about_resources_without_an_acl() {
+fn the_default_applies_to_resources_without_an_acl() {
     let acls = [ADMINISTRATOR, "allow ann read topic plant", "allow ann all mqtt_topic plant/#"];
     let ann = Principal::User("ann".into());
     let ann = Client { principal: &ann, host: "" };
     for default in [Permission::Allow, Permission::Deny] {
         let (rights, is_open) = (gateway(default, &acls, None), default == Permission::Allow);
-        for question in ["write topic t", "read group g", "write transactional_id t"] {
-            assert_eq!(check(&rights, "ann", "", question), is_open, "{question}");
-            assert!(check(&rights, "root", "", question));
+        for request in ["write topic t", "read group g", "write transactional_id t"] {
+            assert_eq!(check(&rights, "ann", "", request), is_open, "{request}");
+            assert!(check(&rights, "root", "", request));
         }
         assert_eq!(mqtt(&rights, "ann", "a", Publish, "other"), is_open);
         assert_eq!(rights.allows_subscription(&ann, "a", "other/#"), is_open);
@@ -55,7 +55,7 @@ fn the_default_decides_about_resources_without_an_acl() {
 }
 
 #[test]
-fn with_deny_the_first_administrator_is_made_on_the_gateway() {
+fn with_default_deny_only_a_local_client_creates_the_first_administrator() {
     let local = Local { default: Permission::Deny, ..Local::default() };
     let rights = Rights::new(Arc::default(), local.into());
     assert!(check(&rights, "", "127.0.0.1", "alter cluster kafka-cluster"));
@@ -92,7 +92,7 @@ fn users_of_an_acl_file_get_nothing_else_without_an_acl() {
     let lines = ["allow * write mqtt_topic devices/%u/#", "allow ann read mqtt_topic plant/#"];
     let acls = [ADMINISTRATOR, "allow sensor read topic config"];
     let rights = gateway(Permission::Allow, &acls, file(&lines));
-    for (user, question, answer) in [
+    for (user, request, answer) in [
         ("sensor", "read topic sensors", false),
         ("sensor", "create topic new", false),
         ("sensor", "read group g", false),
@@ -101,7 +101,7 @@ fn users_of_an_acl_file_get_nothing_else_without_an_acl() {
         ("ann", "read topic sensors", false),
         ("bob", "read topic sensors", true),
     ] {
-        assert_eq!(check(&rights, user, "127.0.0.1", question), answer, "{user}: {question}");
+        assert_eq!(check(&rights, user, "127.0.0.1", request), answer, "{user}: {request}");
     }
     let new = gateway(Permission::Allow, &[], file(&lines));
     assert!(!check(&new, "sensor", "127.0.0.1", "read topic sensors"));
@@ -159,7 +159,7 @@ fn only_a_denial_keeps_a_device_from_a_kafka_topic() {
 fn the_gateways_own_groups_need_an_acl_that_names_them() {
     let acls = [ADMINISTRATOR, "allow ann all group *", "allow bob delete group $share/workers/*"];
     let rights = gateway(Permission::Allow, &acls, None);
-    for (user, question, answer) in [
+    for (user, request, answer) in [
         ("ann", "describe group $share/workers/job/#", true),
         ("ann", "read group $share/workers/job/#", false),
         ("ann", "delete group $share/workers/job/#", false),
@@ -170,7 +170,7 @@ fn the_gateways_own_groups_need_an_acl_that_names_them() {
         ("bob", "delete group $share/workers/job/#", true),
         ("root", "delete group weir.mqtt.downlink.1", true),
     ] {
-        assert_eq!(check(&rights, user, "", question), answer, "{user}: {question}");
+        assert_eq!(check(&rights, user, "", request), answer, "{user}: {request}");
     }
 }
 

@@ -106,7 +106,7 @@ impl Log {
 }
 
 #[test]
-fn whatever_happens_to_a_log_its_transactions_are_those_of_its_batches() {
+fn transaction_state_matches_the_batches_after_random_operations() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let mut log = Log::default();
@@ -122,7 +122,7 @@ fn whatever_happens_to_a_log_its_transactions_are_those_of_its_batches() {
                 2..10 => {
                     let more = rng.below((end - log.high_watermark) as u64 + 1) as i64;
                     log.high_watermark += more;
-                    log.transactions.settle(Offset(log.high_watermark));
+                    log.transactions.forget_ended_below(Offset(log.high_watermark));
                 }
                 10..20 => log.append(rng.below(4) as i64, Some(rng.percent(50))),
                 _ => log.append(rng.below(4) as i64, None),
@@ -133,7 +133,7 @@ fn whatever_happens_to_a_log_its_transactions_are_those_of_its_batches() {
 }
 
 #[test]
-fn what_is_read_again_is_known_as_if_it_had_never_been_forgotten() {
+fn a_rebuild_restores_the_same_transaction_state() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let mut log = Log::default();

@@ -1,7 +1,7 @@
 //! Selects the records of a batch that are kept: by key, by the age of tombstones, and by
 //! transaction.
 
-use super::{Job, Open};
+use super::{CurrentBatch, Job};
 use crate::policy::Rank;
 use crate::store::index::partition::Partition;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ struct Horizon {
     /// The horizon stored in the batch, and the one that a batch without a horizon would get now.
     set: Option<i64>,
     latest: Option<i64>,
-    is_over: bool,
+    is_expired: bool,
 }
 
 /// Whether a batch must stay even without records: it is its producer's last, or the last before
@@ -37,7 +37,7 @@ impl Job {
         let set = header.delete_horizon().filter(|horizon| latest.is_none_or(|l| *horizon <= l));
         let past = |horizon: i64| self.clock.is_some_and(|clock| clock >= horizon);
         let old = header.last_offset() < self.young_tombstone;
-        Horizon { set, latest, is_over: set.is_some_and(past) && old && !self.keeps_tombstones }
+        Horizon { set, latest, is_expired: set.is_some_and(past) && old && !self.keeps_tombstones }
     }
 
     pub(super) fn select(
@@ -47,9 +47,9 @@ impl Job {
         partition: &Partition,
     ) -> Selection {
         let section = plain.get(batch::HEADER_BYTES..).unwrap_or_default();
-        let Horizon { set, latest, is_over } = self.horizon_of(header);
+        let Horizon { set, latest, is_expired } = self.horizon_of(header);
         // If an unsent tombstone were removed, the centre would keep its key for good.
-        let is_over = is_over && partition.rank_at(header.last_offset()) == Rank::Unheld;
+        let is_expired = is_expired && partition.rank_at(header.last_offset()) == Rank::Unheld;
         let mut selection = Selection { keeps: Vec::new(), kept: 0, horizon: None };
         let mut tombstones = false;
         for record in batch::records(section, header.records_count).flatten() {
@@ -57,7 +57,7 @@ impl Job {
             let newest = |key: &[u8]| self.map.get(key).is_none_or(|newest| newest <= offset);
             let tombstone = record.value.is_none();
             let above = offset >= self.end;
-            let keep = above || (record.key.is_some_and(newest) && !(tombstone && is_over));
+            let keep = above || (record.key.is_some_and(newest) && !(tombstone && is_expired));
             selection.keeps.push(keep);
             selection.kept += i32::from(keep);
             tombstones |= keep && tombstone;
@@ -69,22 +69,22 @@ impl Job {
     }
 
     /// A marker is kept while there are records of its transaction, or while it is pinned.
-    pub(super) fn rewrite_marker(&mut self, open: Open, partition: &Partition) {
-        let header = open.header;
+    pub(super) fn rewrite_marker(&mut self, current: CurrentBatch, partition: &Partition) {
+        let header = current.header;
         let has_records = self.in_transaction.remove(&header.producer_id);
         if has_records || self.keeps_tombstones || is_pinned(&header, partition) {
-            return self.keep(open);
+            return self.keep(current);
         }
-        let Horizon { set, latest, is_over } = self.horizon_of(&header);
-        match (is_over, set, latest) {
+        let Horizon { set, latest, is_expired } = self.horizon_of(&header);
+        match (is_expired, set, latest) {
             (true, ..) => self.remove(&header, partition),
             (false, None, Some(_)) => {
-                match batch::rewrite(&header, &open.stored, latest, |_| true) {
-                    Ok(Some(marked)) => self.replace(&open, Bytes::from(marked), partition),
-                    _ => self.keep(open),
+                match batch::rewrite(&header, &current.stored, latest, |_| true) {
+                    Ok(Some(marked)) => self.replace(&current, Bytes::from(marked), partition),
+                    _ => self.keep(current),
                 }
             }
-            _ => self.keep(open),
+            _ => self.keep(current),
         }
     }
 }

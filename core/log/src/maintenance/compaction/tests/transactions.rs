@@ -72,21 +72,21 @@ impl World {
 
 fn check(seed: u64) {
     let mut world = World::new(seed);
-    let (mut sequences, mut open) = ([0; 3], [false; 3]);
+    let (mut sequences, mut current) = ([0; 3], [false; 3]);
     for round in 0..6 {
         for _ in 0..world.rng.below(60) {
             let producer = world.rng.below(4) as usize;
             match sequences.get_mut(producer) {
                 None => world.append(6),
-                Some(_) if open[producer] && world.rng.percent(40) => {
+                Some(_) if current[producer] && world.rng.percent(40) => {
                     let committed = world.rng.percent(50);
                     world.end_transaction(TRANSACTIONAL + producer as i64, committed);
-                    open[producer] = false;
+                    current[producer] = false;
                 }
                 Some(next) => {
                     let sequence = *next;
                     *next += 2;
-                    open[producer] = true;
+                    current[producer] = true;
                     let keys = [world.rng.below(6) as u8, world.rng.below(6) as u8];
                     world.transact(TRANSACTIONAL + producer as i64, sequence, &keys);
                 }
@@ -137,7 +137,7 @@ fn markers_are_removed_after_the_records_of_their_transactions() {
 }
 
 #[test]
-fn a_committed_reader_reaches_the_last_stable_offset_behind_aborted_records() {
+fn a_committed_reader_reaches_the_last_stable_offset_after_aborted_records() {
     let mut world = World::new(1);
     world.transact(TRANSACTIONAL, 0, &[1, 2]);
     world.transact(TRANSACTIONAL + 1, 0, &[3]);
