@@ -1,9 +1,9 @@
 //! Finds segments whose first write was lost although the device acknowledged it.
 //!
-//! That write holds the slot's header, so the slot still looks free. If recovery believed that, one
-//! lost write would silently cost all later groups in the slot. The next segment would also get the
-//! same numbers, so that the old groups could pass for its own. Free slots are opened in rotation,
-//! which leaves one place to look: the first free slot after each known segment.
+//! The lost write holds the slot's header, so the slot still looks free. If recovery believed that,
+//! one lost write would silently cost all later groups in the slot. The next segment would also get
+//! the same numbers, so that the old groups could pass for its own. Free slots are opened in
+//! rotation, which leaves one place to look: the first free slot after each known segment.
 //!
 //! A slot that was freed and opened again since the last checkpoint is not found this way.
 
