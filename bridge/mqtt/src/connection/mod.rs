@@ -6,9 +6,9 @@ mod all;
 mod extras;
 mod input_memory;
 pub(super) mod login;
-mod output;
 pub(super) mod oversize;
 mod receipts;
+mod socket;
 
 pub(crate) use all::Connections;
 pub(crate) use extras::Applicant;
