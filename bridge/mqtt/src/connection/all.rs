@@ -110,7 +110,7 @@ impl Connections {
 
     /// Returns the size of a connection's unsent output.
     pub fn unwritten(&self, key: Key) -> usize {
-        self.get(key).map_or(usize::MAX, |connection| connection.out.len())
+        self.get(key).map_or(usize::MAX, |connection| connection.socket.output_len())
     }
 
     /// A connection that has not ended, for appending to its output.
@@ -121,7 +121,7 @@ impl Connections {
     /// Schedules a connection's output to be written.
     pub fn mark_dirty(&mut self, key: Key) -> Option<&mut Connection> {
         let connection = self.all.get_mut(key)?;
-        if !std::mem::replace(&mut connection.dirty, true) {
+        if !std::mem::replace(&mut connection.is_dirty, true) {
             self.dirty.push_back(key);
         }
         Some(connection)
@@ -146,11 +146,11 @@ impl Connections {
     /// Notes that a record of a publish is durable. Returns how many publishes that acknowledges.
     pub fn answer(&mut self, key: Key, number: u32) -> u64 {
         let (answered, count) =
-            (self.answered, self.get_mut(key).map_or(0, |it| it.answer(number)));
+            (self.answered, self.get_mut(key).map_or(0, |it| it.acknowledge(number)));
         if count > 0
             && let Some(connection) = self.mark_dirty(key)
         {
-            connection.answered = answered;
+            connection.acks.note_sent(answered);
         }
         count
     }
@@ -210,10 +210,10 @@ impl Connections {
     /// finish it.
     pub fn reserve_input(&mut self, key: Key, whole: usize, max: usize) -> bool {
         let Some(connection) = self.all.get_mut(key) else { return true };
-        if whole <= SMALL_BYTES || whole == connection.extras.partial_bytes {
+        if whole <= SMALL_BYTES || whole == connection.extras.reserved_bytes {
             return true;
         }
-        if !self.input.reserve(key, connection.extras.partial_bytes, whole, max) {
+        if !self.input.reserve(key, connection.extras.reserved_bytes, whole, max) {
             weir_protocol::limit_reached!(
                 "mqtt: incomplete packets have reached their limit of {} MiB of memory: further \
                  large packets must wait until these are complete and stored",
@@ -221,16 +221,16 @@ impl Connections {
             );
             return false;
         }
-        connection.extras.partial_bytes = whole;
+        connection.extras.reserved_bytes = whole;
         true
     }
 
     /// Accounts for the input that a blocked connection has buffered, unless it is small.
     pub fn hold_input(&mut self, key: Key, bytes: usize) {
         let Some(connection) = self.all.get_mut(key) else { return };
-        if bytes > SMALL_BYTES.max(connection.extras.partial_bytes) {
-            self.input.add(bytes - connection.extras.partial_bytes);
-            connection.extras.partial_bytes = bytes;
+        if bytes > SMALL_BYTES.max(connection.extras.reserved_bytes) {
+            self.input.add(bytes - connection.extras.reserved_bytes);
+            connection.extras.reserved_bytes = bytes;
         }
     }
 
@@ -241,8 +241,8 @@ impl Connections {
 
     /// Ends a connection's reservation. Returns whether another one waits for that memory.
     pub fn release_input(&mut self, key: Key) -> bool {
-        let connection = self.all.get_mut(key).filter(|it| it.extras.partial_bytes > 0);
-        let held = connection.map_or(0, |it| std::mem::take(&mut it.extras.partial_bytes));
+        let connection = self.all.get_mut(key).filter(|it| it.extras.reserved_bytes > 0);
+        let held = connection.map_or(0, |it| std::mem::take(&mut it.extras.reserved_bytes));
         self.input.release(key, held)
     }
 

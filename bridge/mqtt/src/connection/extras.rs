@@ -1,6 +1,7 @@
 //! Connection state that is rarely or only briefly needed.
 
 use super::oversize::Oversize;
+use super::{Applicant, Connection};
 use crate::rare::Empty;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,62 +9,109 @@ use std::task::Waker;
 use std::time::Instant;
 
 #[derive(Debug, Default)]
-pub(crate) struct Extras {
+pub(super) struct Extras {
     /// Index of the source, if this is an outgoing connection to another broker.
     pub source: Option<usize>,
     /// Incoming topic aliases (MQTT 5), indexed by alias minus 1.
-    pub aliases: Vec<Option<Rc<str>>>,
+    pub incoming_aliases: Vec<Option<Rc<str>>>,
     /// Outgoing topic aliases, by topic.
-    pub(super) given_aliases: BTreeMap<Box<str>, u16>,
+    pub outgoing_aliases: BTreeMap<Box<str>, u16>,
     /// Total size of the large messages that the client has not read yet.
     pub large_bytes: usize,
     /// Bytes that went straight to the socket, and are not in the statistics yet.
-    pub(super) sent_bytes: usize,
+    pub sent_bytes: usize,
     /// Time until which its CONNECT is delayed because of a duplicate client identifier.
-    pub slowed_until: Option<Instant>,
+    pub connect_delayed_until: Option<Instant>,
     /// Time until which its login response is delayed because of failed logins.
-    pub login_paused_until: Option<Instant>,
+    pub login_delayed_until: Option<Instant>,
     /// The sync that its SUBSCRIBE waits for; 0 if there is none.
     pub sync: u64,
     /// Memory reserved for a packet that is incomplete or blocked.
-    pub partial_bytes: usize,
+    pub reserved_bytes: usize,
     /// An oversized packet that is being received.
     pub oversize: Option<Box<Oversize>>,
     /// Buffered input, such as the start of an incomplete packet.
-    pub(super) kept: Vec<u8>,
+    pub input: Vec<u8>,
     /// The task that waits for the client to hang up.
     pub lingering: Option<Waker>,
     /// Set from its CONNECT until that is accepted.
     pub applicant: Option<Box<Applicant>>,
 }
 
-/// The names in a client's CONNECT. They are unverified, and only used to report a rejection.
-#[derive(Debug)]
-pub(crate) struct Applicant {
-    pub client_id: Rc<str>,
-    pub user: Option<Box<str>>,
+impl Connection {
+    /// Returns the index of the source, if this is an outgoing connection to another broker.
+    pub fn source(&self) -> Option<usize> {
+        self.extras.source
+    }
+
+    /// Returns the topic for which the client has defined an alias, which must not be 0.
+    pub fn incoming_alias(&self, alias: u16) -> Option<Rc<str>> {
+        self.extras.incoming_aliases.get(usize::from(alias) - 1)?.clone()
+    }
+
+    /// Defines or redefines one of the client's aliases, which must not be 0.
+    pub fn define_incoming_alias(&mut self, alias: u16, topic: &str) {
+        let (aliases, at) = (&mut self.extras.incoming_aliases, usize::from(alias) - 1);
+        if aliases.len() <= at {
+            aliases.resize(at + 1, None);
+        }
+        aliases[at] = Some(topic.into());
+    }
+
+    /// Returns the outgoing alias of a topic, and whether the client already knows it. Returns
+    /// `None` if the client accepts no more aliases.
+    pub fn outgoing_alias(&mut self, topic: &str) -> Option<(u16, bool)> {
+        let max = self.limits.outgoing_aliases_max();
+        if max == 0 {
+            return None;
+        }
+        let aliases = &mut self.extras.outgoing_aliases;
+        if let Some(alias) = aliases.get(topic) {
+            return Some((*alias, true));
+        }
+        let next = aliases.len() as u16 + 1;
+        (next <= max).then(|| {
+            aliases.insert(topic.into(), next);
+            (next, false)
+        })
+    }
+
+    /// Returns the number of the sync that its SUBSCRIBE waits for, or 0 if there is none.
+    pub fn awaited_sync(&self) -> u64 {
+        self.extras.sync
+    }
+
+    pub fn await_sync(&mut self, number: u64) {
+        self.extras.sync = number;
+    }
+
+    pub fn finish_sync(&mut self) {
+        if let Some(extras) = self.extras.existing() {
+            extras.sync = 0;
+        }
+    }
 }
 
 impl Extras {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         // A pattern without `..`, so that a new field cannot be forgotten.
         matches!(
             self,
             Extras {
                 source: None,
-                aliases,
-                given_aliases,
+                incoming_aliases,
+                outgoing_aliases,
                 large_bytes: 0,
                 sent_bytes: 0,
-                slowed_until: None,
-                login_paused_until: None,
+                connect_delayed_until: None,
+                login_delayed_until: None,
                 sync: 0,
-                partial_bytes: 0,
+                reserved_bytes: 0,
                 oversize: None,
-                kept,
+                input,
                 lingering: None,
                 applicant: None,
-            } if aliases.is_empty() && given_aliases.is_empty() && kept.is_empty()
+            } if incoming_aliases.is_empty() && outgoing_aliases.is_empty() && input.is_empty()
         )
     }
 }
@@ -71,16 +119,16 @@ impl Extras {
 impl Empty for Extras {
     const EMPTY: &'static Extras = &Extras {
         source: None,
-        aliases: Vec::new(),
-        given_aliases: BTreeMap::new(),
+        incoming_aliases: Vec::new(),
+        outgoing_aliases: BTreeMap::new(),
         large_bytes: 0,
         sent_bytes: 0,
-        slowed_until: None,
-        login_paused_until: None,
+        connect_delayed_until: None,
+        login_delayed_until: None,
         sync: 0,
-        partial_bytes: 0,
+        reserved_bytes: 0,
         oversize: None,
-        kept: Vec::new(),
+        input: Vec::new(),
         lingering: None,
         applicant: None,
     };
@@ -89,22 +137,22 @@ impl Empty for Extras {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::Connection;
+    use crate::connection::Limits;
 
     #[test]
     fn a_connection_is_small_and_has_extras_only_while_it_needs_them() {
         assert!(size_of::<Connection>() <= 280, "{} bytes", size_of::<Connection>());
         let mut connection = Connection::new(Instant::now(), false, "".into());
-        assert!(connection.take_kept().is_empty() && connection.extras.existing().is_none());
-        connection.keep(vec![0x30]);
+        assert!(connection.take_input().is_empty() && connection.extras.existing().is_none());
+        connection.buffer_input(vec![0x30]);
         connection.shrink();
-        assert_eq!(connection.take_kept(), [0x30]);
-        connection.keep(Vec::new());
+        assert_eq!(connection.take_input(), [0x30]);
+        connection.buffer_input(Vec::new());
         assert!(connection.extras.existing().is_none());
 
-        connection.given_aliases_max = 1;
-        assert_eq!(connection.alias("a"), Some((1, false)));
+        connection.limits = Limits::with_aliases(1);
+        assert_eq!(connection.outgoing_alias("a"), Some((1, false)));
         connection.shrink();
-        assert_eq!(connection.alias("a"), Some((1, true)));
+        assert_eq!(connection.outgoing_alias("a"), Some((1, true)));
     }
 }

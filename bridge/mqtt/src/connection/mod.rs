@@ -1,116 +1,108 @@
-//! The protocol state of one MQTT connection, including its pending acknowledgements, without the
-//! socket.
+//! The state of one MQTT connection, and the set of all connections.
+//!
+//! ```text
+//! socket     TCP, TLS, WebSocket and output    io         events and buffered input
+//! limits     the negotiated limits             acks       pending acknowledgements
+//! handshake  from CONNECT to CONNACK           extras     rarely needed state
+//! login      the client's identity             access     its permissions
+//! oversize   packets above the size limit      receipts   publishes without a connection
+//! all        the set of connections            input_memory  memory for large packets
+//! ```
 
 pub(super) mod access;
+mod acks;
 mod all;
 mod extras;
+mod handshake;
 mod input_memory;
+mod io;
+mod limits;
 pub(super) mod login;
 pub(super) mod oversize;
 mod receipts;
 mod socket;
 
 pub(crate) use all::Connections;
-pub(crate) use extras::Applicant;
+pub(crate) use handshake::Applicant;
+pub(crate) use io::Event;
+pub(crate) use limits::Limits;
 pub(crate) use receipts::Receipts;
 
+use self::acks::PendingAcks;
 use self::extras::Extras;
+use self::handshake::Handshake;
 use self::login::Peer;
-use super::packet::{Connack, Version, reason, response};
-use super::websocket::Frames;
+use self::socket::Socket;
+use super::packet::{Connack, Version};
 use crate::ingest::PartitionHandle;
 use crate::rare::Rare;
 use crate::slab::Key;
-use std::collections::VecDeque;
-use std::net::TcpStream;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weir_net::auth::pending::PATIENCE;
-use weir_net::tls::MaybeTls;
+use weir_protocol::auth::Principal;
 
 /// Limit on a connection's unsent output. Above it, the client's packets are not read either.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
 /// One instance exists per device, so a field that most connections do not need belongs in
 /// [`Extras`].
+///
+/// | phase | event | next |
+/// |---|---|---|
+/// | new | its CONNECT is [accepted](Connection::accept) | connecting |
+/// | connecting | its session is durable, so it is [opened](Connection::open) | open |
+/// | any | a DISCONNECT, an error or a timeout [ends](Connection::end) it | ended |
+///
+/// The connection of a source starts in the open phase.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub phase: Phase,
+    phase: Phase,
     /// Known from CONNECT on.
-    pub version: Option<Version>,
+    version: Option<Version>,
     /// The client is another broker's bridge.
-    pub is_bridge: bool,
-    pub peer: Peer,
-    pub client_id: Rc<str>,
-    pub session: Option<Key>,
-    pub extras: Rare<Extras>,
-    /// The client's Receive Maximum and Maximum Packet Size.
-    pub receive_maximum: u16,
-    pub packet_bytes_max: u32,
-    /// One and a half times the keep-alive interval, or 0 if there is no timeout.
-    pub silence_ms_max: u32,
+    is_bridge: bool,
+    peer: Peer,
+    client_id: Rc<str>,
+    session: Option<Key>,
+    socket: Socket,
+    limits: Limits,
+    acks: PendingAcks,
+    extras: Rare<Extras>,
+    /// Time at which the connection was accepted.
+    since: Instant,
     /// Time at which the client last sent data.
-    pub heard: Instant,
-    /// Time at which one of its publishes was last acknowledged.
-    pub answered: Option<Instant>,
-    /// Time at which the connection was accepted, and whether other gateways were notified of its
-    /// client.
-    pub since: Instant,
-    pub is_told: bool,
-    /// The client's Topic Alias Maximum.
-    pub given_aliases_max: u16,
-    /// Unacknowledged publishes, oldest first. They are acknowledged in this order (MQTT-4.6.0).
-    pending: VecDeque<Pending>,
-    /// Sequence number of the oldest one.
-    first: u32,
-    /// The connection exceeds the connection limit, so its CONNECT will be rejected.
-    pub surplus: bool,
-    /// The client had a persistent session and has restarted.
-    pub begins_anew: bool,
-    pub blocked: Option<Blocked>,
-    /// Its CONNECT was delayed because of a duplicate client identifier.
-    pub was_slowed: bool,
-    /// Output that has not been written to the socket yet.
-    pub out: Vec<u8>,
-    /// The part of `out` that counts towards the limit for all subscribers.
-    pub counted_bytes: u32,
-    pub tls: MaybeTls,
-    /// Set if the connection is a WebSocket.
-    pub frames: Option<Box<Frames>>,
+    last_seen: Instant,
+    /// Whether the other gateways were notified of its client.
+    is_announced: bool,
+    blocked: Option<Blocked>,
+    /// Whether it was blocked after its last event, so that its buffered input must be retried.
+    was_blocked: bool,
     /// Whether it is on the list of connections with output.
-    pub dirty: bool,
-    /// Whether it was blocked when its last input arrived.
-    pub stalled: bool,
-    pub server: Server,
-    /// `None` in tests.
-    pub socket: Option<TcpStream>,
-    /// Whether it still awaits the WebSocket upgrade request.
-    pub asks: bool,
-    /// Readiness as reported by the reactor. A flag stays set until an operation would block.
-    pub readable: bool,
-    pub writable: bool,
-    pub hung_up: bool,
-}
-
-/// The task to wake when a connection has work to do.
-#[derive(Debug)]
-pub(crate) enum Server {
-    /// The task that serves all connections. The flag is set while the connection is in its ready
-    /// queue.
-    All(bool),
-    /// The connection's own task, which waits for the client to close the socket.
-    Own,
+    is_dirty: bool,
+    /// The part of its output that counts towards the limit for all subscribers.
+    counted_bytes: u32,
+    server: Server,
 }
 
 #[derive(Debug)]
-pub(crate) enum Phase {
-    /// Before CONNECT.
-    New,
+enum Phase {
+    New(Handshake),
     /// The CONNACK waits for the session to become durable.
     Connecting(Box<Connack>),
     Open,
     /// No more input is read. The socket is closed once the output is written.
     Ended,
+}
+
+/// The task to wake when a connection has work to do.
+#[derive(Debug)]
+enum Server {
+    /// The task that serves all connections. The flag is set while the connection is in its ready
+    /// queue.
+    All(bool),
+    /// The connection's own task, which waits for the client to close the socket.
+    Own,
 }
 
 /// The reason why a connection's next packet cannot be handled yet. The packet stays in the buffer,
@@ -150,193 +142,179 @@ pub(crate) enum Blocked {
     Stopping,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Pending {
-    packet_identifier: u16,
-    /// First byte of the acknowledgement.
-    answer: u8,
-    /// Number of records that must become durable first.
-    waits_for: u8,
-    /// Reason code of the acknowledgement.
-    reason: u8,
-}
-
 impl Connection {
-    pub fn new(now: Instant, surplus: bool, nobody: Rc<str>) -> Connection {
+    /// Creates the connection of a client. `client_id` is a placeholder until its CONNECT.
+    fn new(now: Instant, is_surplus: bool, client_id: Rc<str>) -> Connection {
         Connection {
-            phase: Phase::New,
+            phase: Phase::New(Handshake::new(is_surplus)),
             version: None,
             is_bridge: false,
             peer: Peer::new(),
-            client_id: nobody,
+            client_id,
             session: None,
+            socket: Socket::new(),
+            limits: Limits::INITIAL,
+            acks: PendingAcks::default(),
             extras: Rare::default(),
-            receive_maximum: u16::MAX,
-            packet_bytes_max: u32::MAX,
-            silence_ms_max: 0,
-            heard: now,
-            answered: None,
             since: now,
-            is_told: false,
-            given_aliases_max: 0,
-            pending: VecDeque::new(),
-            first: 0,
-            surplus,
-            begins_anew: false,
+            last_seen: now,
+            is_announced: false,
             blocked: None,
-            was_slowed: false,
-            out: Vec::new(),
+            was_blocked: false,
+            is_dirty: false,
             counted_bytes: 0,
-            tls: MaybeTls::default(),
-            frames: None,
-            dirty: false,
-            stalled: false,
             server: Server::All(false),
-            socket: None,
-            asks: false,
-            readable: false,
-            writable: true,
-            hung_up: false,
         }
+    }
+
+    /// Creates the outgoing connection of the source with this index and name.
+    pub fn for_source(source: usize, name: Rc<str>, now: Instant) -> Connection {
+        let mut connection = Connection { phase: Phase::Open, ..Connection::new(now, false, name) };
+        connection.peer.principal = Principal::Gateway;
+        connection.extras.source = Some(source);
+        connection
+    }
+
+    /// Whether no CONNECT has been accepted yet.
+    pub fn is_new(&self) -> bool {
+        matches!(self.phase, Phase::New(_))
+    }
+
+    /// Whether its CONNECT was accepted, and the CONNACK is still held.
+    pub fn is_connecting(&self) -> bool {
+        matches!(self.phase, Phase::Connecting(_))
+    }
+
+    pub fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open)
     }
 
     pub fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended)
     }
 
-    pub fn pending_count(&self) -> usize {
-        self.pending.len()
+    /// Stops handling input. The pending output is still written.
+    pub fn end(&mut self) {
+        (self.phase, self.blocked) = (Phase::Ended, None);
     }
 
-    /// Queues an acknowledgement that is sent once `records` records are durable. Returns its
-    /// sequence number.
-    pub fn owe(&mut self, answer: u8, packet_identifier: u16, records: u8) -> u32 {
-        let number = self.first.wrapping_add(self.pending.len() as u32);
-        let reason = reason::SUCCESS;
-        self.pending.push_back(Pending { packet_identifier, answer, waits_for: records, reason });
-        number
+    pub fn version(&self) -> Option<Version> {
+        self.version
     }
 
-    /// Sets the number of records that a publish waits for, once that is known.
-    pub fn set_records(&mut self, number: u32, records: u8) {
-        if let Some(pending) = self.pending.get_mut(number.wrapping_sub(self.first) as usize) {
-            pending.waits_for = records;
-        }
+    pub fn is_bridge(&self) -> bool {
+        self.is_bridge
     }
 
-    /// Queues an acknowledgement for a publish that is not stored. It waits only for earlier
-    /// acknowledgements.
-    pub fn owe_at_once(&mut self, answer: u8, packet_identifier: u16, reason: u8) -> u32 {
-        let number = self.owe(answer, packet_identifier, 0);
-        self.pending.back_mut().expect("it was pushed just now").reason = reason;
-        number
+    pub fn client_id(&self) -> &Rc<str> {
+        &self.client_id
     }
 
-    /// Notes that one record of a publish is durable, and writes the acknowledgements that are now
-    /// due, in order. Returns their number.
-    ///
-    /// A publish that the log rejects is not acknowledged. A client treats a publish as delivered
-    /// regardless of the reason code in PUBACK or PUBREC, and must not resend it (MQTT-4.4.0-2).
-    pub fn answer(&mut self, number: u32) -> u64 {
-        let at = number.wrapping_sub(self.first) as usize;
-        if let Some(pending) = self.pending.get_mut(at) {
-            pending.waits_for = pending.waits_for.saturating_sub(1);
-        }
-        let mut answers = 0;
-        while let Some(Pending { packet_identifier, answer, waits_for: 0, reason }) =
-            self.pending.front().copied()
-        {
-            if !self.has_ended() {
-                response::write(answer, packet_identifier, reason, &mut self.out);
+    pub fn session(&self) -> Option<Key> {
+        self.session
+    }
+
+    /// Attaches a source's session, once its broker has accepted the connection.
+    pub fn attach_session(&mut self, session: Key) {
+        self.session = Some(session);
+    }
+
+    pub fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    pub fn peer_mut(&mut self) -> &mut Peer {
+        &mut self.peer
+    }
+
+    pub fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
+    pub fn socket_mut(&mut self) -> &mut Socket {
+        &mut self.socket
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub fn acks(&self) -> &PendingAcks {
+        &self.acks
+    }
+
+    pub fn acks_mut(&mut self) -> &mut PendingAcks {
+        &mut self.acks
+    }
+
+    pub fn blocked(&self) -> Option<Blocked> {
+        self.blocked
+    }
+
+    pub fn is_announced(&self) -> bool {
+        self.is_announced
+    }
+
+    pub fn mark_announced(&mut self) {
+        self.is_announced = true;
+    }
+
+    pub fn since(&self) -> Instant {
+        self.since
+    }
+
+    pub fn last_seen(&self) -> Instant {
+        self.last_seen
+    }
+
+    /// Restarts the keep-alive timeout.
+    pub fn mark_seen(&mut self, now: Instant) {
+        self.last_seen = now;
+    }
+
+    /// Sets the time for which a source's broker may stay silent. Zero means no limit.
+    pub fn allow_silence(&mut self, silence: Duration) {
+        self.limits.allow_silence(silence);
+    }
+
+    /// Returns the time at which the connection times out if it stays silent. The login timeout
+    /// also applies before CONNECT, and to an ended connection whose client does not read its last
+    /// output.
+    pub fn deadline(&self) -> Option<Instant> {
+        /// Timeout for the rest of a large packet.
+        const STALL_MAX: Duration = Duration::from_secs(60);
+        match self.phase {
+            // It is woken when its login completes.
+            Phase::New(_) if self.peer.is_waiting() => None,
+            Phase::New(_) if self.peer.awaits_login() => Some(self.since + PATIENCE),
+            // Its session is being fetched, which may need to outlast a leader election.
+            Phase::New(_) if self.blocked == Some(Blocked::Elsewhere) => {
+                Some(self.last_seen + STALL_MAX)
             }
-            self.pending.pop_front();
-            self.first = self.first.wrapping_add(1);
-            answers += 1;
-        }
-        answers
-    }
-
-    /// Returns the outgoing alias of a topic, and whether the client already knows it. Returns
-    /// `None` if the client accepts no more aliases.
-    pub fn alias(&mut self, topic: &str) -> Option<(u16, bool)> {
-        if self.given_aliases_max == 0 {
-            return None;
-        }
-        let given = &mut self.extras.given_aliases;
-        if let Some(alias) = given.get(topic) {
-            return Some((*alias, true));
-        }
-        let next = given.len() as u16 + 1;
-        (next <= self.given_aliases_max).then(|| {
-            given.insert(topic.into(), next);
-            (next, false)
-        })
-    }
-
-    /// Removes `bytes` bytes that were written from the output.
-    pub fn written(&mut self, bytes: usize) {
-        self.out.drain(..bytes);
-        // Most devices get a few bytes now and then, which cost next to nothing to allocate again.
-        if self.out.is_empty() && self.out.capacity() <= 64 {
-            self.out = Vec::new();
-        }
-        if let Some(frames) = &mut self.frames {
-            frames.written(bytes);
-        }
-    }
-
-    /// Takes the buffered input.
-    pub fn take_kept(&mut self) -> Vec<u8> {
-        self.extras.existing().map(|extras| std::mem::take(&mut extras.kept)).unwrap_or_default()
-    }
-
-    /// Buffers input until more arrives or the connection is unblocked.
-    pub fn keep(&mut self, mut bytes: Vec<u8>) {
-        // The bytes after a large packet must not keep its buffer alive.
-        if bytes.capacity() > 2 * bytes.len().max(self.extras.partial_bytes) + (256 << 10) {
-            bytes.shrink_to_fit();
-        }
-        match bytes.is_empty() {
-            true => self.extras.free_if(Extras::is_empty),
-            false => self.extras.kept = bytes,
+            Phase::New(_) | Phase::Ended => Some(self.last_seen + PATIENCE),
+            Phase::Connecting(_) => None,
+            // A connection that is not being read cannot time out.
+            Phase::Open if self.blocked.is_some_and(|why| why != Blocked::Output) => None,
+            Phase::Open => {
+                // Other connections may be waiting for the memory that its packet has reserved.
+                let stall = (self.reserved_bytes() > 0).then_some(STALL_MAX);
+                let silence = self.limits.silence_max().into_iter().chain(stall).min();
+                silence.map(|silence| self.last_seen + silence)
+            }
         }
     }
 
     /// Frees the buffers of an idle connection.
     pub fn shrink(&mut self) {
         self.extras.free_if(Extras::is_empty);
-        if self.pending.is_empty() {
-            self.pending = VecDeque::new();
-        }
-        if self.out.is_empty() {
-            self.out = Vec::new();
-        }
+        self.acks.shrink();
+        self.socket.shrink();
     }
-}
 
-/// Returns the time at which a connection times out if it stays silent. The login timeout also
-/// applies before CONNECT, and to an ended connection whose client does not read its last output.
-pub(super) fn silence_ends(connection: &Connection) -> Option<Instant> {
-    /// Timeout for the rest of a large packet.
-    const STALL_MAX: Duration = Duration::from_secs(60);
-    match connection.phase {
-        // It is woken when its login completes.
-        Phase::New if connection.peer.is_waiting() => None,
-        Phase::New if connection.peer.awaits_login() => Some(connection.since + PATIENCE),
-        // Its session is being fetched, which may need to outlast a leader election.
-        Phase::New if connection.blocked == Some(Blocked::Elsewhere) => {
-            Some(connection.heard + STALL_MAX)
-        }
-        Phase::New | Phase::Ended => Some(connection.heard + PATIENCE),
-        Phase::Connecting(_) => None,
-        // A connection that is not being read cannot time out.
-        Phase::Open if connection.blocked.is_some_and(|why| why != Blocked::Output) => None,
-        Phase::Open => {
-            // Other connections may be waiting for the memory that its packet has reserved.
-            let stall = (connection.extras.partial_bytes > 0).then_some(STALL_MAX);
-            let promised = Duration::from_millis(connection.silence_ms_max.into());
-            let silence = (!promised.is_zero()).then_some(promised).into_iter().chain(stall).min();
-            silence.map(|silence| connection.heard + silence)
-        }
+    /// Notes that one record of a publish is durable, and writes the acknowledgements that are now
+    /// due. Returns their number.
+    fn acknowledge(&mut self, number: u32) -> u64 {
+        let out = (!self.has_ended()).then(|| self.socket.output());
+        self.acks.complete(number, out)
     }
 }

@@ -50,13 +50,13 @@ impl Broadcast {
             self.encode(&message.aged(outputs.clock.wall_ms), link.version, terms.retain);
         }
         let Some(connection) = outputs.connections.writer(link.connection) else { return false };
-        if connection.out.len() >= room
-            || connection.given_aliases_max > 0
+        if connection.socket().output_len() >= room
+            || connection.limits().outgoing_aliases_max() > 0
             || self.packet.len() > link.packet_bytes_max as usize
         {
             return false;
         }
-        connection.out.extend_from_slice(&self.packet);
+        connection.socket_mut().output().extend_from_slice(&self.packet);
         outlet.capacity.count_output(connection);
         outlet.counts.delivered += 1;
         outlet.counts.delivered_bytes += message.payload.len() as u64;

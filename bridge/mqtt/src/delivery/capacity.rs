@@ -153,19 +153,19 @@ impl Capacity {
     }
 
     pub fn count_large(&mut self, connection: &mut Connection, size: usize) {
-        connection.extras.large_bytes += size;
+        connection.add_large_bytes(size);
         self.large_bytes += size;
     }
 
     /// Updates the totals after the output of a connection has grown or shrunk.
     #[inline]
     pub fn count_output(&mut self, connection: &mut Connection) {
-        let bytes = u32::try_from(connection.out.len()).unwrap_or(u32::MAX);
-        self.output_bytes += bytes as usize;
-        self.output_bytes -= std::mem::replace(&mut connection.counted_bytes, bytes) as usize;
-        if bytes == 0 && connection.extras.large_bytes > 0 {
-            self.large_bytes -= std::mem::take(&mut connection.extras.large_bytes);
-            self.has_released = true;
+        let (before, bytes) = connection.recount_output();
+        self.output_bytes = self.output_bytes + bytes - before;
+        if bytes == 0 {
+            let released = connection.take_large_bytes();
+            self.large_bytes -= released;
+            self.has_released |= released > 0;
         }
     }
 
@@ -173,8 +173,9 @@ impl Capacity {
     /// unwritten bytes are counted.
     pub fn trim_output(&self, connection: &mut Connection) {
         let share = self.memory.mqtt_output_bytes() / self.connected_count.max(1);
-        if connection.out.capacity() > 2 * connection.out.len() + share.max(OUTPUT_BYTES_MIN) {
-            connection.out.shrink_to_fit();
+        let socket = connection.socket_mut();
+        if socket.output_capacity() > 2 * socket.output_len() + share.max(OUTPUT_BYTES_MIN) {
+            socket.output().shrink_to_fit();
         }
     }
 

@@ -185,7 +185,7 @@ impl Outlet {
         if message.size() >= self.capacity.output_bytes_max() {
             self.capacity.count_large(connection, message.size());
         }
-        let alias = connection.alias(message.topic);
+        let alias = connection.outgoing_alias(message.topic);
         let head = |out: &mut Vec<u8>| message.write_head(&copy, alias, out);
         self.emit_with_payload(subscriber, qos == 2, outputs, head, message.payload);
         true
@@ -221,7 +221,7 @@ impl Outlet {
             write(packets);
             packets.extend_from_slice(payload);
         } else if let Some(connection) = outputs.connections.writer(online.link.connection) {
-            write(&mut connection.out);
+            write(connection.socket_mut().output());
             connection.send_payload(payload);
             self.capacity.count_output(connection);
         }
@@ -235,7 +235,7 @@ impl Outlet {
             && let Some((_, packets)) = online.staged.pop_front()
             && let Some(connection) = outputs.connections.writer(online.link.connection)
         {
-            connection.out.extend(packets);
+            connection.socket_mut().output().extend(packets);
             self.capacity.count_output(connection);
         }
     }

@@ -52,8 +52,11 @@ impl Hub {
         self.stats.counters().publishes_refused.fetch_add(1, Relaxed);
         let Some(connection) = self.connections.get_mut(key) else { return };
         let answer = if publish.qos == 1 { response::PUBACK } else { response::PUBREC };
-        let number =
-            connection.owe_at_once(answer, publish.packet_identifier, reason::QUOTA_EXCEEDED);
+        let number = connection.acks_mut().push_unstored(
+            answer,
+            publish.packet_identifier,
+            reason::QUOTA_EXCEEDED,
+        );
         self.answer(key, number);
     }
 

@@ -2,7 +2,7 @@
 
 use super::{Hub, Step};
 use crate::connection::access::Owner;
-use crate::connection::{Applicant, Blocked, Phase};
+use crate::connection::{Applicant, Blocked, Limits};
 use crate::history::{Cause, cut};
 use crate::packet::{Connack, Connect, Refusal, Version, Will, connack, disconnect, reason};
 use crate::session::{Release, Session, SessionWill, WillState};
@@ -15,9 +15,6 @@ use std::time::{Duration, Instant};
 /// Client identifiers are stored in every record. The protocol requires at least 23 bytes.
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
-/// Maximum number of outgoing topic aliases per client. Each keeps a topic name in memory.
-const GIVEN_ALIASES_MAX: u16 = 32;
-
 impl Hub {
     pub(crate) fn connect(
         &mut self,
@@ -25,12 +22,9 @@ impl Hub {
         mut connect: Connect,
         now: Instant,
     ) -> Result<Step, Refusal> {
-        let version = connect.version;
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
-        connection.version = Some(version);
-        connection.is_bridge = connect.is_bridge;
-        connection.extras.applicant.get_or_insert_with(|| Box::new(applicant(&connect)));
-        if connection.surplus {
+        connection.start_handshake(&connect, || applicant(&connect));
+        if connection.is_surplus() {
             self.log_connections_limit();
             return Err(Refusal::new(reason::QUOTA_EXCEEDED, "there are too many connections"));
         }
@@ -70,15 +64,10 @@ impl Hub {
             keep_alive,
             assigned_client_id: assigned.then(|| client_id.to_string()),
         };
+        let limits = Limits::negotiate(&connect, keep_alive);
         let durable = self.attach(session_key, key, expiry, connect.will, now);
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
-        connection.session = Some(session_key);
-        (connection.client_id, connection.extras.applicant) = (client_id, None);
-        connection.receive_maximum = connect.receive_maximum;
-        connection.packet_bytes_max = connect.packet_bytes_max;
-        connection.given_aliases_max = connect.topic_alias_maximum.min(GIVEN_ALIASES_MAX);
-        connection.silence_ms_max = u32::from(keep_alive.unwrap_or(connect.keep_alive)) * 1_500;
-        connection.phase = Phase::Connecting(Box::new(answer));
+        connection.accept(client_id, session_key, limits, answer);
         if durable {
             self.connected(key);
         } else {
@@ -103,8 +92,7 @@ impl Hub {
     /// Blocks a CONNECT. That packet, or the AUTH that completed its login, is handled again later.
     fn comes_again(&mut self, key: Key, why: Blocked, client_id: Option<Rc<str>>) -> Step {
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.version.take_if(|_| connection.peer.scram.is_none());
-            client_id.into_iter().for_each(|id| connection.client_id = id);
+            connection.retry_handshake(client_id);
         }
         Step::Wait(why)
     }
@@ -117,8 +105,8 @@ impl Hub {
         let session = self.sessions.of_client(client_id);
         let Some(old) = session.and_then(|session| session.connection) else { return false };
         match self.connections.get(key) {
-            Some(connection) if connection.extras.slowed_until.is_some() => return true,
-            Some(connection) if !connection.was_slowed => {}
+            Some(connection) if connection.is_connect_delayed() => return true,
+            Some(connection) if !connection.was_connect_delayed() => {}
             _ => return false,
         }
         let count = self.connections.count_takeover(client_id, now);
@@ -126,9 +114,8 @@ impl Hub {
             return false;
         }
         let address = |key| {
-            let socket =
-                self.connections.get(key).and_then(|connection| connection.socket.as_ref());
-            socket.and_then(|socket| socket.peer_addr().ok()).map_or("?".into(), |a| a.to_string())
+            let address = self.connections.get(key).and_then(|it| it.socket().peer_address());
+            address.map_or("?".into(), |address| address.to_string())
         };
         if count == OFTEN + 1 {
             log::warn!(
@@ -139,7 +126,7 @@ impl Hub {
             );
         }
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.extras.slowed_until = Some(now + PAUSE);
+            connection.delay_connect(now + PAUSE);
         }
         self.tick_by(Some(now + PAUSE));
         true
@@ -187,7 +174,7 @@ impl Hub {
     /// Notes that a client's persistent session has ended. Its CONNACK waits until that is durable.
     fn begins_anew(&mut self, key: Key, client_id: &Rc<str>) {
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.begins_anew = true;
+            connection.note_ended_session();
         }
         let place = self.place(Internal::Sessions);
         self.sessions.note_ended(client_id, self.ingest.pushed(place), self.ingest.done(place));
@@ -232,13 +219,13 @@ impl Hub {
     ) -> bool {
         let is_full = self.ingest.is_full(now);
         let Some(connection) = self.connections.get(key) else { return true };
-        let (begins_anew, owner) = (connection.begins_anew, Owner::of(&connection.peer));
+        let (begins_anew, owner) = (connection.has_ended_session(), Owner::of(connection.peer()));
         let Some(session) = self.sessions.get_mut(session_key) else { return true };
         let will =
             will.map(|will| Box::new(SessionWill { will, state: WillState::Held, missing: None }));
         let (first, has_will) = (!session.stored, will.is_some());
         let changed = session.expiry != expiry || session.will != will || session.owner != owner;
-        (session.owner, session.address) = (owner, connection.peer.address);
+        (session.owner, session.address) = (owner, connection.peer().address);
         (session.connection, session.ended, session.will) = (Some(key), None, will);
         session.expiry = expiry;
         // While the log is full, a will alone is not worth waiting for. A client that was told that
@@ -262,12 +249,9 @@ impl Hub {
     /// Sends the CONNACK, once the session is as durable as it needs to be.
     pub(crate) fn connected(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let Phase::Connecting(answer) = &mut connection.phase else { return };
-        let (mut answer, version) = (std::mem::take(&mut **answer), connection.version);
-        let scram = connection.peer.scram.as_mut();
-        answer.auth = scram.map(|it| (it.mechanism.name(), std::mem::take(&mut it.answer)));
-        connection.phase = Phase::Open;
-        log::debug!("mqtt: client \"{}\" is connected", connection.client_id);
+        let Some(answer) = connection.open() else { return };
+        let version = connection.version();
+        log::debug!("mqtt: client \"{}\" is connected", connection.client_id());
         self.stats.traffic().clients += 1;
         let connections = self.stats.counters().connections.load(Relaxed);
         self.stats.traffic().clients_max = self.stats.traffic().clients_max.max(connections);
@@ -279,8 +263,8 @@ impl Hub {
     /// Ends a connection because a newer one has the same client identifier.
     fn take_over(&mut self, old: Key, by: &Connect, now: Instant) {
         let Some(connection) = self.connections.get(old) else { return };
-        let version = connection.version.unwrap_or(Version::V4);
-        let session_key = connection.session;
+        let version = connection.version().unwrap_or(Version::V4);
+        let session_key = connection.session();
         if let Some(session) = session_key.and_then(|session| self.sessions.get_mut(session))
             && !by.clean_start
             && session.expiry > 0
@@ -297,8 +281,8 @@ impl Hub {
     /// Ends a connection whose client and session have moved to another gateway.
     pub(crate) fn end_taken_over(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
-        let version = connection.version.unwrap_or(Version::V4);
-        if connection.extras.source.is_some() {
+        let version = connection.version().unwrap_or(Version::V4);
+        if connection.source().is_some() {
             return self.source_leaves(key, now);
         }
         disconnect(version, reason::SESSION_TAKEN_OVER, self.output(key));
@@ -316,7 +300,7 @@ impl Hub {
         now: Instant,
     ) -> Result<(), Refusal> {
         expiry.map_or(Ok(()), |expiry| self.change_expiry(key, expiry))?;
-        let session = self.connections.get(key).and_then(|it| self.sessions.get(it.session?));
+        let session = self.connections.get(key).and_then(|it| self.sessions.get(it.session()?));
         let is_stored = session.is_some_and(|session| session.stored);
         if !with_will {
             self.take_back_will(key);
@@ -335,7 +319,7 @@ impl Hub {
     /// Applies the session expiry interval of a DISCONNECT. MQTT 5 forbids changing it from 0.
     fn change_expiry(&mut self, key: Key, expiry: u32) -> Result<(), Refusal> {
         let expiry = expiry.min(self.settings.session_expiry_max);
-        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         let Some(session) = session.filter(|session| session.expiry != expiry) else {
             return Ok(());
@@ -368,13 +352,12 @@ impl Hub {
         if connection.has_ended() {
             return;
         }
-        let was_let_in = !matches!(connection.phase, Phase::Connecting(_));
-        connection.phase = Phase::Ended;
-        connection.blocked = None;
-        if connection.extras.source.is_none() {
+        let was_let_in = !connection.is_connecting();
+        connection.end();
+        if connection.source().is_none() {
             self.stats.counters().connections.fetch_sub(1, Relaxed);
         }
-        let session_key = connection.session;
+        let session_key = connection.session();
         self.connections.wake(key);
         let Some(session_key) = session_key else { return };
         let Some(session) = self.sessions.get_mut(session_key) else { return };
@@ -408,9 +391,9 @@ impl Hub {
         self.end(key, now);
         self.release_room(key);
         let Some(mut connection) = self.connections.remove(key) else { return };
-        connection.out.clear();
+        connection.socket_mut().discard_output();
         self.delivery.count_output(&mut connection);
-        if let Some(source) = connection.extras.source {
+        if let Some(source) = connection.source() {
             self.sources.on_socket_closed(source);
         }
     }
@@ -463,11 +446,11 @@ impl Hub {
         let keys: Vec<Key> = self.connections.iter_mut().map(|(key, _)| key).collect();
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            if connection.extras.source.is_some() {
+            if connection.source().is_some() {
                 self.source_leaves(key, now);
                 continue;
             }
-            if let (Some(version), Phase::Open) = (connection.version, &connection.phase) {
+            if let Some(version) = connection.version().filter(|_| connection.is_open()) {
                 disconnect(version, reason::SERVER_SHUTTING_DOWN, self.output(key));
             }
             self.end(key, now);

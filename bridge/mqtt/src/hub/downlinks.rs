@@ -106,7 +106,7 @@ impl Hub {
     /// include any client that has connected here since `since`.
     pub fn clients_return(&mut self, from: i64, since: Option<std::time::Instant>) {
         let new =
-            self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since >= since));
+            self.connections.iter().filter(|(_, it)| since.is_none_or(|since| it.since() >= since));
         let new: Vec<_> = new.map(|(key, _)| key).collect();
         let (delivery, mut outputs) = self.outputs();
         delivery.clients_return(from, |key| new.binary_search(&key).is_ok(), &mut outputs);

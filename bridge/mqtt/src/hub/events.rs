@@ -2,7 +2,6 @@
 
 use super::Hub;
 use super::login::WRONG;
-use crate::connection::Phase;
 use crate::connection::login::Login;
 use crate::history::{Cause, Event};
 use crate::slab::Key;
@@ -14,19 +13,19 @@ impl Hub {
     /// Records why a connection is about to end, and when it started.
     pub(super) fn record_end(&mut self, key: Key, cause: Cause) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        if connection.has_ended() || connection.extras.source.is_some() {
+        if connection.has_ended() || connection.source().is_some() {
             return;
         }
-        let applicant = connection.extras.existing().and_then(|extras| extras.applicant.take());
-        let (peer, since, now) = (&connection.peer, connection.since, self.clock.now);
+        let applicant = connection.take_applicant();
+        let (peer, since, now) = (connection.peer(), connection.since(), self.clock.now);
         let user = match &peer.principal {
             Principal::User(user) => Some(user.clone()),
             Principal::Anonymous | Principal::Gateway => None,
         };
         let (address, user) = (peer.address, user.as_deref());
         let event = |at, cause| Event::new(at, cause, address, None);
-        let mut client_id = connection.client_id.clone();
-        if matches!(connection.phase, Phase::Open) {
+        let mut client_id = connection.client_id().clone();
+        if connection.is_open() {
             self.record((&client_id, user), event(since, Cause::Connected));
             return self.record((&client_id, user), event(now, cause));
         }
@@ -35,7 +34,7 @@ impl Hub {
             _ if matches!(peer.login, Login::Wrong | Login::Refused) => WRONG.why,
             Cause::Ended(refusal) => refusal.why,
             // Health checks connect and leave without sending anything.
-            _ if applicant.is_none() && connection.session.is_none() => return,
+            _ if applicant.is_none() && connection.session().is_none() => return,
             Cause::Lost | Cause::Left => "it hung up before the gateway had accepted it",
             _ => return self.record((&client_id, user), event(now, cause)),
         };
@@ -48,13 +47,13 @@ impl Hub {
 
     /// Records that a connected client was denied a topic or a filter.
     pub(super) fn record_denial(&mut self, key: Key, what: &'static str, topic: &str) {
-        let connection = self.connections.get(key).filter(|it| it.extras.source.is_none());
+        let connection = self.connections.get(key).filter(|it| it.source().is_none());
         let Some(connection) = connection else { return };
-        let user = match &connection.peer.principal {
+        let user = match &connection.peer().principal {
             Principal::User(user) => Some(user.clone()),
             Principal::Anonymous | Principal::Gateway => None,
         };
-        let (client_id, address) = (connection.client_id.clone(), connection.peer.address);
+        let (client_id, address) = (connection.client_id().clone(), connection.peer().address);
         self.record_of((&client_id, user.as_deref()), Cause::Denied(what), address, Some(topic));
     }
 

@@ -8,7 +8,7 @@
 use super::{Hub, Step};
 use crate::clock::Clock;
 use crate::connection::oversize::Oversize;
-use crate::connection::{Blocked, OUTPUT_BYTES_MAX, Phase};
+use crate::connection::{Blocked, OUTPUT_BYTES_MAX};
 use crate::packet::{Framed, Publish, Refusal, Version, frame, reason};
 use crate::slab::Key;
 use crate::topics::Internal;
@@ -19,13 +19,13 @@ impl Hub {
     pub fn bytes(&mut self, key: Key, bytes: &[u8], clock: Clock) -> usize {
         self.clock = clock;
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.heard = clock.now;
+            connection.mark_seen(clock.now);
         }
         let mut used = 0;
         loop {
             match self.connections.get(key) {
                 Some(connection) if !connection.has_ended() => {
-                    if connection.blocked.is_some() {
+                    if connection.blocked().is_some() {
                         return used;
                     }
                 }
@@ -49,23 +49,23 @@ impl Hub {
         clock: Clock,
     ) -> Result<Option<(Step, usize)>, Refusal> {
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
-        if let (Some(version), true) = (connection.version, connection.extras.oversize.is_some()) {
+        if let (Some(version), true) = (connection.version(), connection.has_oversize()) {
             return self.oversize(key, version, bytes, clock);
         }
         let Some(first) = bytes.first().copied() else { return Ok(None) };
-        if connection.out.len() > OUTPUT_BYTES_MAX {
+        if connection.socket().output_len() > OUTPUT_BYTES_MAX {
             return Ok(Some((Step::Wait(Blocked::Output), 0)));
         }
-        let (version, source) = (connection.version, connection.extras.source);
+        let (version, source) = (connection.version(), connection.source());
         if version.is_none() && first >> 4 != 1 {
             // Reject non-MQTT clients without waiting for a full packet.
             return Err(Refusal::protocol("the first packet is not a CONNECT"));
         }
-        let is_new = matches!(connection.phase, Phase::New) && source.is_none();
+        let is_new = connection.is_new() && source.is_none();
         if is_new && version.is_some() && !matches!(first >> 4, 14 | 15) {
             return Err(Refusal::protocol("an unexpected packet during authentication"));
         }
-        let before_login_max = connection.peer.bytes_max().map_or(u32::MAX, |max| max as u32);
+        let before_login_max = connection.peer().bytes_max().map_or(u32::MAX, |max| max as u32);
         let bytes_max = self.settings.packet_bytes_max.min(before_login_max);
         match frame(bytes, bytes_max) {
             Ok(Framed::Incomplete(whole)) => match self.connections.reserve_input(
@@ -124,7 +124,7 @@ impl Hub {
             return if endless { Err(refusal) } else { Ok(None) };
         };
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.extras.oversize = Some(Box::new(oversize));
+            connection.hold_oversize(Box::new(oversize));
         }
         Ok(Some((Step::Taken, len)))
     }
@@ -137,7 +137,7 @@ impl Hub {
         bytes: &[u8],
         clock: Clock,
     ) -> Result<Option<(Step, usize)>, Refusal> {
-        let taken = self.connections.get_mut(key).and_then(|c| c.extras.oversize.take());
+        let taken = self.connections.get_mut(key).and_then(|c| c.take_oversize());
         let Some(mut oversize) = taken else { return Ok(None) };
         let (mut step, mut skipped) = (Step::Taken, 0);
         let is_over = oversize.is_over();
@@ -150,7 +150,7 @@ impl Hub {
         if (!is_over || step != Step::Taken)
             && let Some(connection) = self.connections.get_mut(key)
         {
-            connection.extras.oversize = Some(oversize);
+            connection.hold_oversize(oversize);
         }
         Ok((is_over || skipped > 0).then_some((step, skipped)))
     }
@@ -159,10 +159,10 @@ impl Hub {
     /// if the input may need to wait for memory.
     pub fn read_bytes_max(&self, key: Key, kept: usize) -> usize {
         const FEW: usize = 4 << 10;
-        if let Some(max) = self.connections.get(key).and_then(|one| one.peer.bytes_max()) {
+        if let Some(max) = self.connections.get(key).and_then(|one| one.peer().bytes_max()) {
             return max.saturating_sub(kept).max(1);
         }
-        let begun = self.connections.get(key).is_some_and(|c| c.extras.partial_bytes > 0);
+        let begun = self.connections.get(key).is_some_and(|c| c.reserved_bytes() > 0);
         let max = self.settings.memory.mqtt_input_bytes();
         if begun || self.connections.input_bytes() < max / 2 { usize::MAX } else { FEW }
     }
@@ -179,17 +179,17 @@ impl Hub {
         let window = usize::from(self.settings.receive_maximum) / 2;
         let has_memory = self.connections.offer_input(self.settings.memory.mqtt_input_bytes());
         let stored = self.ingest.done(self.place(Internal::Sessions)) as u32;
-        self.connections.resume(|connection| match connection.blocked {
+        self.connections.resume(|connection| match connection.blocked() {
             Some(Blocked::Closing(records)) => stored.wrapping_sub(records) as i32 >= 0,
             Some(Blocked::Room(place)) => self.ingest.has_room_again(place),
-            Some(Blocked::Window) => connection.pending_count() <= window,
-            Some(Blocked::Session) => matches!(connection.phase, Phase::Open),
-            Some(Blocked::Rival) => connection.extras.slowed_until.is_none(),
-            Some(Blocked::Subscription) => self.delivery.is_synced(connection.extras.sync),
+            Some(Blocked::Window) => connection.acks().len() <= window,
+            Some(Blocked::Session) => connection.is_open(),
+            Some(Blocked::Rival) => !connection.is_connect_delayed(),
+            Some(Blocked::Subscription) => self.delivery.is_synced(connection.awaited_sync()),
             Some(Blocked::Memory) => has_memory,
-            Some(Blocked::Will) => match connection.phase {
-                Phase::New => !self.wills.is_unfinished(&connection.client_id),
-                _ => !self.wills.is_due(&connection.client_id),
+            Some(Blocked::Will) => match connection.is_new() {
+                true => !self.wills.is_unfinished(connection.client_id()),
+                false => !self.wills.is_due(connection.client_id()),
             },
             _ => true,
         });

@@ -3,8 +3,8 @@
 use super::Hub;
 use super::republish::is_of_source;
 use crate::clock::Clock;
+use crate::connection::Connection;
 use crate::connection::access::Viewer;
-use crate::connection::{Connection, Phase};
 use crate::delivery::{BacklogRead, Message, PREVIEW_BYTES, plain_filter};
 use crate::devices::{self, Details, Device, Error, Group, Search, State};
 use crate::history::{Cause, Event};
@@ -67,7 +67,8 @@ impl Hub {
             Version::V4 => "3.1.1",
             Version::V5 => "5",
         };
-        let transport = |it: &Connection| match (it.frames.is_some(), it.peer.is_encrypted) {
+        let transport = |it: &Connection| match (it.socket().is_websocket(), it.peer().is_encrypted)
+        {
             (false, false) => "TCP",
             (false, true) => "TLS",
             (true, false) => "WebSocket",
@@ -75,9 +76,9 @@ impl Hub {
         };
         let mut details = Details {
             device: self.device(client_id, state, viewer, clock),
-            protocol: connection.and_then(|it| it.version).map(|it| protocol(it).into()),
+            protocol: connection.and_then(|it| it.version()).map(|it| protocol(it).into()),
             transport: connection.map(|it| transport(it).into()),
-            keep_alive_seconds: connection.map(|it| it.silence_ms_max / 1_500),
+            keep_alive_seconds: connection.map(|it| it.limits().keep_alive_seconds()),
             session_expiry_seconds: session.map(|session| session.expiry),
             in_flight: 0,
             lost: 0,
@@ -181,8 +182,8 @@ impl Hub {
             user: user.map(String::from),
             address: address.map(|address| address.to_string()),
             gateway: self.other_gateway_of(client_id),
-            connected_seconds: connection.map(|it| seconds(it.since)),
-            silent_seconds: connection.map(|it| seconds(it.heard)),
+            connected_seconds: connection.map(|it| seconds(it.since())),
+            silent_seconds: connection.map(|it| seconds(it.last_seen())),
             offline_seconds: session.and_then(|session| session.ended).map(seconds),
             waiting,
             waiting_is_estimate,
@@ -200,10 +201,12 @@ impl Hub {
     ) -> Vec<devices::Event> {
         let trail = self.stats.history().get(client_id);
         let mut events: Vec<&Event> = trail.iter().flat_map(|trail| trail.events()).collect();
-        let open = connection.filter(|it| matches!(it.phase, Phase::Open));
-        let start = open.map(|it| Event::new(it.since, Cause::Connected, it.peer.address, None));
+        let open = connection.filter(|it| it.is_open());
+        let start =
+            open.map(|it| Event::new(it.since(), Cause::Connected, it.peer().address, None));
         if let Some((connection, start)) = open.zip(start.as_ref()) {
-            let during = events.iter().take_while(|it| it.follows_start(connection.since)).count();
+            let during =
+                events.iter().take_while(|it| it.follows_start(connection.since())).count();
             events.insert(during, start);
         }
         let describe = |event: &&Event| {

@@ -21,7 +21,6 @@ use crate::connection::Blocked;
 use crate::connection::access::Access;
 use crate::connection::login::{Login, PROOF_BYTES_MAX};
 use crate::delivery::Guard;
-use crate::history::cut;
 use crate::packet::{Connect, Password, Refusal, reason};
 use crate::slab::Key;
 use std::collections::VecDeque;
@@ -94,9 +93,10 @@ impl Hub {
     /// Stores the address and TLS state of a new connection.
     pub fn arrived(&mut self, key: Key, address: IpAddr, admitted: Admitted) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let peer = &mut connection.peer;
+        let peer = connection.peer_mut();
         (peer.address, peer.is_encrypted) = (Some(address), admitted.tls.is_encrypted());
-        (peer.place, connection.tls) = (admitted.place.map(Box::new), admitted.tls);
+        peer.place = admitted.place.map(Box::new);
+        connection.socket_mut().start_tls(admitted.tls);
     }
 
     /// Authenticates a CONNECT. Returns `false` if the result is not known yet, in which case the
@@ -108,19 +108,19 @@ impl Hub {
         now: Instant,
     ) -> Result<bool, Refusal> {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(true) };
-        match connection.peer.login {
+        match connection.peer().login {
             Login::Known => return Ok(true),
             Login::Asked | Login::Right | Login::Wrong => return Ok(false),
             Login::Refused => return Err(WRONG),
             Login::Unknown => {}
         }
         let rights = self.auth.access().rights();
-        let is_let_in = connection.peer.is_let_in(&rights);
+        let is_let_in = connection.peer().is_let_in(&rights);
         let user = connect.user.as_deref().filter(|user| !user.is_empty());
         match (user, &connect.password) {
             (Some(user), password) if rights.has_user(user) => match password {
                 Some(password) if (1..=PROOF_BYTES_MAX).contains(&password.0.len()) => {
-                    connection.peer.login = Login::Asked;
+                    connection.peer_mut().login = Login::Asked;
                     let (user, password) = (user.into(), password.clone());
                     self.auth.asked.push_back(Ask { connection: key, user, password });
                     self.is_readable(key);
@@ -129,7 +129,7 @@ impl Hub {
             },
             // If anonymous clients are allowed, an unknown user name counts as anonymous.
             _ if is_let_in => {
-                connection.peer.login = Login::Known;
+                connection.peer_mut().login = Login::Known;
                 return Ok(true);
             }
             (Some(user), _) => _ = self.judged(key, user, false, now),
@@ -148,7 +148,7 @@ impl Hub {
         let Some(connection) = self.connections.get(key) else { return false };
         owner.is_some_and(|owner| {
             let user = Principal::User((*owner.user).into());
-            connection.peer.principal != user && owner.exists(&rights) && Guard::Owner.holds()
+            connection.peer().principal != user && owner.exists(&rights) && Guard::Owner.holds()
         })
     }
 
@@ -168,7 +168,7 @@ impl Hub {
     pub fn checked(&mut self, ask: &Ask, is_right: bool, now: Instant) {
         self.auth.checks_count -= 1;
         let connection = self.connections.get_mut(ask.connection);
-        if connection.is_some_and(|one| one.peer.login == Login::Asked)
+        if connection.is_some_and(|one| one.peer().login == Login::Asked)
             && self.judged(ask.connection, &ask.user, is_right, now)
         {
             self.connections.resume_from(ask.connection, Blocked::Login);
@@ -180,23 +180,22 @@ impl Hub {
     pub(crate) fn judged(&mut self, key: Key, user: &str, is_right: bool, now: Instant) -> bool {
         let pending = self.auth.authority().pending();
         let Some(connection) = self.connections.get_mut(key) else { return false };
-        let pause = pending.judged(connection.peer.address, user, is_right, now);
+        let pause = pending.judged(connection.peer().address, user, is_right, now);
         if is_right {
-            connection.peer.has_proved(user.into());
+            connection.peer_mut().has_proved(user.into());
             if pause.is_zero() {
                 return true;
             }
-            connection.peer.login = Login::Right;
+            connection.peer_mut().login = Login::Right;
         } else {
-            connection.peer.login = Login::Wrong;
-            // With SCRAM, the name is not in the CONNECT.
-            connection.extras.applicant.iter_mut().for_each(|it| it.user = Some(cut(user).into()));
-            let from = connection.peer.host();
+            connection.peer_mut().login = Login::Wrong;
+            connection.note_failed_user(user);
+            let from = connection.peer().host();
             log::info!(
                 "mqtt: login as {user:?} from {from} failed: unknown user or wrong password"
             );
         }
-        connection.extras.login_paused_until = Some(now + pause);
+        connection.delay_login(now + pause);
         self.tick_by(Some(now + pause));
         false
     }
@@ -204,8 +203,8 @@ impl Hub {
     /// Warns once that a password was sent without TLS.
     fn is_readable(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
-        let outside = connection.peer.address.filter(|one| !one.to_canonical().is_loopback());
-        if let Some(address) = outside.filter(|_| !connection.peer.is_encrypted)
+        let outside = connection.peer().address.filter(|one| !one.to_canonical().is_loopback());
+        if let Some(address) = outside.filter(|_| !connection.peer().is_encrypted)
             && !std::mem::replace(&mut self.auth.is_plain_logged, true)
         {
             log::warn!(
@@ -223,7 +222,7 @@ impl Hub {
         }
         let rights = self.auth.access().rights();
         let others = self.connections.iter_mut().filter(|(_, connection)| {
-            let peer = &connection.peer;
+            let peer = connection.peer();
             let is_known = matches!(peer.login, Login::Known | Login::Right);
             is_known && !connection.has_ended() && !peer.is_let_in(&rights)
         });
@@ -239,13 +238,13 @@ impl Hub {
     pub(crate) fn look_at_logins(&mut self, now: Instant) -> Option<Instant> {
         let (mut next, mut over) = (None, Vec::new());
         for (key, connection) in self.connections.iter_mut() {
-            let until = connection.extras.login_paused_until;
+            let until = connection.login_delayed_until();
             if until.is_none_or(|until| until > now) {
                 next = earlier(next, until);
                 continue;
             }
-            connection.extras.login_paused_until = None;
-            connection.peer.login = match connection.peer.login {
+            connection.end_login_delay();
+            connection.peer_mut().login = match connection.peer().login {
                 Login::Right => Login::Known,
                 Login::Wrong => Login::Refused,
                 _ => continue,

@@ -3,7 +3,6 @@
 use super::Hub;
 use super::store::Storing;
 use crate::clock::Clock;
-use crate::connection::Phase;
 use crate::connection::access::Viewer;
 use crate::devices::{Error, NewMessage, PUBLISHER, State, Stored};
 use crate::encoding::Form;
@@ -181,7 +180,7 @@ impl Hub {
     fn end_for_administrator(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
         // No DISCONNECT may precede the CONNACK (MQTT-3.14.0-1).
-        if let (Some(version), Phase::Open) = (connection.version, &connection.phase) {
+        if let Some(version) = connection.version().filter(|_| connection.is_open()) {
             disconnect(version, reason::ADMINISTRATIVE_ACTION, self.output(key));
         }
         self.end_because(key, Cause::Administrator, self.clock.now);

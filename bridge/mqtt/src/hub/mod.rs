@@ -61,7 +61,7 @@ pub(crate) use tails::Tail;
 
 use super::clock::{Clock, earlier};
 use super::connection::access::Access;
-use super::connection::{Blocked, Connections, Phase};
+use super::connection::{Blocked, Connections};
 use super::delivery::{Delivery, Outputs};
 use super::encoding::Encoder;
 use super::history::Cause;
@@ -226,7 +226,7 @@ impl Hub {
     ) -> Result<Step, Refusal> {
         let packet = decode(version, first, body, packet).map_err(|(answer_in, refusal)| {
             if let Some(connection) = self.connections.get_mut(key) {
-                connection.version = connection.version.or(answer_in);
+                connection.assume_version(answer_in);
             }
             refusal
         })?;
@@ -253,20 +253,21 @@ impl Hub {
     /// Returns a connection's output buffer, and counts one packet as sent.
     pub fn output(&mut self, key: Key) -> &mut Vec<u8> {
         self.stats.traffic().packets_sent += 1;
-        &mut self.connections.mark_dirty(key).expect("the connection has just sent a packet").out
+        let connection = self.connections.mark_dirty(key);
+        connection.expect("the connection has just sent a packet").socket_mut().output()
     }
 
     /// Ends a connection because of an error, and sends the reason code if the protocol version
     /// allows it.
     pub fn refuse(&mut self, key: Key, refusal: Refusal, now: Instant) {
         let Some(connection) = self.connections.get(key) else { return };
-        if let Some(source) = connection.extras.source {
+        if let Some(source) = connection.source() {
             self.sources.fail(source, refusal.why.into());
             return self.end(key, now);
         }
-        let (version, client) = (connection.version, connection.client_id.clone());
-        let new = matches!(connection.phase, Phase::New);
-        let host = connection.peer.host();
+        let (version, client) = (connection.version(), connection.client_id().clone());
+        let new = connection.is_new();
+        let host = connection.peer().host();
         log::info!("mqtt: client \"{client}\" from {host} is refused: {}", refusal.why);
         self.stats.counters().refused.fetch_add(1, Relaxed);
         match version {
@@ -281,7 +282,7 @@ impl Hub {
 
     /// Handles a PUBREL by forgetting its packet identifier, durably if the session is persistent.
     fn release(&mut self, key: Key, version: Version, packet_identifier: u16) {
-        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else { return };
         let known = session.open.remove(&packet_identifier).is_some();
         if known && session.lasts() {

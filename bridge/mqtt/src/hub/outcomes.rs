@@ -100,7 +100,7 @@ impl Hub {
         if answers == 0 {
             return;
         }
-        if let Some(source) = self.connections.get(key).and_then(|it| it.extras.source) {
+        if let Some(source) = self.connections.get(key).and_then(|it| it.source()) {
             self.stats.counters().source(source, |status| status.acks += answers);
         }
         self.stats.counters().acks.add(answers);

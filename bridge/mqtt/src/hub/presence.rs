@@ -6,7 +6,6 @@
 
 use super::Hub;
 use crate::clock::{Clock, earlier};
-use crate::connection::Phase;
 use crate::connection::access::Owner;
 use crate::ingest::Ticket;
 use crate::slab::Key;
@@ -23,7 +22,7 @@ impl Hub {
     /// Schedules the announcement of a client that has just connected.
     pub(crate) fn announce_later(&mut self, key: Key) {
         if let Some(connection) = self.connections.get(key).filter(|_| self.notices.is_site()) {
-            self.tick_by(Some(connection.since + ANNOUNCE_AFTER));
+            self.tick_by(Some(connection.since() + ANNOUNCE_AFTER));
         }
     }
 
@@ -35,18 +34,18 @@ impl Hub {
         let recently = clock.now.checked_sub(CHECKED_WITHIN).unwrap_or(clock.now);
         let (mut next, mut due) = (None, Vec::new());
         for (_, connection) in self.connections.iter_mut() {
-            let session = connection.session.and_then(|key| self.sessions.get(key));
-            let is_new = !connection.is_told && matches!(connection.phase, Phase::Open);
-            if !is_new || connection.extras.source.is_some() || session.is_none_or(|it| it.stored) {
+            let session = connection.session().and_then(|key| self.sessions.get(key));
+            let is_new = !connection.is_announced() && connection.is_open();
+            if !is_new || connection.source().is_some() || session.is_none_or(|it| it.stored) {
                 continue;
             }
-            let when = connection.since + ANNOUNCE_AFTER;
+            let when = connection.since() + ANNOUNCE_AFTER;
             if when > clock.now {
                 next = earlier(next, Some(when));
             } else if self.remote.checks().covers(recently) {
-                connection.is_told = true;
-                let user = Owner::of(&connection.peer).map_or(Box::default(), |owner| owner.user);
-                due.push((connection.client_id.clone(), user));
+                connection.mark_announced();
+                let user = Owner::of(connection.peer()).map_or(Box::default(), |owner| owner.user);
+                due.push((connection.client_id().clone(), user));
             } else {
                 self.remote.replace_unannounced(true);
             }
@@ -69,7 +68,7 @@ impl Hub {
             return;
         }
         let Some(key) = session.connection else { return };
-        if self.connections.get(key).is_some_and(|it| now > it.since + ANNOUNCE_AFTER) {
+        if self.connections.get(key).is_some_and(|it| now > it.since() + ANNOUNCE_AFTER) {
             log::info!("mqtt: client \"{client_id}\" has moved to gateway {}", node.0);
             self.end_taken_over(key, now);
         }

@@ -30,7 +30,7 @@ impl Hub {
     ) -> Result<Step, Refusal> {
         let named = self.alias(key, publish)?;
         let topic = named.as_deref().unwrap_or(publish.topic);
-        let source = self.connections.get(key).and_then(|connection| connection.extras.source);
+        let source = self.connections.get(key).and_then(|connection| connection.source());
         let local = source.and_then(|source| self.sources.get(source).incoming.remap(topic));
         let topic = local.as_deref().unwrap_or(topic);
         if let Some(wait) = self.window(key, version, publish)? {
@@ -74,9 +74,9 @@ impl Hub {
         clock: Clock,
     ) -> Result<Step, Refusal> {
         let Some(connection) = self.connections.get(key) else { return Ok(Step::Taken) };
-        let source = connection.extras.source;
+        let source = connection.source();
         if !self.wills.is_empty() {
-            let client_id = connection.client_id.clone();
+            let client_id = connection.client_id().clone();
             self.publish_wills(clock);
             if self.wills.is_due(&client_id) {
                 return Ok(Step::Wait(Blocked::Will));
@@ -86,8 +86,8 @@ impl Hub {
         if source.is_some() && publish.qos == 2 {
             return Err(Refusal::protocol("a QoS 2 message for a subscription with QoS 1"));
         }
-        let client_id = connection.client_id.clone();
-        let user = match &connection.peer.principal {
+        let client_id = connection.client_id().clone();
+        let user = match &connection.peer().principal {
             Principal::User(name) => Some(name.clone()),
             Principal::Anonymous | Principal::Gateway => None,
         };
@@ -123,14 +123,17 @@ impl Hub {
 
     fn at_least_once(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let number = connection.owe(response::PUBACK, message.publish.packet_identifier, 1);
-        if connection.answered.is_some_and(|at| clock.now < at + AT_ONCE) {
+        let number =
+            connection.acks_mut().push(response::PUBACK, message.publish.packet_identifier);
+        if connection.acks().sent_within(AT_ONCE, clock.now) {
             self.ingest.hurry(storing.target.place);
             self.ingest.hurry(self.place(Internal::Log));
         }
         let ticket = Ticket::Publish { connection: key, number };
         let records = self.push(message, Storing { ticket, ..storing }, clock);
-        self.connections.get_mut(key).into_iter().for_each(|it| it.set_records(number, records));
+        if let Some(connection) = self.connections.get_mut(key) {
+            connection.acks_mut().set_records(number, records);
+        }
     }
 
     /// Resolves or defines a topic alias. Returns `None` if the packet names its topic.
@@ -141,15 +144,11 @@ impl Hub {
             return Err(Refusal::new(reason::TOPIC_ALIAS_INVALID, why));
         }
         let Some(connection) = self.connections.get_mut(key) else { return Ok(None) };
-        let at = usize::from(alias) - 1;
         if publish.topic.is_empty() {
-            let known = connection.extras.aliases.get(at).cloned().flatten();
+            let known = connection.incoming_alias(alias);
             return known.map(Some).ok_or(Refusal::protocol("a topic alias has not been defined"));
         }
-        if connection.extras.aliases.len() <= at {
-            connection.extras.aliases.resize(at + 1, None);
-        }
-        connection.extras.aliases[at] = Some(publish.topic.into());
+        connection.define_incoming_alias(alias, publish.topic);
         Ok(None)
     }
 
@@ -190,7 +189,7 @@ impl Hub {
         // MQTT 3.1.1 has no negative acknowledgement.
         let says_no = !may && version == Version::V5;
         let reason = if says_no { reason::NOT_AUTHORIZED } else { reason::SUCCESS };
-        let number = connection.owe_at_once(answer, publish.packet_identifier, reason);
+        let number = connection.acks_mut().push_unstored(answer, publish.packet_identifier, reason);
         self.answer(key, number);
     }
 
@@ -204,7 +203,7 @@ impl Hub {
     ) -> Result<Option<Step>, Refusal> {
         let window = usize::from(self.settings.receive_maximum);
         let Some(connection) = self.connections.get(key) else { return Ok(None) };
-        let open = match connection.session.and_then(|session| self.sessions.get(session)) {
+        let open = match connection.session().and_then(|session| self.sessions.get(session)) {
             // After a restore the client may have released the stored ones long ago.
             Some(session)
                 if publish.qos == 2
@@ -217,7 +216,7 @@ impl Hub {
             _ => 0,
         };
         let known = publish.qos == 2 && publish.dup;
-        let full = connection.pending_count() >= window;
+        let full = connection.acks().len() >= window;
         if publish.qos == 0 || (!full && (open < window || known)) {
             return Ok(None);
         }
@@ -231,7 +230,7 @@ impl Hub {
     /// Whether a QoS 2 publish is a duplicate. If so, its PUBREC is sent again.
     fn repeated(&mut self, key: Key, publish: &Publish) -> bool {
         let Some(connection) = self.connections.get_mut(key) else { return false };
-        let (session_key, identifier) = (connection.session, publish.packet_identifier);
+        let (session_key, identifier) = (connection.session(), publish.packet_identifier);
         let is_from_backup = self.sessions.is_from_backup();
         let Some(session) = session_key.and_then(|key| self.sessions.get_mut(key)) else {
             return false;
@@ -249,7 +248,7 @@ impl Hub {
             return false;
         }
         self.stats.counters().duplicates.fetch_add(1, Relaxed);
-        let number = connection.owe(response::PUBREC, identifier, 1);
+        let number = connection.acks_mut().push(response::PUBREC, identifier);
         if exchange.pending == 0 {
             self.answer(key, number);
         } else {
@@ -261,7 +260,7 @@ impl Hub {
     /// Stores a QoS 2 publish, or the part of it that was lost in a power cut. The session tracks
     /// the exchange, and the records carry its identity.
     fn exactly(&mut self, key: Key, message: &Incoming, storing: Storing, clock: Clock) -> Step {
-        let Some(session_key) = self.connections.get(key).and_then(|it| it.session) else {
+        let Some(session_key) = self.connections.get(key).and_then(|it| it.session()) else {
             return Step::Taken;
         };
         let lasts = self.sessions.get(session_key).is_some_and(|session| session.lasts());
@@ -273,7 +272,7 @@ impl Hub {
         let packet_identifier = message.publish.packet_identifier;
         let missing = session.open.get(&packet_identifier).and_then(|exchange| exchange.missing);
         let identity = lasts.then(|| exchange(session.id, session.next, packet_identifier));
-        let waiting = Some((key, connection.owe(response::PUBREC, packet_identifier, 1)));
+        let waiting = Some((key, connection.acks_mut().push(response::PUBREC, packet_identifier)));
         let exchange = Exchange { waiting, ..Exchange::new(session.next, missing) };
         session.next += 1;
         let ticket = Ticket::Exactly { session: session_key, packet_identifier };

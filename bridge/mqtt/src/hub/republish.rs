@@ -115,7 +115,7 @@ impl Hub {
         if let Some(session) = self.sessions.get_mut(session_key) {
             (session.connection, session.ended) = (Some(key), None);
         }
-        self.connections.get_mut(key).into_iter().for_each(|it| it.session = Some(session_key));
+        self.connections.get_mut(key).into_iter().for_each(|it| it.attach_session(session_key));
         let limits = broker.limits();
         let link = Link {
             connection: key,
@@ -140,9 +140,10 @@ impl Hub {
     ) -> Result<(), Refusal> {
         let ack = acknowledgement(first, body)?;
         let Some(connection) = self.connections.get(key) else { return Ok(()) };
-        let broker = connection.extras.source.and_then(|number| self.sources.link(number));
+        let broker = connection.source().and_then(|number| self.sources.link(number));
         let reason = body.get(2).copied().unwrap_or(reason::SUCCESS);
-        if let Some(((_, broker), subscriber)) = broker.zip(self.subscriber_of(connection.session))
+        if let Some(((_, broker), subscriber)) =
+            broker.zip(self.subscriber_of(connection.session()))
             && ack.what == Acknowledged::Once
             && broker.on_puback(ack.packet_identifier, reason, now)
         {

@@ -13,8 +13,8 @@
 
 use super::login::WRONG;
 use super::{Hub, Step};
+use crate::connection::Blocked;
 use crate::connection::login::{Login, Scram};
-use crate::connection::{Blocked, Phase};
 use crate::packet::{Auth, Connect, Refusal, auth, reason};
 use crate::slab::Key;
 use std::time::Instant;
@@ -39,14 +39,14 @@ impl Hub {
         let (answer, connect) = (Vec::new(), Some(Box::new(connect)));
         let scram = Scram { mechanism, exchange: None, answer, connect };
         if let Some(connection) = self.connections.get_mut(key) {
-            connection.peer.scram = Some(Box::new(scram));
+            connection.peer_mut().scram = Some(Box::new(scram));
         }
         self.asks_for_proof(key, &asked.data)
     }
 
     fn asks_for_proof(&mut self, key: Key, message: &[u8]) -> Result<Step, Refusal> {
         let authority = self.auth.authority();
-        let scram = self.connections.get_mut(key).and_then(|one| one.peer.scram.as_mut());
+        let scram = self.connections.get_mut(key).and_then(|one| one.peer_mut().scram.as_mut());
         let Some(scram) = scram else { return Ok(Step::Taken) };
         let begun = authority.begin_scram(scram.mechanism, message).map_err(|_| MALFORMED)?;
         let (mechanism, answer) = (scram.mechanism, begun.1);
@@ -63,8 +63,9 @@ impl Hub {
         now: Instant,
     ) -> Result<Step, Refusal> {
         let Some(connection) = self.connections.get_mut(key) else { return Ok(Step::Taken) };
-        let is_new = matches!(connection.phase, Phase::New);
-        let Some(scram) = &mut connection.peer.scram else {
+        let is_new = connection.is_new();
+        let peer = connection.peer_mut();
+        let Some(scram) = &mut peer.scram else {
             return Err(Refusal::protocol("an AUTH packet has no authentication method"));
         };
         if said.method.as_deref() != Some(scram.mechanism.name()) {
@@ -76,7 +77,7 @@ impl Hub {
             (reason::CONTINUE_AUTHENTICATION, Some(exchange)) => exchange,
             (reason::RE_AUTHENTICATE, _) if !is_new => return self.asks_for_proof(key, &said.data),
             // The packet was blocked earlier, and is being handled again.
-            (_, None) if connection.peer.login == Login::Refused => return Err(WRONG),
+            (_, None) if peer.login == Login::Refused => return Err(WRONG),
             (_, None) if is_new => return self.connects(key, now),
             _ => return Err(Refusal::protocol("an unexpected AUTH packet")),
         };
@@ -89,7 +90,7 @@ impl Hub {
                     false => Ok(Step::Wait(Blocked::Login)),
                 }
             }
-            Ok((user, answer)) if connection.peer.principal == Principal::User((*user).into()) => {
+            Ok((user, answer)) if peer.principal == Principal::User((*user).into()) => {
                 auth(reason::SUCCESS, mechanism.name(), &answer, self.output(key));
                 Ok(Step::Taken)
             }
@@ -106,12 +107,12 @@ impl Hub {
     fn connects(&mut self, key: Key, now: Instant) -> Result<Step, Refusal> {
         let scram = |hub: &mut Hub| {
             let connection = hub.connections.get_mut(key)?;
-            connection.peer.scram.as_mut()?.connect.take()
+            connection.peer_mut().scram.as_mut()?.connect.take()
         };
         let Some(connect) = scram(self) else { return Ok(Step::Taken) };
         let step = self.connect(key, (*connect).clone(), now)?;
         if let (Step::Wait(_), Some(connection)) = (step, self.connections.get_mut(key))
-            && let Some(scram) = &mut connection.peer.scram
+            && let Some(scram) = &mut connection.peer_mut().scram
         {
             scram.connect = Some(connect);
         }

@@ -2,10 +2,9 @@
 
 use super::Hub;
 use super::publish::AT_ONCE;
-use crate::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX, Phase};
+use crate::connection::{Blocked, Connection, Connections, OUTPUT_BYTES_MAX};
 use crate::slab::Key;
 use crate::status::ClientStatus;
-use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use weir_protocol::auth::Principal;
@@ -52,22 +51,11 @@ impl Hub {
     /// Writes as much of a connection's output as its socket accepts.
     pub fn write(&mut self, key: Key, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        connection.dirty = false;
-        if connection.socket.is_none() {
-            return;
-        }
-        if let Some(frames) = &mut connection.frames {
-            frames.frame(&mut connection.out);
-        }
-        let (written, result) = connection.write_socket();
+        let Some((written, result)) = connection.flush() else { return };
         self.stats.traffic().bytes_sent += written as u64;
-        match result {
-            Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => connection.writable = false,
-            Err(_) => {
-                connection.out.clear();
-                return self.end(key, now);
-            }
+        if result.is_err() {
+            connection.socket_mut().discard_output();
+            return self.end(key, now);
         }
         self.connections.note_written(now);
         self.output_taken(key, written > 0);
@@ -77,8 +65,8 @@ impl Hub {
     pub fn output_taken(&mut self, key: Key, has_room: bool) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         self.delivery.count_output(connection);
-        let (session, has_ended) = (connection.session, connection.has_ended());
-        if connection.out.len() <= OUTPUT_BYTES_MAX / 2 {
+        let (session, has_ended) = (connection.session(), connection.has_ended());
+        if connection.socket().output_len() <= OUTPUT_BYTES_MAX / 2 {
             self.connections.resume_from(key, Blocked::Output);
         }
         if has_ended {
@@ -102,16 +90,16 @@ impl Hub {
     /// The connected clients, sorted by name.
     pub fn clients(&self, now: Instant) -> Vec<ClientStatus> {
         let open = self.connections.iter().map(|(_, connection)| connection);
-        let open = open.filter(|it| matches!(it.phase, Phase::Open) && it.extras.source.is_none());
+        let open = open.filter(|it| it.is_open() && it.source().is_none());
         let status = |it: &Connection| ClientStatus {
-            client_id: it.client_id.to_string(),
-            user: match &it.peer.principal {
+            client_id: it.client_id().to_string(),
+            user: match &it.peer().principal {
                 Principal::User(user) => Some(user.to_string()),
                 _ => None,
             },
-            address: it.peer.host(),
-            connected_seconds: now.saturating_duration_since(it.since).as_secs(),
-            silent_seconds: now.saturating_duration_since(it.heard).as_secs(),
+            address: it.peer().host(),
+            connected_seconds: now.saturating_duration_since(it.since()).as_secs(),
+            silent_seconds: now.saturating_duration_since(it.last_seen()).as_secs(),
         };
         let mut clients: Vec<ClientStatus> = open.take(CLIENTS_MAX).map(status).collect();
         clients.sort_by(|one, other| one.client_id.cmp(&other.client_id));

@@ -2,7 +2,7 @@
 
 use super::{Hub, Step};
 use crate::clock::earlier;
-use crate::connection::{Blocked, Connection, Phase};
+use crate::connection::{Blocked, Connection};
 use crate::ingest::{Kind, Record, Ticket, TopicNumber};
 use crate::packet::client::{self, Answer};
 use crate::packet::{Refusal, Version};
@@ -10,7 +10,6 @@ use crate::session::sources::{Hello, Outcome, Source, Sources, TOPIC};
 use crate::slab::Key;
 use async_channel::Receiver;
 use std::time::{Duration, Instant};
-use weir_protocol::auth::Principal;
 
 const CONNACK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,16 +41,13 @@ impl Hub {
     ) -> (Key, Receiver<()>) {
         self.clock.go_on(now);
         let name = self.sources.get(number).settings.name.as_str();
-        let mut connection = Connection::new(now, false, name.into());
-        connection.peer.principal = Principal::Gateway;
-        connection.phase = Phase::Open;
-        connection.silence_ms_max = CONNACK_TIMEOUT.as_millis() as u32;
-        connection.extras.source = Some(number);
+        let mut connection = Connection::for_source(number, name.into(), now);
+        connection.allow_silence(CONNACK_TIMEOUT);
         let (key, mut packet) = (self.connections.insert(connection), Vec::new());
         let receive_maximum = self.settings.receive_maximum;
         let (version, closed) =
             self.sources.connect(number, key, hello, receive_maximum, &mut packet);
-        self.connections.get_mut(key).into_iter().for_each(|it| it.version = Some(version));
+        self.connections.get_mut(key).into_iter().for_each(|it| it.assume_version(Some(version)));
         self.output(key).extend(packet);
         (key, closed)
     }
@@ -94,7 +90,7 @@ impl Hub {
     /// Sends the requests that waited for a source's record.
     pub(crate) fn source_durable(&mut self, key: Key) {
         let connection = self.connections.get(key).filter(|it| !it.has_ended());
-        let Some(number) = connection.and_then(|it| it.extras.source) else { return };
+        let Some(number) = connection.and_then(|it| it.source()) else { return };
         for packet in self.sources.requests(number) {
             self.output(key).extend(packet);
         }
@@ -107,11 +103,11 @@ impl Hub {
             let Some((key, link)) = self.sources.link(number) else { continue };
             let connection = self.connections.get_mut(key).filter(|it| !it.has_ended());
             let Some(connection) = connection else { continue };
-            let (due, session) = (link.tick(now), connection.session);
-            connection.silence_ms_max = link.silence_max().as_millis() as u32;
-            if connection.blocked == Some(Blocked::Output) {
+            let (due, session) = (link.tick(now), connection.session());
+            connection.allow_silence(link.silence_max());
+            if connection.blocked() == Some(Blocked::Output) {
                 // The broker's responses are not read until it has read more of the output.
-                connection.heard = now;
+                connection.mark_seen(now);
             }
             if due.ping {
                 client::pingreq(self.output(key));

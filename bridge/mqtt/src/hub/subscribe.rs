@@ -27,10 +27,10 @@ impl Hub {
         filters: &[Filter],
     ) -> Step {
         let Some(connection) = self.connections.get(key) else { return Step::Taken };
-        let Some(session_key) = connection.session else { return Step::Taken };
+        let Some(session_key) = connection.session() else { return Step::Taken };
         // A bridge's messages would loop between two brokers. Before MQTT 5 it cannot request No
         // Local, so Mosquitto assumes it.
-        let is_bridge = connection.is_bridge;
+        let is_bridge = connection.is_bridge();
         let reasons = self.grant((key, session_key), version, filters);
         let granted =
             filters.iter().zip(reasons.iter().copied()).filter(|(_, reason)| *reason <= 2);
@@ -107,13 +107,13 @@ impl Hub {
             return Some(Blocked::Group);
         }
         let connection = self.connections.get_mut(key)?;
-        if connection.extras.sync == 0 && is_new && self.notices.is_site() {
-            connection.extras.sync = self.delivery.syncs().request();
+        if connection.awaited_sync() == 0 && is_new && self.notices.is_site() {
+            connection.await_sync(self.delivery.syncs().request());
         }
-        if !self.delivery.is_synced(connection.extras.sync) {
+        if !self.delivery.is_synced(connection.awaited_sync()) {
             return Some(Blocked::Subscription);
         }
-        connection.extras.existing().into_iter().for_each(|extras| extras.sync = 0);
+        connection.finish_sync();
         None
     }
 
@@ -131,7 +131,7 @@ impl Hub {
         packet_identifier: u16,
         filters: &[String],
     ) {
-        let subscriber = self.subscriber_of(self.connections.get(key).and_then(|it| it.session));
+        let subscriber = self.subscriber_of(self.connections.get(key).and_then(|it| it.session()));
         let mut end = |filter: &String| {
             let known = subscriber.is_some_and(|one| self.delivery.unsubscribe(one, filter));
             if known { reason::SUCCESS } else { reason::NO_SUBSCRIPTION_EXISTED }
@@ -200,11 +200,11 @@ impl Hub {
     /// Starts delivery to a client that has been accepted, if its session has a subscriber.
     pub(super) fn resume(&mut self, key: Key) {
         let Some(connection) = self.connections.get(key) else { return };
-        let session = connection.session.and_then(|session| self.sessions.get(session));
-        let Some((session, version)) = session.zip(connection.version) else { return };
+        let session = connection.session().and_then(|session| self.sessions.get(session));
+        let Some((session, version)) = session.zip(connection.version()) else { return };
         let Some(subscriber) = session.subscriber else { return };
         let (receive_maximum, packet_bytes_max) =
-            (connection.receive_maximum, connection.packet_bytes_max);
+            (connection.limits().receive_maximum(), connection.limits().packet_bytes_max());
         let link =
             Link { connection: key, version, receive_maximum, packet_bytes_max, bridge: None };
         self.delivery.set_persistent(subscriber, session.lasts());
@@ -223,7 +223,9 @@ impl Hub {
         now: Instant,
     ) {
         let Acknowledgement { what, packet_identifier, refused, .. } = acknowledgement;
-        let Some(session_key) = self.connections.get(key).and_then(|it| it.session) else { return };
+        let Some(session_key) = self.connections.get(key).and_then(|it| it.session()) else {
+            return;
+        };
         let subscriber = self.subscriber_of(Some(session_key));
         let (delivery, mut outputs) = self.outputs();
         let known =

@@ -48,7 +48,7 @@ impl Hub {
     /// Whether this gateway knows where all sessions were when a connection was opened.
     pub(super) fn knows_sessions(&mut self, key: Key) -> bool {
         let connection = self.connections.get(key).filter(|_| self.notices.is_site());
-        connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since))
+        connection.is_none_or(|connection| self.remote.checks().covers_or_fails(connection.since()))
     }
 
     /// Handles the result of an [`super::Action::CheckSessions`].
@@ -124,8 +124,8 @@ impl Hub {
         if self.wills.is_due(client_id) {
             // Session records store no address, so ACLs check the will against the client's new
             // one.
-            let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id == *client_id);
-            self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer.address));
+            let waiting = self.connections.iter_mut().find(|(_, it)| it.client_id() == client_id);
+            self.wills.set_address(client_id, waiting.and_then(|(_, it)| it.peer().address));
         }
         self.remote.keep_stale_until(self.ingest.pushed(self.place(Internal::Sessions)));
         self.unblock();

@@ -2,7 +2,6 @@
 
 use super::Hub;
 use crate::clock::{Clock, earlier};
-use crate::connection::{Phase, silence_ends};
 use crate::history::Cause;
 use crate::packet::{Refusal, reason};
 use crate::session::{Session, WillState};
@@ -24,17 +23,12 @@ impl Hub {
         let now = clock.now;
         let (mut silent, mut next) = (Vec::new(), self.tick_sources(now));
         for (key, connection) in self.connections.iter_mut() {
-            match connection.extras.slowed_until {
-                Some(until) if until <= now => {
-                    (connection.extras.slowed_until, connection.was_slowed) = (None, true);
-                }
-                until => next = earlier(next, until),
-            }
-            match silence_ends(connection) {
+            next = earlier(next, connection.expire_connect_delay(now));
+            match connection.deadline() {
                 Some(end) if end <= now => silent.push(key),
                 end => next = earlier(next, end),
             }
-            if now.saturating_duration_since(connection.heard) > Duration::from_secs(1) {
+            if now.saturating_duration_since(connection.last_seen()) > Duration::from_secs(1) {
                 connection.shrink();
             }
         }
@@ -94,15 +88,11 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.has_ended() {
             // The client is not reading its output, or its session cannot be stored.
-            connection.out.clear();
-            connection.blocked = None;
+            connection.abort();
             self.connections.wake(key);
             return;
         }
-        let reason = match connection.phase {
-            Phase::Open => reason::KEEP_ALIVE_TIMEOUT,
-            _ => 0,
-        };
+        let reason = if connection.is_open() { reason::KEEP_ALIVE_TIMEOUT } else { 0 };
         self.refuse(key, Refusal::new(reason, "it timed out"), now);
     }
 }

@@ -29,7 +29,7 @@ impl Hub {
 
     /// Withdraws the will of a client that disconnects normally.
     pub(crate) fn take_back_will(&mut self, key: Key) {
-        let session_key = self.connections.get(key).and_then(|connection| connection.session);
+        let session_key = self.connections.get(key).and_then(|connection| connection.session());
         let session = session_key.and_then(|key| self.sessions.get_mut(key));
         if let Some(session) = session
             && session.will.take().is_some()

@@ -47,8 +47,10 @@ impl Net {
             return Ok(());
         };
         hub.arrived(key, from.ip(), admitted);
-        if let Some(connection) = hub.connections().get_mut(key) {
-            connection.asks = transport.is_websocket();
+        if transport.is_websocket()
+            && let Some(connection) = hub.connections().get_mut(key)
+        {
+            connection.socket_mut().expect_upgrade();
         }
         drop(hub);
         self.register(key, socket)

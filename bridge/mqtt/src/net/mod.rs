@@ -176,9 +176,7 @@ impl Net {
             Ready::Connection { key, readable, writable, hung_up } => {
                 let mut hub = self.hub.borrow_mut();
                 if let Some(connection) = hub.connections().get_mut(key) {
-                    connection.readable |= readable;
-                    connection.writable |= writable;
-                    connection.hung_up |= hung_up;
+                    connection.socket_mut().mark_ready(readable, writable, hung_up);
                     hub.connections().wake(key);
                 }
             }
@@ -193,7 +191,7 @@ impl Net {
             return Err(error);
         }
         if let Some(connection) = hub.connections().get_mut(key) {
-            connection.socket = Some(socket);
+            connection.socket_mut().attach(socket);
         }
         drop(hub);
         self.look_before(now + Duration::from_secs(10));

@@ -4,19 +4,15 @@
 //! buffer.
 
 use super::{Net, READ_BYTES, clock};
-use crate::connection::login::Login;
-use crate::connection::{Blocked, Connection, Server, silence_ends};
+use crate::connection::{Connection, Event};
 use crate::slab::Key;
 use futures_lite::future;
-use rustix::buffer::spare_capacity;
-use std::io::{self, ErrorKind, Read};
-use std::net::Shutdown;
+use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use weir_net::runtime;
 use weir_net::tls;
-use weir_protocol::auth::Principal;
 
 /// Number of connections served before their output is written and other tasks get to run.
 const TURNS: usize = 16;
@@ -28,74 +24,6 @@ const ROUND_OUTPUT_BYTES: usize = 32 << 10;
 /// Time that clients get to close their sockets at shutdown. Their kernels have received the last
 /// packets by then, or will later.
 const STOPPING_PATIENCE: Duration = Duration::from_millis(100);
-
-/// The next step in serving a connection.
-enum Event {
-    Readable,
-    /// Readable, and the WebSocket upgrade request comes first.
-    Request,
-    Writable,
-    Unblocked,
-    Over,
-}
-
-impl Connection {
-    /// Whether any output has not been written to the socket yet.
-    fn has_output(&self) -> bool {
-        !self.out.is_empty() || self.tls.wants_write()
-    }
-
-    fn event(&self) -> Option<Event> {
-        let has_output = self.has_output();
-        if self.has_ended() && !has_output && !matches!(self.blocked, Some(Blocked::Closing(_))) {
-            return Some(Event::Over);
-        }
-        if self.stalled && self.blocked.is_none() {
-            return Some(Event::Unblocked);
-        }
-        if has_output && self.writable {
-            return Some(Event::Writable);
-        }
-        let reads = self.readable && self.blocked.is_none() && !self.has_ended();
-        reads.then_some(if self.asks { Event::Request } else { Event::Readable })
-    }
-
-    /// Reads the available bytes.
-    fn read_socket(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        match &self.socket {
-            Some(socket) => self.tls.read(socket, bytes),
-            None => Ok(0),
-        }
-    }
-
-    /// Reads the rest of a large packet straight into its buffer, which needs no zeroing and fewer
-    /// system calls. Returns `None` if no memory is reserved for one, or if its bytes must be
-    /// decoded.
-    fn read_reserved(&self, kept: &mut Vec<u8>) -> Option<(usize, io::Result<usize>)> {
-        let socket =
-            self.socket.as_ref().filter(|_| !self.tls.is_encrypted() && self.frames.is_none())?;
-        let reserved = self.extras.partial_bytes;
-        if kept.len() >= reserved || kept.capacity() > reserved {
-            return None;
-        }
-        kept.reserve_exact(reserved - kept.len());
-        let space = kept.capacity() - kept.len();
-        Some((space, rustix::io::read(socket, spare_capacity(kept)).map_err(Into::into)))
-    }
-
-    /// Shuts down the sending side. Returns whether the client may still receive that.
-    fn says_goodbye(&mut self) -> bool {
-        if let Some(frames) = &self.frames {
-            // The output is already written, so the socket has space for four bytes.
-            self.out = frames.close().to_vec();
-            let _ = self.write_socket();
-            self.out.clear();
-        }
-        let Some(socket) = &self.socket else { return false };
-        self.tls.close(socket);
-        socket.shutdown(Shutdown::Write).is_ok()
-    }
-}
 
 impl Net {
     /// Serves connections forever.
@@ -128,7 +56,7 @@ impl Net {
         let is_write = matches!(event, Some(Event::Writable));
         let lives = match event {
             None => return,
-            Some(Event::Over) => false,
+            Some(Event::Ended) => false,
             Some(Event::Writable) => {
                 self.hub.borrow_mut().write(key, runtime::now());
                 true
@@ -146,9 +74,8 @@ impl Net {
         }
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return };
-        // A write can unblock a connection, which then still has packets to process.
-        connection.stalled = connection.blocked.is_some() || is_write && connection.stalled;
-        let silence = silence_ends(connection);
+        connection.event_handled(is_write);
+        let silence = connection.deadline();
         if connection.event().is_some() {
             hub.connections().wake(key);
         }
@@ -162,11 +89,11 @@ impl Net {
     fn with_kept(&self, key: Key, act: impl FnOnce(&Net, &mut Vec<u8>) -> bool) -> bool {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return false };
-        let mut kept = connection.take_kept();
+        let mut kept = connection.take_input();
         drop(hub);
         let lives = act(self, &mut kept);
         if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
-            connection.keep(kept);
+            connection.buffer_input(kept);
         }
         lives
     }
@@ -202,13 +129,8 @@ impl Net {
         self.hub.borrow_mut().count_received(read);
         let mut end = len + read;
         if let Some(connection) = self.hub.borrow_mut().connections().get_mut(key) {
-            // A short read means that the socket is drained, except for a pending end of stream.
-            connection.readable = read == space || (connection.hung_up && read > 0);
-            if let Some(frames) = &mut connection.frames {
-                let bytes = if large { &mut kept[len..end] } else { &mut buffer[len..end] };
-                end = len + frames.receive(bytes, &mut connection.out);
-                connection.readable |= frames.closed().is_some();
-            }
+            let bytes = if large { &mut kept[len..end] } else { &mut buffer[len..end] };
+            end = len + connection.socket_mut().decode(bytes, space);
         }
         if read > 0 && end == len {
             // Only a packet resets the keep-alive timer (MQTT-3.1.2-24).
@@ -236,8 +158,12 @@ impl Net {
         kept: &mut Vec<u8>,
         bytes_max: usize,
     ) -> (usize, io::Result<usize>) {
-        let direct =
-            self.hub.borrow_mut().connections().get(key).and_then(|it| it.read_reserved(kept));
+        let direct = self
+            .hub
+            .borrow_mut()
+            .connections()
+            .get(key)
+            .and_then(|it| it.socket().read_reserved(kept, it.reserved_bytes()));
         direct.unwrap_or_else(|| {
             let (len, space) = (kept.len(), bytes_max.min(READ_BYTES));
             kept.resize(len + space, 0);
@@ -245,22 +171,15 @@ impl Net {
         })
     }
 
-    /// Reads from a connection's socket, and logs in a client that has presented a certificate.
+    /// Reads from a connection's socket, and logs TLS errors.
     pub(super) fn read_socket(&self, key: Key, bytes: &mut [u8]) -> io::Result<usize> {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return Ok(0) };
-        let result = connection.read_socket(bytes);
-        let peer = &mut connection.peer;
-        if peer.login == Login::Unknown
-            && !connection.tls.is_handshaking()
-            && let Principal::User(user) = connection.tls.principal()
-        {
-            peer.has_shown(user);
-        }
+        let result = connection.read(bytes);
         if let Err(error) = &result
             && error.kind() == ErrorKind::InvalidData
         {
-            log::info!("mqtt: {}: closed: {}", peer.host(), tls::explain(error));
+            log::info!("mqtt: {}: closed: {}", connection.peer().host(), tls::explain(error));
         }
         result
     }
@@ -270,8 +189,7 @@ impl Net {
     fn leave(self: &Rc<Net>, key: Key) {
         let mut hub = self.hub.borrow_mut();
         let Some(connection) = hub.connections().get_mut(key) else { return };
-        if connection.has_ended() && connection.says_goodbye() {
-            connection.server = Server::Own;
+        if connection.start_lingering() {
             drop(hub);
             return self.context.spawn(self.clone().linger(key));
         }
@@ -292,21 +210,6 @@ impl Net {
     /// Waits until a client has hung up.
     fn poll_end(&self, cx: &Context<'_>, key: Key) -> Poll<()> {
         let mut hub = self.hub.borrow_mut();
-        let Some(connection) = hub.connections().get_mut(key) else { return Poll::Ready(()) };
-        let mut discarded = [0; 1024];
-        for _ in 0..64 {
-            let Some(mut socket) = connection.socket.as_ref() else { break };
-            match socket.read(&mut discarded) {
-                Ok(0) => break,
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    connection.extras.lingering = Some(cx.waker().clone());
-                    return Poll::Pending;
-                }
-                Err(_) => break,
-            }
-        }
-        // A client that keeps sending this much is not reading anyway.
-        Poll::Ready(())
+        hub.connections().get_mut(key).map_or(Poll::Ready(()), |it| it.poll_hang_up(cx))
     }
 }

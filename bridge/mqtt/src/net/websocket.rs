@@ -3,7 +3,7 @@
 use super::Net;
 use crate::packet::Refusal;
 use crate::slab::Key;
-use crate::websocket::{Frames, handshake};
+use crate::websocket::handshake;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 use weir_net::runtime;
@@ -19,17 +19,16 @@ impl Net {
         match read {
             Ok(0) => return false,
             Ok(read) => request.extend_from_slice(&chunk[..read]),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => connection.readable = false,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                connection.socket_mut().mark_drained()
+            }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(_) => return false,
         }
         let Some(answer) = handshake::answer(request, &self.guard) else { return true };
         request.clear();
-        connection.asks = false;
-        connection.out.extend_from_slice(&answer.bytes);
-        if answer.lets_in {
-            connection.frames = Some(Box::new(Frames::after(&answer.bytes)));
-        } else {
+        connection.socket_mut().finish_upgrade(&answer.bytes, answer.lets_in);
+        if !answer.lets_in {
             hub.counters().refused.fetch_add(1, Relaxed);
             hub.end(key, runtime::now());
         }
@@ -40,8 +39,8 @@ impl Net {
     /// whether it did. All earlier packets have been handled by then.
     pub(super) fn websocket_is_over(&self, key: Key) -> bool {
         let (mut hub, now) = (self.hub.borrow_mut(), runtime::now());
-        let frames = hub.connections().get(key).and_then(|connection| connection.frames.as_ref());
-        let Some(closed) = frames.and_then(|frames| frames.closed()) else { return false };
+        let closed = hub.connections().get(key).and_then(|it| it.socket().websocket_closed());
+        let Some(closed) = closed else { return false };
         match closed.fault {
             Some(fault) => hub.refuse(key, Refusal::protocol(fault), now),
             None => hub.end(key, now),

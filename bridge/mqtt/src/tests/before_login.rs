@@ -52,16 +52,16 @@ fn cost(world: &World, bytes: &[u8]) -> usize {
         let asked = hub.next_login();
         asked.iter().for_each(|ask| hub.checked(ask, false, clock.now));
         let connection = hub.connections().get_mut(key).unwrap();
-        if connection.has_ended() || !connection.peer.awaits_login() {
+        if connection.has_ended() || !connection.peer().awaits_login() {
             assert!(connection.has_ended(), "let in by {bytes:x?}");
             break;
         }
         // The state of a SCRAM exchange counts too.
-        begun += if connection.peer.scram.is_some() { used } else { 0 };
+        begun += if connection.peer().scram.is_some() { used } else { 0 };
         let asked = asked.map_or(0, |ask| ask.password.0.len());
-        most = most.max(kept.len() + begun + asked + connection.out.len());
-        connection.out.clear();
-        if connection.blocked.is_some() {
+        most = most.max(kept.len() + begun + asked + connection.socket().output_len());
+        connection.socket_mut().discard_output();
+        if connection.blocked().is_some() {
             break;
         }
     }

@@ -70,9 +70,9 @@ fn packets_that_wait_for_a_partition_count_against_the_memory_for_input() {
         assert_eq!(answers(&out), [(PUBACK, 1)], "small packets do not wait");
         let mut kept = 0;
         for (_, connection) in world.gateway(0).hub().connections().iter_mut() {
-            let bytes = connection.take_kept();
+            let bytes = connection.take_input();
             kept += bytes.len();
-            connection.keep(bytes);
+            connection.buffer_input(bytes);
         }
         assert!(kept <= Memory::SMALLEST.mqtt_input_bytes() + cameras.len() * 4096, "{kept}");
         world.start(2);
@@ -150,6 +150,7 @@ fn subscribers_keep_no_more_buffer_than_their_share() {
         assert!(world.run(panel).len() > 60_000);
     }
     let mut hub = world.gateway(0).hub();
-    let buffers: usize = hub.connections().iter().map(|(_, it)| it.out.capacity()).sum();
+    let buffers: usize =
+        hub.connections().iter().map(|(_, it)| it.socket().output_capacity()).sum();
     assert!(buffers <= Memory::SMALLEST.mqtt_output_bytes(), "{buffers}");
 }

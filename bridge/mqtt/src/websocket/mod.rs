@@ -7,7 +7,7 @@
 mod frames;
 pub(super) mod handshake;
 
-pub(crate) use frames::Frames;
+pub(crate) use frames::{Closed, Frames};
 
 /// The headers that identify the origin of an upgrade request. Absent ones are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

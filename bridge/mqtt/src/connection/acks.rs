@@ -1,0 +1,119 @@
+//! The acknowledgements that a connection must send once its publishes are durable.
+//!
+//! They are sent in the order of their publishes (MQTT-4.6.0), although the records may become
+//! durable in another. A publish that the log rejects is not acknowledged: a client treats a
+//! publish as delivered regardless of the reason code, and must not resend it (MQTT-4.4.0-2).
+
+use crate::packet::{reason, response};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// A queue of PUBACKs and PUBRECs. Each is identified by a sequence number that wraps around.
+#[derive(Debug, Default)]
+pub(crate) struct PendingAcks {
+    queue: VecDeque<PendingAck>,
+    /// Sequence number of the front of the queue.
+    first: u32,
+    /// Time at which a publish was last acknowledged.
+    sent_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PendingAck {
+    packet_identifier: u16,
+    /// First byte of the packet.
+    kind: u8,
+    /// Number of records that must become durable first.
+    records: u8,
+    reason: u8,
+}
+
+impl PendingAcks {
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Queues an acknowledgement that waits for one record. Returns its sequence number.
+    pub fn push(&mut self, kind: u8, packet_identifier: u16) -> u32 {
+        self.push_back(PendingAck { packet_identifier, kind, records: 1, reason: reason::SUCCESS })
+    }
+
+    /// Queues the acknowledgement of a publish that is not stored, which waits only for earlier
+    /// acknowledgements. Returns its sequence number.
+    pub fn push_unstored(&mut self, kind: u8, packet_identifier: u16, reason: u8) -> u32 {
+        self.push_back(PendingAck { packet_identifier, kind, records: 0, reason })
+    }
+
+    /// Sets the number of records that an acknowledgement waits for, once that is known.
+    pub fn set_records(&mut self, number: u32, records: u8) {
+        if let Some(ack) = self.get_mut(number) {
+            ack.records = records;
+        }
+    }
+
+    /// Whether a publish was acknowledged less than `window` before `now`.
+    pub fn sent_within(&self, window: Duration, now: Instant) -> bool {
+        self.sent_at.is_some_and(|at| now < at + window)
+    }
+
+    /// Notes that one record of a publish is durable. Removes the acknowledgements that are now
+    /// due, writes them to `out` if there is one, and returns their number.
+    pub(super) fn complete(&mut self, number: u32, mut out: Option<&mut Vec<u8>>) -> u64 {
+        if let Some(ack) = self.get_mut(number) {
+            ack.records = ack.records.saturating_sub(1);
+        }
+        let mut count = 0;
+        while let Some(PendingAck { packet_identifier, kind, records: 0, reason }) =
+            self.queue.front().copied()
+        {
+            if let Some(out) = &mut out {
+                response::write(kind, packet_identifier, reason, out);
+            }
+            self.queue.pop_front();
+            self.first = self.first.wrapping_add(1);
+            count += 1;
+        }
+        count
+    }
+
+    pub(super) fn note_sent(&mut self, at: Option<Instant>) {
+        self.sent_at = at;
+    }
+
+    /// Frees the queue if it is empty.
+    pub(super) fn shrink(&mut self) {
+        if self.queue.is_empty() {
+            self.queue = VecDeque::new();
+        }
+    }
+
+    fn push_back(&mut self, ack: PendingAck) -> u32 {
+        let number = self.first.wrapping_add(self.queue.len() as u32);
+        self.queue.push_back(ack);
+        number
+    }
+
+    fn get_mut(&mut self, number: u32) -> Option<&mut PendingAck> {
+        self.queue.get_mut(number.wrapping_sub(self.first) as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use response::{PUBACK, PUBREC};
+
+    #[test]
+    fn acknowledgements_keep_their_order_when_the_sequence_wraps_around() {
+        let (mut acks, mut out) = (PendingAcks { first: u32::MAX, ..Default::default() }, vec![]);
+        let retained = acks.push(PUBACK, 1);
+        acks.set_records(retained, 2);
+        let exactly_once = acks.push(PUBREC, 2);
+        let denied = acks.push_unstored(PUBACK, 3, reason::NOT_AUTHORIZED);
+        for number in [denied, exactly_once, retained] {
+            assert_eq!(acks.complete(number, Some(&mut out)), 0);
+        }
+        assert_eq!(acks.complete(retained, Some(&mut out)), 3);
+        assert_eq!(out, [PUBACK, 2, 0, 1, PUBREC, 2, 0, 2, PUBACK, 3, 0, 3, 0x87]);
+    }
+}
