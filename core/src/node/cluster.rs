@@ -3,7 +3,7 @@
 use super::Node;
 use super::changes::Then;
 use super::changes::{After, Ask};
-use super::connections::{Caller, Connection};
+use super::connections::Caller;
 use super::identity::Asking;
 use super::site::TRANSACTIONS_LEVEL;
 use crate::metadata::{
@@ -11,7 +11,7 @@ use crate::metadata::{
 };
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use weir_protocol::auth::{CLUSTER, Operation, Principal, ResourceType};
+use weir_protocol::auth::{CLUSTER, Operation, ResourceType};
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{NodeId, Time, TopicId};
 use weir_protocol::wire::ApiKey;
@@ -101,8 +101,8 @@ impl Node {
         let gateways = self.image.brokers().filter(|gateway| gateway.serves());
         let brokers = gateways.map(|gateway| MetadataResponseBroker {
             node_id: gateway.node.0,
-            host: self.host_for(caller, gateway),
-            port: self.port_for(caller, gateway),
+            host: self.connections.host_for(&self.settings, caller, gateway),
+            port: self.connections.port_for(&self.settings, caller, gateway),
             rack: gateway.rack.clone(),
         });
         let response = MetadataResponse {
@@ -120,35 +120,6 @@ impl Node {
             self.counts.error(ApiKey::Metadata, topic.error_code);
         }
         self.reply(caller, &response);
-    }
-
-    /// Returns a gateway's advertised host for the kind of listener that the client is using.
-    pub(super) fn host_for(&self, caller: Caller, gateway: &Broker) -> String {
-        let tls_host = self.tls_client(caller).and_then(|client| {
-            if gateway.node != self.settings.node {
-                return gateway.tls_host();
-            }
-            let own = self.settings.advertised_tls.as_ref()?;
-            own.host.as_deref().or(client.dialed_host.as_deref())
-        });
-        tls_host.unwrap_or(&gateway.kafka.0).into()
-    }
-
-    /// Returns the port that goes with [`Node::host_for`]. A gateway of an older release publishes
-    /// no TLS port, so it is assumed to use the same one as this gateway.
-    pub(super) fn port_for(&self, caller: Caller, gateway: &Broker) -> i32 {
-        let own = self.settings.advertised_tls.as_ref().map(|tls| tls.port);
-        let other = gateway.tls_port().filter(|_| gateway.node != self.settings.node);
-        let tls_port = self.tls_client(caller).and(other.or(own));
-        i32::from(tls_port.unwrap_or(gateway.kafka.1))
-    }
-
-    /// The caller's connection, if it uses TLS. The gateway's own clients count as encrypted, but
-    /// do not use TLS.
-    fn tls_client(&self, caller: Caller) -> Option<&Connection> {
-        self.connections.get(caller.conn).filter(|connection| {
-            connection.identity.encrypted && connection.identity.principal != Principal::Gateway
-        })
     }
 
     /// Returns the controller id to report to clients. A witness is not a broker to them, so if one
@@ -234,8 +205,8 @@ impl Node {
                     known.filter(|gateway| request.include_fenced_brokers || !gateway.fenced);
                 response.brokers.extend(asked.map(|gateway| DescribeClusterBroker {
                     broker_id: gateway.node.0,
-                    host: self.host_for(caller, gateway),
-                    port: self.port_for(caller, gateway),
+                    host: self.connections.host_for(&self.settings, caller, gateway),
+                    port: self.connections.port_for(&self.settings, caller, gateway),
                     rack: gateway.rack.clone(),
                     is_fenced: gateway.fenced,
                 }));
@@ -328,8 +299,8 @@ impl Node {
                     return Coordinator {
                         key,
                         node_id: leader.node.0,
-                        host: self.host_for(caller, leader),
-                        port: self.port_for(caller, leader),
+                        host: self.connections.host_for(&self.settings, caller, leader),
+                        port: self.connections.port_for(&self.settings, caller, leader),
                         ..Coordinator::default()
                     };
                 }

@@ -7,17 +7,26 @@ pub(super) use super::caller::{Answered, Caller};
 
 use super::Output;
 use super::identity::{Asking, Identity};
-use super::logins::Login;
+use super::settings::Settings;
+use crate::metadata::Broker;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use weir_protocol::auth::{Principal, Rights};
 use weir_protocol::client_ids::MQTT_CLIENT_ID;
 use weir_protocol::types::ConnId;
+use weir_protocol::wire::ApiKey;
 
 /// Marks the id of a virtual connection that carries the client requests forwarded by a peer. The
 /// controller has one per peer.
 pub(super) const OF_PEERS: u64 = 1 << 63;
+
+/// Marks the id of an internal connection, which carries one request that the node itself has sent.
+pub(super) const OWN: u64 = 1 << 62;
+
+pub(super) fn is_own(conn: ConnId) -> bool {
+    conn.0 & OWN != 0 && !is_of_peer(conn)
+}
 
 pub(super) fn is_of_peer(conn: ConnId) -> bool {
     conn.0 & OF_PEERS != 0
@@ -38,7 +47,8 @@ pub(super) struct Connection {
     pub identity: Identity,
     /// The name or address that a TLS client connected to.
     pub dialed_host: Option<String>,
-    pub login: Login,
+    /// The SASL mechanism of the last successful login, if the client used a password.
+    pub sasl_mechanism: Option<&'static str>,
     /// The number of requests received, which is also the sequence number of the next one.
     pub requests: u64,
     /// Whether the client has produced or fetched.
@@ -56,6 +66,44 @@ impl Connection {
         self.slots.len()
     }
 
+    /// Notes the API of a new request.
+    pub fn note_request(&mut self, api: ApiKey) {
+        self.has_records |= matches!(api, ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch);
+    }
+
+    fn answer(
+        &mut self,
+        conn: ConnId,
+        sequence: u64,
+        answered: Answered,
+        outputs: &mut VecDeque<Output>,
+    ) {
+        let first = self.requests - self.slots.len() as u64;
+        let at = sequence.checked_sub(first).and_then(|at| usize::try_from(at).ok());
+        if let Some(slot) = at.and_then(|at| self.slots.get_mut(at)) {
+            *slot = Slot::Answered(answered);
+        }
+        while let Some(Slot::Answered(_)) = self.slots.front() {
+            let Some(Slot::Answered(answered)) = self.slots.pop_front() else { return };
+            let output = match answered {
+                Answered::Reply(frame) => Output::Reply { conn, frame },
+                Answered::NoReply => Output::NoReply { conn },
+                // A peer's clients share one connection, which must stay open.
+                Answered::Close if is_of_peer(conn) => Output::Close { conn },
+                Answered::Close => {
+                    self.close();
+                    Output::Close { conn }
+                }
+                Answered::Last(frame) => {
+                    self.close();
+                    outputs.push_back(Output::Reply { conn, frame });
+                    Output::Close { conn }
+                }
+            };
+            outputs.push_back(output);
+        }
+    }
+
     fn close(&mut self) {
         self.slots.clear();
         self.closing = true;
@@ -65,6 +113,8 @@ impl Connection {
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     by_id: BTreeMap<ConnId, Connection>,
+    /// Responses to the requests that the node has sent to itself.
+    own_answers: VecDeque<Output>,
 }
 
 impl Connections {
@@ -124,31 +174,31 @@ impl Connections {
         answered: Answered,
         outputs: &mut VecDeque<Output>,
     ) {
-        let Some(connection) = self.by_id.get_mut(&conn) else { return };
-        let first = connection.requests - connection.slots.len() as u64;
-        let at = sequence.checked_sub(first).and_then(|at| usize::try_from(at).ok());
-        if let Some(slot) = at.and_then(|at| connection.slots.get_mut(at)) {
-            *slot = Slot::Answered(answered);
+        if let Some(connection) = self.by_id.get_mut(&conn) {
+            connection.answer(conn, sequence, answered, outputs);
         }
-        while let Some(Slot::Answered(_)) = connection.slots.front() {
-            let Some(Slot::Answered(answered)) = connection.slots.pop_front() else { return };
-            let output = match answered {
-                Answered::Reply(frame) => Output::Reply { conn, frame },
-                Answered::NoReply => Output::NoReply { conn },
-                // A peer's clients share one connection, which must stay open.
-                Answered::Close if is_of_peer(conn) => Output::Close { conn },
-                Answered::Close => {
-                    connection.close();
-                    Output::Close { conn }
-                }
-                Answered::Last(frame) => {
-                    connection.close();
-                    outputs.push_back(Output::Reply { conn, frame });
-                    Output::Close { conn }
-                }
-            };
-            outputs.push_back(output);
+    }
+
+    /// Like [`Connections::answer`], but holds back the responses to the node's own requests for
+    /// [`Connections::take_own_answers`].
+    pub fn route_answer(
+        &mut self,
+        caller: Caller,
+        answered: Answered,
+        outputs: &mut VecDeque<Output>,
+    ) {
+        let outputs = if is_own(caller.conn) { &mut self.own_answers } else { outputs };
+        if let Some(connection) = self.by_id.get_mut(&caller.conn) {
+            connection.answer(caller.conn, caller.sequence, answered, outputs);
         }
+    }
+
+    pub fn has_own_answers(&self) -> bool {
+        !self.own_answers.is_empty()
+    }
+
+    pub fn take_own_answers(&mut self) -> VecDeque<Output> {
+        core::mem::take(&mut self.own_answers)
     }
 
     /// Applies changed users and ACLs to all connections, and closes those of deleted users.
@@ -156,7 +206,9 @@ impl Connections {
         for (conn, connection) in &mut self.by_id {
             connection.identity.judge(rights);
             let is_gone = match &connection.identity.principal {
-                Principal::User(name) => connection.login.is_done() && !rights.has_user(name),
+                Principal::User(name) => {
+                    connection.sasl_mechanism.is_some() && !rights.has_user(name)
+                }
                 _ => false,
             };
             if is_gone && !connection.closing {
@@ -180,6 +232,35 @@ impl Connections {
     /// Returns the authorizer for a request's client.
     pub fn asking<'a>(&'a self, caller: Caller, rights: &'a Rights) -> Asking<'a> {
         Asking::new(self.identity(caller), rights)
+    }
+
+    /// Returns a gateway's advertised host for the kind of listener that the client is using.
+    pub fn host_for(&self, settings: &Settings, caller: Caller, gateway: &Broker) -> String {
+        let tls_host = self.tls_client(caller).and_then(|client| {
+            if gateway.node != settings.node {
+                return gateway.tls_host();
+            }
+            let own = settings.advertised_tls.as_ref()?;
+            own.host.as_deref().or(client.dialed_host.as_deref())
+        });
+        tls_host.unwrap_or(&gateway.kafka.0).into()
+    }
+
+    /// Returns the port that goes with [`Connections::host_for`]. A gateway of an older release publishes
+    /// no TLS port, so it is assumed to use the same one as this gateway.
+    pub fn port_for(&self, settings: &Settings, caller: Caller, gateway: &Broker) -> i32 {
+        let own = settings.advertised_tls.as_ref().map(|tls| tls.port);
+        let other = gateway.tls_port().filter(|_| gateway.node != settings.node);
+        let tls_port = self.tls_client(caller).and(other.or(own));
+        i32::from(tls_port.unwrap_or(gateway.kafka.1))
+    }
+
+    /// The caller's connection, if it uses TLS. The gateway's own clients count as encrypted, but
+    /// do not use TLS.
+    fn tls_client(&self, caller: Caller) -> Option<&Connection> {
+        self.get(caller.conn).filter(|connection| {
+            connection.identity.encrypted && connection.identity.principal != Principal::Gateway
+        })
     }
 
     pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut Connection> {

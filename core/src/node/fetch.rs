@@ -14,26 +14,24 @@ mod answer;
 mod lazy;
 mod read;
 mod rights;
-mod room;
 
-use super::Node;
 use super::connections::Caller;
 use super::identity::Asking;
 use super::lazy::Ends;
+use super::read_context::ReadContext;
 use super::replication::Replicas;
-use super::session::{Kind, Sessions, Told, TopicKey, Wanted};
+use super::session::{Kind, Sessions, TopicKey, Wanted};
 use crate::metadata::Image;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
-use answer::push_partition;
-use read::{code_of, read_one, with_aborted};
-use room::Room;
+use read::{code_of, read_one};
 use weir_log::{Answer, Batches, FetchError, FetchSpec, Log, PartitionView, Ticket};
 use weir_protocol::auth::Operation;
 use weir_protocol::batch::Header;
 use weir_protocol::error::ErrorCode;
-use weir_protocol::limits;
+use weir_protocol::limits::{self, FETCH_PARTITIONS_MAX};
+use weir_protocol::rng::Rng;
 use weir_protocol::types::{ConnId, NodeId, Offset, PartitionNumber, Time};
 use weir_protocol::wire::ApiKey;
 use weir_protocol::wire::fetch::{AbortedTransaction, FetchRequest, FetchResponse};
@@ -62,7 +60,6 @@ pub(super) struct Fetches {
     tickets: BTreeMap<Ticket, (Key, usize)>,
     /// Fetches that are due, and are waiting for response memory.
     queue: VecDeque<Fetch>,
-    pub room: Room,
 }
 
 #[derive(Debug)]
@@ -244,20 +241,28 @@ impl Target {
     }
 }
 
-impl Node {
-    pub(super) fn on_fetch(&mut self, now: Time, caller: Caller, request: FetchRequest) {
-        let sessions = &mut self.fetches.sessions;
-        let (kind, wanted) = match sessions.resolve(now, &mut self.rng, caller.version, &request) {
+impl Fetches {
+    /// Handles a Fetch request. `quota_bytes` is the most that the client's quota allows now.
+    pub fn on_fetch(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        now: Time,
+        rng: &mut Rng,
+        caller: Caller,
+        request: FetchRequest,
+        quota_bytes: usize,
+    ) {
+        let (kind, wanted) = match self.sessions.resolve(now, rng, caller.version, &request) {
             Ok(resolved) => resolved,
             Err(error_code) => {
-                self.counts.error(ApiKey::Fetch, error_code);
+                cx.clients.count_error(ApiKey::Fetch, error_code);
                 let response = FetchResponse { error_code, ..FetchResponse::default() };
-                return self.reply(caller, &response);
+                return cx.clients.reply(caller, &response);
             }
         };
-        let bytes_max = self.fetch_bytes_max(now, caller.conn).min(limits::FETCH_BYTES_MAX);
-        let asking = self.connections.asking(caller, &self.rights);
-        let (known, replicas) = ((asking, &self.image), &self.replicas);
+        let bytes_max = quota_bytes.min(limits::FETCH_BYTES_MAX);
+        let asking = cx.clients.asking(caller);
+        let (known, replicas) = ((asking, cx.image), &*cx.replicas);
         let (nearby, committed) = (caller.version >= NEARBY, request.isolation_level == 1);
         let mut fetch = Fetch {
             caller,
@@ -276,60 +281,58 @@ impl Node {
         if fetch.targets.iter().all(Target::is_unknown) {
             fetch.deadline = fetch.deadline.min(now.plus_ms(UNKNOWN_WAIT_MS));
         }
-        let named = self.fetches.waiting_partitions + fetch.targets.len();
-        let mut urgent =
-            fetch.bytes_missing == 0 || fetch.deadline <= now || !room::may_wait(named);
-        urgent = urgent || fetch.targets.iter().any(|it| self.nearby(&fetch, it).is_some());
+        let named = self.waiting_partitions + fetch.targets.len();
+        let mut urgent = fetch.bytes_missing == 0 || fetch.deadline <= now || !may_wait(named);
+        urgent =
+            urgent || fetch.targets.iter().any(|it| preferred_replica(cx, &fetch, it).is_some());
         for target in &mut fetch.targets {
-            urgent =
-                urgent || target.is_urgent(&mut self.log, &self.replicas, &mut fetch.bytes_missing);
+            urgent = urgent || target.is_urgent(cx.log, cx.replicas, &mut fetch.bytes_missing);
         }
         match urgent {
-            true => self.read_flushed(now, fetch),
-            false => self.wait_for_records(now, fetch),
+            true => self.read_flushed(cx, now, fetch),
+            false => self.wait_for_records(cx, now, fetch),
         }
     }
 
     /// Completes the fetches that have enough data after a partition has advanced.
-    pub(super) fn wake_fetches(&mut self, number: PartitionNumber) {
-        self.note_moved_share(number);
-        let Some(waiting) = self.fetches.by_partition.get(&number) else { return };
+    pub fn wake(&mut self, cx: &mut ReadContext<'_>, number: PartitionNumber) {
+        let Some(waiting) = self.by_partition.get(&number) else { return };
         let waiting: Vec<(Key, usize)> = waiting.iter().map(|(key, at)| (*key, *at)).collect();
         for (key, at) in waiting {
-            let Some(fetch) = self.fetches.waiting.get_mut(&key) else { continue };
+            let Some(fetch) = self.waiting.get_mut(&key) else { continue };
             let Some(target) = fetch.targets.get_mut(at) else { continue };
             let is_due = match &fetch.flush {
-                Some(ends) => ends.are_visible(&self.log, &self.replicas),
-                None => target.is_urgent(&mut self.log, &self.replicas, &mut fetch.bytes_missing),
+                Some(ends) => ends.are_visible(cx.log, cx.replicas),
+                None => target.is_urgent(cx.log, cx.replicas, &mut fetch.bytes_missing),
             };
-            if is_due && let Some(fetch) = self.fetches.unpark(key) {
-                self.read(fetch);
+            if is_due && let Some(fetch) = self.unpark(key) {
+                self.read(cx, fetch);
             }
         }
     }
 
-    pub(super) fn expire_fetches(&mut self, now: Time) {
-        while let Some((time, key)) = self.fetches.deadlines.first().copied()
+    pub fn expire(&mut self, cx: &mut ReadContext<'_>, now: Time) {
+        while let Some((time, key)) = self.deadlines.first().copied()
             && time <= now
         {
-            if let Some(fetch) = self.fetches.unpark(key) {
-                self.read_flushed(now, fetch);
+            if let Some(fetch) = self.unpark(key) {
+                self.read_flushed(cx, now, fetch);
             }
         }
     }
 
-    pub(super) fn close_fetches(&mut self, conn: ConnId) {
-        let gone = self.fetches.waiting.range((conn, 0)..=(conn, u64::MAX));
+    pub fn on_closed(&mut self, conn: ConnId) {
+        let gone = self.waiting.range((conn, 0)..=(conn, u64::MAX));
         let gone: Vec<Key> = gone.map(|(key, _)| *key).collect();
         for key in gone {
-            self.fetches.unpark(key);
+            self.unpark(key);
         }
-        self.fetches.queue.retain(|fetch| fetch.caller.conn != conn);
+        self.queue.retain(|fetch| fetch.caller.conn != conn);
     }
 
-    fn read(&mut self, fetch: Fetch) {
-        let Some(bytes_max) = self.fetches.room.share(fetch.bytes_max) else {
-            return self.fetches.queue.push_back(fetch);
+    fn read(&mut self, cx: &mut ReadContext<'_>, fetch: Fetch) {
+        let Some(bytes_max) = cx.room.share(fetch.bytes_max) else {
+            return self.queue.push_back(fetch);
         };
         let key = (fetch.caller.conn, fetch.caller.sequence);
         let mut found = Vec::with_capacity(fetch.targets.len());
@@ -337,11 +340,11 @@ impl Node {
         for (at, target) in fetch.targets.iter().enumerate() {
             let bytes_max = usize::try_from(target.wanted.bytes_max).unwrap_or(0).min(bytes_left);
             let from = Offset(target.wanted.from);
-            let nearby = self.nearby(&fetch, target);
+            let nearby = preferred_replica(cx, &fetch, target);
             let bytes_max = if nearby.is_some() { 0 } else { bytes_max };
             let at_least_one = !any && nearby.is_none();
             let (one, answer) =
-                read_one(&mut self.log, &self.replicas, target, from, bytes_max, at_least_one);
+                read_one(cx.log, cx.replicas, target, from, bytes_max, at_least_one);
             let one = Found { nearby, ..one };
             match answer {
                 Answer::Now(records) => {
@@ -354,43 +357,40 @@ impl Node {
                     any = true;
                     bytes_left -= bytes_max;
                     outstanding += 1;
-                    self.fetches.tickets.insert(ticket, (key, at));
+                    self.tickets.insert(ticket, (key, at));
                     found.push(one);
                 }
             }
         }
         match outstanding {
-            0 => self.answer_fetch(fetch, found),
+            0 => self.respond(cx, fetch, found),
             _ => {
-                self.fetches.room.begin_read(bytes_max);
+                cx.room.begin_read(bytes_max);
                 let reading = Reading { fetch, found, outstanding, bytes_max };
-                self.fetches.reading.insert(key, reading);
+                self.reading.insert(key, reading);
             }
         }
     }
 
-    /// Returns the replica that the consumer should read this target from instead, if any.
-    fn nearby(&self, fetch: &Fetch, target: &Target) -> Option<NodeId> {
-        if fetch.rack.is_empty() {
-            return None;
-        }
-        self.nearby_replica(target.partition.ok()?, &fetch.rack, Offset(target.wanted.from))
-    }
-
-    pub(super) fn on_fetched(&mut self, ticket: Ticket, result: Result<Batches, FetchError>) {
-        let Some((key, at)) = self.fetches.tickets.remove(&ticket) else { return };
-        let Some(reading) = self.fetches.reading.get_mut(&key) else { return };
+    pub fn on_read(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        ticket: Ticket,
+        result: Result<Batches, FetchError>,
+    ) {
+        let Some((key, at)) = self.tickets.remove(&ticket) else { return };
+        let Some(reading) = self.reading.get_mut(&key) else { return };
         let Some(target) = reading.fetch.targets.get(at) else { return };
         let from = Offset(target.wanted.from);
         let answer = match result {
             Ok(batches) => Ok(batches),
             Err(FetchError::Damaged { until })
-                if !target.partition.is_ok_and(|it| self.replicas.may_come_back(it, until)) =>
+                if !target.partition.is_ok_and(|it| cx.replicas.may_come_back(it, until)) =>
             {
                 let bytes_max = usize::try_from(target.wanted.bytes_max).unwrap_or(0);
-                match read_one(&mut self.log, &self.replicas, target, until, bytes_max, true) {
+                match read_one(cx.log, cx.replicas, target, until, bytes_max, true) {
                     (_, Answer::Later(ticket)) => {
-                        self.fetches.tickets.insert(ticket, (key, at));
+                        self.tickets.insert(ticket, (key, at));
                         return;
                     }
                     (one, Answer::Now(_)) if one.error_code.is_error() => Err(one.error_code),
@@ -400,7 +400,7 @@ impl Node {
             Err(error) => {
                 // This replica may have lost leadership and been reset, which must not be reported
                 // as out of range.
-                let (now, _) = read_one(&mut self.log, &self.replicas, target, from, 0, false);
+                let (now, _) = read_one(cx.log, cx.replicas, target, from, 0, false);
                 Err(if now.error_code.is_error() { now.error_code } else { code_of(error) })
             }
         };
@@ -412,66 +412,44 @@ impl Node {
         }
         reading.outstanding -= 1;
         if reading.outstanding == 0
-            && let Some(reading) = self.fetches.reading.remove(&key)
+            && let Some(reading) = self.reading.remove(&key)
         {
-            self.fetches.room.end_read(reading.bytes_max);
-            self.answer_fetch(reading.fetch, reading.found);
-            self.read_queued();
+            cx.room.end_read(reading.bytes_max);
+            self.respond(cx, reading.fetch, reading.found);
+            self.read_queued(cx);
         }
     }
 
-    pub(super) fn set_reply_room(&mut self, bytes: usize) {
-        self.fetches.room.set(bytes);
-        self.read_queued();
-    }
-
-    /// Called when the driver has drained all outputs.
-    pub(super) fn replies_taken(&mut self) {
-        self.fetches.room.taken();
-    }
-
-    fn read_queued(&mut self) {
-        while self.fetches.room.share(0).is_some()
-            && let Some(fetch) = self.fetches.queue.pop_front()
+    /// Reads for the queued fetches while response memory is available.
+    pub fn read_queued(&mut self, cx: &mut ReadContext<'_>) {
+        while cx.room.share(0).is_some()
+            && let Some(fetch) = self.queue.pop_front()
         {
-            self.read(fetch);
+            self.read(cx, fetch);
         }
     }
+}
 
-    fn answer_fetch(&mut self, fetch: Fetch, found: Vec<Found>) {
-        let session_id = match fetch.kind {
-            Kind::Sessionless => 0,
-            Kind::Opened(id) | Kind::Incremental(id) => id,
-        };
-        let mut response = FetchResponse { session_id, ..FetchResponse::default() };
-        let mut told = Vec::new();
-        for (target, found) in fetch.targets.into_iter().zip(found) {
-            let found = with_aborted(&self.log, &target, found);
-            let (wanted, read_committed) = (target.wanted, target.read_committed);
-            self.counts.error(ApiKey::Fetch, found.error_code);
-            if found.error_code == ErrorCode::KAFKA_STORAGE_ERROR {
-                self.replicas.met_damage();
-            }
-            let news = found.error_code.is_error()
-                || found.nearby.is_some()
-                || !found.records.is_empty()
-                || wanted.told != Some((found.high_watermark, found.log_start));
-            if matches!(fetch.kind, Kind::Incremental(_)) && !news {
-                continue;
-            }
-            if session_id != 0 {
-                let told_now = Told {
-                    high_watermark: found.high_watermark,
-                    log_start: found.log_start,
-                    had_records: !found.records.is_empty(),
-                };
-                told.push((wanted.topic.clone(), wanted.partition, told_now));
-            }
-            push_partition(&mut response, wanted, found, read_committed);
-        }
-        self.fetches.sessions.told(fetch.kind, told.into_iter());
-        let frame = fetch.caller.frame(&response);
-        self.fetches.room.answered(frame.len());
-        self.send(fetch.caller, frame);
+/// Returns the replica that the consumer should read this target from instead, if any.
+fn preferred_replica(cx: &ReadContext<'_>, fetch: &Fetch, target: &Target) -> Option<NodeId> {
+    if fetch.rack.is_empty() {
+        return None;
     }
+    cx.replicas.nearby_replica(
+        cx.image,
+        target.partition.ok()?,
+        &fetch.rack,
+        Offset(target.wanted.from),
+    )
+}
+
+/// Whether the waiting fetches may name this many partitions together.
+fn may_wait(partitions: usize) -> bool {
+    if partitions > FETCH_PARTITIONS_MAX {
+        weir_protocol::limit_reached!(
+            "waiting fetches have reached their limit of {FETCH_PARTITIONS_MAX} partitions: \
+             further fetches return immediately, so their consumers will poll more often"
+        );
+    }
+    partitions <= FETCH_PARTITIONS_MAX
 }

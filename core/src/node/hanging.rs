@@ -90,7 +90,7 @@ impl Node {
         let Some(topic) = self.image.topic(TRANSACTION_STATE) else { return };
         let partitions = (0..topic.partitions.len() as i32).map(|index| topic.partition(index));
         let leaders = partitions.map(|number| self.known_leader(number?));
-        let is_near = |it: &NodeId| *it == self.settings.node || self.site.is_connected(*it);
+        let is_near = |it: &NodeId| self.site.is_reachable(*it);
         let leaders: Option<BTreeSet<NodeId>> = leaders.map(|it| it.filter(is_near)).collect();
         let Some(leaders) = leaders else { return };
         (self.hanging.left, self.hanging.ids) = (leaders.len(), Some(BTreeMap::new()));

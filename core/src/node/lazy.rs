@@ -96,16 +96,7 @@ impl Node {
         if self.shares.is_waiting_for(number) {
             return self.log.flush_by(now);
         }
-        self.flush_for_fetches(now, number);
-    }
-
-    /// Requests the flush of lazily appended records for a reader that is waiting for them.
-    pub(super) fn flush_for_reader(&mut self, now: Time, conn: ConnId, bytes_missing: usize) {
-        if self.connections.is_background(conn) {
-            self.log.flush_by(now.max(self.log.committed_at() + self.settings.flush_interval));
-        } else if bytes_missing <= self.log.pending_bytes() {
-            self.log.flush_by(now);
-        }
+        self.with_fetches(|fetches, cx| fetches.request_flush(cx, now, number));
     }
 
     /// Holds a request that depends on end offsets until its partitions' lazily appended records

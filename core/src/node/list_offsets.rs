@@ -1,8 +1,8 @@
 //! ListOffsets and OffsetForLeaderEpoch: a partition's start and end offsets, and lookups by
 //! timestamp or epoch.
 
-use super::Node;
 use super::connections::Caller;
+use super::read_context::ReadContext;
 use alloc::collections::{BTreeMap, BTreeSet};
 use weir_log::{Answer, FetchError, Ticket, TimestampHit};
 use weir_protocol::auth::Operation;
@@ -76,10 +76,15 @@ enum Listed {
     },
 }
 
-impl Node {
-    pub(super) fn on_list_offsets(&mut self, caller: Caller, request: ListOffsetsRequest) {
-        let search = self.searches.next_id;
-        self.searches.next_id += 1;
+impl Searches {
+    pub(super) fn on_list_offsets(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        caller: Caller,
+        request: ListOffsetsRequest,
+    ) {
+        let search = self.next_id;
+        self.next_id += 1;
         let mut seen = BTreeSet::new();
         let mut outstanding = 0;
         let up_to = match (request.replica_id, request.isolation_level) {
@@ -90,12 +95,12 @@ impl Node {
         let mut response = ListOffsetsResponse::default();
         for (topic_at, topic) in request.topics.into_iter().enumerate() {
             let mut partitions = alloc::vec::Vec::with_capacity(topic.partitions.len());
-            let may = self.asking(caller).may_topic(Operation::Describe, &topic.name);
+            let may = cx.clients.asking(caller).may_topic(Operation::Describe, &topic.name);
             for (at, asked) in topic.partitions.iter().enumerate() {
                 let fresh = seen.insert((topic.name.clone(), asked.partition_index));
                 let answer = match fresh {
                     _ if !may => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
-                    true => self.list_offset(caller.version, &topic.name, asked, up_to),
+                    true => list_offset(cx, caller.version, &topic.name, asked, up_to),
                     false => Err(ErrorCode::INVALID_REQUEST),
                 };
                 let mut one = ListOffsetsPartitionResponse {
@@ -108,10 +113,10 @@ impl Node {
                         outstanding += 1;
                         let place =
                             PendingPartition { search, topic: topic_at, partition: at, end };
-                        self.searches.tickets.insert(ticket, place);
+                        self.tickets.insert(ticket, place);
                     }
                     Err(code) => {
-                        self.counts.error(ApiKey::ListOffsets, code);
+                        cx.clients.count_error(ApiKey::ListOffsets, code);
                         one.error_code = code;
                     }
                 }
@@ -120,18 +125,19 @@ impl Node {
             response.topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
         }
         if outstanding == 0 {
-            return self.reply(caller, &response);
+            return cx.clients.reply(caller, &response);
         }
-        self.searches.waiting.insert(search, Waiting { caller, response, outstanding });
+        self.waiting.insert(search, Waiting { caller, response, outstanding });
     }
 
     pub(super) fn on_found(
         &mut self,
+        cx: &mut ReadContext<'_>,
         ticket: Ticket,
         result: Result<Option<TimestampHit>, FetchError>,
     ) {
-        let Some(place) = self.searches.tickets.remove(&ticket) else { return };
-        let Some(waiting) = self.searches.waiting.get_mut(&place.search) else { return };
+        let Some(place) = self.tickets.remove(&ticket) else { return };
+        let Some(waiting) = self.waiting.get_mut(&place.search) else { return };
         let topic = waiting.response.topics.get_mut(place.topic);
         if let Some(one) = topic.and_then(|topic| topic.partitions.get_mut(place.partition)) {
             match result {
@@ -141,104 +147,106 @@ impl Node {
         }
         waiting.outstanding -= 1;
         if waiting.outstanding == 0
-            && let Some(waiting) = self.searches.waiting.remove(&place.search)
+            && let Some(waiting) = self.waiting.remove(&place.search)
         {
-            self.reply(waiting.caller, &waiting.response);
+            cx.clients.reply(waiting.caller, &waiting.response);
         }
     }
+}
 
-    /// Looks up the requested offset in one partition.
-    fn list_offset(
-        &mut self,
-        version: i16,
-        topic: &str,
-        asked: &ListOffsetsPartition,
-        up_to: UpTo,
-    ) -> Result<Listed, ErrorCode> {
-        let topic = self.image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let number = topic.partition(asked.partition_index);
-        let number = number.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let leader = self.replicas.check_epoch(number, asked.current_leader_epoch)?;
-        if !leader.is_settled() {
-            return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
-        }
-        let (leader_epoch, high_watermark) = (leader.epoch(), leader.high_watermark());
-        let view = self.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let end = match up_to {
-            UpTo::LastStableOffset => view.last_stable_offset(high_watermark),
-            _ => high_watermark,
-        };
-        let (log_start, log_end, max_timestamp) =
-            (view.log_start, view.log_end, view.max_timestamp);
-        let at =
-            |offset| Ok(Listed::Found(Some(TimestampHit { offset, timestamp: -1, leader_epoch })));
-        let nowhere = Ok(Listed::Found(None));
-        let timestamp = match asked.timestamp {
-            LATEST if up_to == UpTo::LogEnd => return at(log_end),
-            LATEST => return at(end),
-            EARLIEST => return at(log_start),
-            EARLIEST_LOCAL if version >= 8 => return at(log_start),
-            // There is no tiered storage.
-            LATEST_TIERED if version >= 9 => return nowhere,
-            EARLIEST_PENDING_UPLOAD if version >= 11 => return nowhere,
-            MAX_TIMESTAMP if version >= 7 => max_timestamp,
-            0.. => asked.timestamp,
-            _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
-        };
-        if log_start == end {
-            return nowhere;
-        }
-        match self.log.find_timestamp(number, timestamp) {
-            Ok(Answer::Now(hit)) => Ok(Listed::Found(hit.filter(|hit| hit.offset < end))),
-            Ok(Answer::Later(ticket)) => Ok(Listed::Searched { ticket, end }),
-            Err(_) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
-        }
+/// Looks up the requested offset in one partition.
+fn list_offset(
+    cx: &mut ReadContext<'_>,
+    version: i16,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+    up_to: UpTo,
+) -> Result<Listed, ErrorCode> {
+    let topic = cx.image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let number = topic.partition(asked.partition_index);
+    let number = number.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let leader = cx.replicas.check_epoch(number, asked.current_leader_epoch)?;
+    if !leader.is_settled() {
+        return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
     }
+    let (leader_epoch, high_watermark) = (leader.epoch(), leader.high_watermark());
+    let view = cx.log.partition(number).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let end = match up_to {
+        UpTo::LastStableOffset => view.last_stable_offset(high_watermark),
+        _ => high_watermark,
+    };
+    let (log_start, log_end, max_timestamp) = (view.log_start, view.log_end, view.max_timestamp);
+    let at = |offset| Ok(Listed::Found(Some(TimestampHit { offset, timestamp: -1, leader_epoch })));
+    let nowhere = Ok(Listed::Found(None));
+    let timestamp = match asked.timestamp {
+        LATEST if up_to == UpTo::LogEnd => return at(log_end),
+        LATEST => return at(end),
+        EARLIEST => return at(log_start),
+        EARLIEST_LOCAL if version >= 8 => return at(log_start),
+        // There is no tiered storage.
+        LATEST_TIERED if version >= 9 => return nowhere,
+        EARLIEST_PENDING_UPLOAD if version >= 11 => return nowhere,
+        MAX_TIMESTAMP if version >= 7 => max_timestamp,
+        0.. => asked.timestamp,
+        _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
+    };
+    if log_start == end {
+        return nowhere;
+    }
+    match cx.log.find_timestamp(number, timestamp) {
+        Ok(Answer::Now(hit)) => Ok(Listed::Found(hit.filter(|hit| hit.offset < end))),
+        Ok(Answer::Later(ticket)) => Ok(Listed::Searched { ticket, end }),
+        Err(_) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+    }
+}
 
-    pub(super) fn on_offset_for_leader_epoch(
-        &mut self,
-        caller: Caller,
-        request: OffsetForLeaderEpochRequest,
-    ) {
-        let mut response = OffsetForLeaderEpochResponse::default();
-        for asked in request.topics {
-            let asking = self.asking(caller);
-            let topic = asking.topic(&self.image, &asked.topic, Operation::Describe);
-            let partitions = asked.partitions.iter().map(|asked| {
-                let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-                let known = topic.and_then(|topic| topic.partition(asked.partition).ok_or(unknown));
-                let epoch = asked.current_leader_epoch;
-                let checked =
-                    known.and_then(|known| self.replicas.check_epoch(known, epoch).map(|_| known));
-                let mut one =
-                    EpochEndOffset { partition: asked.partition, ..EpochEndOffset::default() };
-                match checked.map(|number| self.epoch_end(number, asked.leader_epoch)) {
-                    Ok(Some((epoch, end))) => {
-                        (one.leader_epoch, one.end_offset) = (epoch.0, end.0);
-                    }
-                    Ok(None) => {}
-                    Err(code) => one.error_code = code,
+pub(super) fn on_offset_for_leader_epoch(
+    cx: &mut ReadContext<'_>,
+    caller: Caller,
+    request: OffsetForLeaderEpochRequest,
+) {
+    let mut response = OffsetForLeaderEpochResponse::default();
+    for asked in request.topics {
+        let asking = cx.clients.asking(caller);
+        let topic = asking.topic(cx.image, &asked.topic, Operation::Describe);
+        let partitions = asked.partitions.iter().map(|asked| {
+            let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            let known = topic.and_then(|topic| topic.partition(asked.partition).ok_or(unknown));
+            let epoch = asked.current_leader_epoch;
+            let checked =
+                known.and_then(|known| cx.replicas.check_epoch(known, epoch).map(|_| known));
+            let mut one =
+                EpochEndOffset { partition: asked.partition, ..EpochEndOffset::default() };
+            match checked.map(|number| epoch_end(cx, number, asked.leader_epoch)) {
+                Ok(Some((epoch, end))) => {
+                    (one.leader_epoch, one.end_offset) = (epoch.0, end.0);
                 }
-                one
-            });
-            let partitions = partitions.collect();
-            response.topics.push(OffsetForLeaderTopicResult { topic: asked.topic, partitions });
-        }
-        self.reply(caller, &response);
+                Ok(None) => {}
+                Err(code) => one.error_code = code,
+            }
+            one
+        });
+        let partitions = partitions.collect();
+        response.topics.push(OffsetForLeaderTopicResult { topic: asked.topic, partitions });
     }
+    cx.clients.reply(caller, &response);
+}
 
-    /// Returns the end offset of an epoch, like Kafka's `LeaderEpochFileCache.endOffsetFor`: an
-    /// epoch older than all records ends at the log start offset. Only the current epoch is capped
-    /// at the high watermark. A new leader's high watermark may lag, and consumers would mistake
-    /// that for a truncation.
-    fn epoch_end(&self, number: PartitionNumber, epoch: i32) -> Option<(LeaderEpoch, Offset)> {
-        let leader = self.replicas.leader(number).ok()?;
-        let asked = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;
-        let start = self.log.partition(number)?.log_start;
-        let (epoch, end) = self.log.epoch_end(number, asked).unwrap_or((asked, start));
-        let is_current = asked == leader.epoch() && leader.is_settled();
-        Some((epoch, if is_current { end.min(leader.high_watermark()) } else { end }))
-    }
+/// Returns the end offset of an epoch, like Kafka's `LeaderEpochFileCache.endOffsetFor`: an
+/// epoch older than all records ends at the log start offset. Only the current epoch is capped
+/// at the high watermark. A new leader's high watermark may lag, and consumers would mistake
+/// that for a truncation.
+fn epoch_end(
+    cx: &ReadContext<'_>,
+    number: PartitionNumber,
+    epoch: i32,
+) -> Option<(LeaderEpoch, Offset)> {
+    let leader = cx.replicas.leader(number).ok()?;
+    let asked = Some(LeaderEpoch(epoch)).filter(|it| it.0 >= 0 && *it <= leader.epoch())?;
+    let start = cx.log.partition(number)?.log_start;
+    let (epoch, end) = cx.log.epoch_end(number, asked).unwrap_or((asked, start));
+    let is_current = asked == leader.epoch() && leader.is_settled();
+    Some((epoch, if is_current { end.min(leader.high_watermark()) } else { end }))
 }
 
 fn fill(one: &mut ListOffsetsPartitionResponse, hit: Option<TimestampHit>) {

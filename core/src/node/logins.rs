@@ -16,10 +16,11 @@
 //! does must use the same user and mechanism (KIP-368). Raw tokens after SaslHandshake version 0
 //! are not accepted.
 
-use super::caller::{Answered, Caller};
+use super::clients::Clients;
+use super::connections::{Answered, Caller, Connection};
 use super::identity::{Identity, Standing};
 use super::{Node, Output};
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -61,14 +62,6 @@ impl Mechanism {
     }
 }
 
-/// The SASL state of a connection.
-#[derive(Debug, Default)]
-pub(super) struct Login {
-    step: Option<Step>,
-    /// The mechanism of the last successful login.
-    mechanism: Option<Mechanism>,
-}
-
 #[derive(Debug)]
 enum Step {
     Chosen(Mechanism),
@@ -80,21 +73,11 @@ enum Step {
 /// The user name and the final SASL token, or an error message.
 type Outcome = Result<(String, Vec<u8>), String>;
 
-impl Login {
-    /// Whether the client has logged in with a password.
-    pub fn is_done(&self) -> bool {
-        self.mechanism.is_some()
-    }
-
-    /// Whether a SASL exchange is in progress. No other requests are accepted during one.
-    pub fn is_under_way(&self) -> bool {
-        self.step.is_some()
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Logins {
     nonces: Nonces,
+    /// The SASL exchanges in progress.
+    steps: BTreeMap<ConnId, Step>,
     /// Delayed login responses, by due time.
     due: BTreeSet<(Time, ConnId)>,
     failures: Failures,
@@ -119,6 +102,237 @@ impl Logins {
         self.due.first().map(|(at, _)| *at)
     }
 
+    /// Whether the connection's login state permits this request. If not, the connection must be
+    /// closed.
+    pub fn permits(
+        &mut self,
+        now: Time,
+        caller: Caller,
+        connection: &Connection,
+        bytes: usize,
+    ) -> bool {
+        use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
+        let api = caller.api;
+        let awaits_login = connection.identity.standing == Standing::Unauthenticated;
+        let is_open = !awaits_login && !self.steps.contains_key(&caller.conn);
+        let is_of_login = matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
+        if is_open || is_of_login && bytes <= BEFORE_LOGIN_BYTES_MAX {
+            return true;
+        }
+        if awaits_login && self.may_say(now, Said::NoLogin) {
+            log::warn!(
+                "kafka: {} from {} is refused because the client has not logged in. Create a user \
+                 for it (weir user add NAME) and set its sasl.mechanism to SCRAM-SHA-512",
+                api.name(),
+                connection.identity.host,
+            );
+        }
+        false
+    }
+
+    pub fn on_handshake(
+        &mut self,
+        clients: &mut Clients<'_>,
+        now: Time,
+        caller: Caller,
+        request: &SaslHandshakeRequest,
+    ) {
+        let Some(connection) = clients.connections().get(caller.conn) else { return };
+        let identity = &connection.identity;
+        let offered = Mechanism::offered(identity);
+        let mechanisms = offered.map(|mechanism| mechanism.name().into()).collect();
+        let chosen = Mechanism::offered(identity).find(|one| one.name() == request.mechanism);
+        let is_busy =
+            matches!(self.steps.get(&caller.conn), Some(Step::Checking(..) | Step::Judged(..)));
+        let error_code = match chosen {
+            _ if identity.principal == Principal::Gateway || is_busy => {
+                ErrorCode::ILLEGAL_SASL_STATE
+            }
+            Some(_) => ErrorCode::NONE,
+            None => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
+        };
+        let is_unsupported = error_code == ErrorCode::UNSUPPORTED_SASL_MECHANISM;
+        let wants_plain = request.mechanism == Mechanism::Plain.name();
+        if is_unsupported && wants_plain && self.may_say(now, Said::Readable) {
+            log::warn!(
+                "kafka: {} may not log in with PLAIN because the password would cross the network \
+                 unencrypted. Use SCRAM-SHA-512, or connect to kafka.listen_tls",
+                identity.host,
+            );
+        }
+        if let Some(chosen) = chosen.filter(|_| error_code == ErrorCode::NONE) {
+            self.steps.insert(caller.conn, Step::Chosen(chosen));
+        }
+        clients.count_error(caller.api, error_code);
+        let response = SaslHandshakeResponse { error_code, mechanisms };
+        match is_unsupported {
+            true => clients.answer(caller, Answered::Last(caller.frame(&response))),
+            false => clients.reply(caller, &response),
+        }
+    }
+
+    pub fn on_authenticate(
+        &mut self,
+        clients: &mut Clients<'_>,
+        now: Time,
+        caller: Caller,
+        request: &SaslAuthenticateRequest,
+    ) {
+        let Some(connection) = clients.connections().get(caller.conn) else { return };
+        let (bytes, before) = (&request.auth_bytes, connection.sasl_mechanism);
+        match self.steps.remove(&caller.conn) {
+            Some(Step::Chosen(chosen)) if before.is_some_and(|name| name != chosen.name()) => {
+                let before = before.unwrap_or_default();
+                let why = format!(
+                    "SASL mechanism '{}' requested by client is not supported for \
+                     re-authentication of mechanism '{before}'",
+                    chosen.name()
+                );
+                reject(clients, caller, why);
+            }
+            Some(Step::Chosen(Mechanism::Scram(mechanism))) => {
+                self.begin_scram(clients, caller, mechanism, bytes);
+            }
+            Some(Step::Proving(mechanism, exchange)) => {
+                let user = exchange.user().to_string();
+                let outcome = exchange.finish(bytes).map_err(|failed| match failed {
+                    Failed::Malformed => MALFORMED.to_string(),
+                    Failed::Wrong => format!(
+                        "Authentication failed during authentication due to invalid credentials \
+                         with SASL mechanism {}",
+                        mechanism.name()
+                    ),
+                });
+                self.schedule_response(clients, now, caller, mechanism, &user, outcome);
+            }
+            Some(Step::Chosen(Mechanism::Plain)) => match name_and_password(bytes) {
+                Ok((user, password)) => {
+                    self.steps.insert(caller.conn, Step::Checking(caller, user.clone()));
+                    let (conn, password) = (caller.conn, password.into());
+                    clients.emit(Output::CheckPassword { conn, user, password });
+                }
+                Err(why) => reject(clients, caller, why),
+            },
+            Some(step @ (Step::Checking(..) | Step::Judged(..))) => {
+                self.steps.insert(caller.conn, step);
+                clients.close(caller);
+            }
+            None => {
+                let response = SaslAuthenticateResponse {
+                    error_code: ErrorCode::ILLEGAL_SASL_STATE,
+                    error_message: Some(
+                        "SaslAuthenticate was received without a preceding SaslHandshake.".into(),
+                    ),
+                    ..Default::default()
+                };
+                clients.count_error(caller.api, response.error_code);
+                clients.reply(caller, &response);
+            }
+        }
+    }
+
+    fn begin_scram(
+        &mut self,
+        clients: &mut Clients<'_>,
+        caller: Caller,
+        mechanism: scram::Mechanism,
+        message: &[u8],
+    ) {
+        let nonce = self.nonces.take();
+        match clients.rights().begin_scram(mechanism, message, &nonce) {
+            Ok((exchange, answer)) => {
+                let step = Step::Proving(Mechanism::Scram(mechanism), exchange);
+                self.steps.insert(caller.conn, step);
+                reply_token(clients, caller, answer);
+            }
+            Err(_) => reject(clients, caller, MALFORMED.into()),
+        }
+    }
+
+    pub fn on_password_checked(
+        &mut self,
+        clients: &mut Clients<'_>,
+        now: Time,
+        conn: ConnId,
+        is_right: bool,
+    ) {
+        match self.steps.remove(&conn) {
+            Some(Step::Checking(caller, user)) => {
+                let right = is_right.then(|| (user.clone(), Vec::new()));
+                let outcome = right.ok_or_else(|| WRONG.to_string());
+                self.schedule_response(clients, now, caller, Mechanism::Plain, &user, outcome);
+            }
+            Some(step) => drop(self.steps.insert(conn, step)),
+            None => {}
+        }
+    }
+
+    /// Records the outcome of a finished exchange, and schedules the response for the end of the
+    /// delay.
+    fn schedule_response(
+        &mut self,
+        clients: &mut Clients<'_>,
+        now: Time,
+        caller: Caller,
+        mechanism: Mechanism,
+        user: &str,
+        outcome: Outcome,
+    ) {
+        let Some(connection) = clients.connections().get(caller.conn) else { return };
+        let host = &connection.identity.host;
+        if outcome.is_err() && self.may_say(now, Said::Failed) {
+            log::warn!(
+                "kafka: {host} could not log in as {user:?} with {}: there is no such user, or the \
+                 password is wrong. Further failures are not logged for a minute",
+                mechanism.name()
+            );
+        }
+        let address = host.parse().ok();
+        let at = now + self.failures.judged(now, address, user, outcome.is_ok());
+        self.steps.insert(caller.conn, Step::Judged(at, caller, mechanism, outcome));
+        self.due.insert((at, caller.conn));
+        self.finish_due(clients, now);
+    }
+
+    /// Sends the login responses whose delay has expired.
+    pub fn finish_due(&mut self, clients: &mut Clients<'_>, now: Time) {
+        while let Some((at, conn)) = self.due.first().copied()
+            && at <= now
+        {
+            self.due.pop_first();
+            let rights = clients.rights();
+            let Some(connection) = clients.connection_mut(conn) else { continue };
+            let Some(Step::Judged(_, caller, mechanism, outcome)) = self.steps.remove(&conn) else {
+                continue;
+            };
+            let identity = &mut connection.identity;
+            let outcome = outcome.and_then(|(user, answer)| match connection.sasl_mechanism {
+                Some(_) if identity.principal.name() != user => Err(format!(
+                    "Cannot change principals during re-authentication from User.{}: User.{user}",
+                    identity.principal.name()
+                )),
+                _ => Ok((user, answer)),
+            });
+            match outcome {
+                Ok((user, answer)) => {
+                    log::debug!("connection {}: {user:?} has logged in", conn.0);
+                    connection.sasl_mechanism = Some(mechanism.name());
+                    identity.principal = Principal::User(user.into());
+                    identity.judge(rights);
+                    reply_token(clients, caller, answer);
+                }
+                Err(why) => reject(clients, caller, why),
+            }
+        }
+    }
+
+    /// Drops the exchange and the delayed response of a closed connection.
+    pub fn on_closed(&mut self, conn: ConnId) {
+        if let Some(Step::Judged(at, ..)) = self.steps.remove(&conn) {
+            self.due.remove(&(at, conn));
+        }
+    }
+
     fn may_say(&mut self, now: Time, what: Said) -> bool {
         let say_at = &mut self.say_at[what as usize];
         let may = now >= *say_at;
@@ -136,232 +350,21 @@ impl Node {
         let connection = self.connections.get(conn);
         connection.is_some_and(|it| it.identity.standing == Standing::Unauthenticated)
     }
+}
 
-    /// Whether the connection's login state permits this request. If not, the connection must be
-    /// closed.
-    pub(super) fn is_let_in(&mut self, now: Time, conn: ConnId, api: ApiKey, bytes: usize) -> bool {
-        use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
-        let Some(connection) = self.connections.get(conn) else { return false };
-        let awaits_login = connection.identity.standing == Standing::Unauthenticated;
-        let is_open = !awaits_login && !connection.login.is_under_way();
-        let is_of_login = matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
-        if is_open || is_of_login && bytes <= BEFORE_LOGIN_BYTES_MAX {
-            return true;
-        }
-        if awaits_login && self.logins.may_say(now, Said::NoLogin) {
-            log::warn!(
-                "kafka: {} from {} is refused because the client has not logged in. Create a user \
-                 for it (weir user add NAME) and set its sasl.mechanism to SCRAM-SHA-512",
-                api.name(),
-                connection.identity.host,
-            );
-        }
-        false
-    }
+fn reply_token(clients: &mut Clients<'_>, caller: Caller, token: Vec<u8>) {
+    let auth_bytes = token.into();
+    clients.reply(caller, &SaslAuthenticateResponse { auth_bytes, ..Default::default() });
+}
 
-    pub(super) fn on_sasl_handshake(
-        &mut self,
-        now: Time,
-        caller: Caller,
-        request: &SaslHandshakeRequest,
-    ) {
-        let Some(connection) = self.connections.get_mut(caller.conn) else { return };
-        let (identity, login) = (&connection.identity, &mut connection.login);
-        let offered = Mechanism::offered(identity);
-        let mechanisms = offered.map(|mechanism| mechanism.name().into()).collect();
-        let chosen = Mechanism::offered(identity).find(|one| one.name() == request.mechanism);
-        let is_busy = matches!(login.step, Some(Step::Checking(..) | Step::Judged(..)));
-        let error_code = match chosen {
-            _ if identity.principal == Principal::Gateway || is_busy => {
-                ErrorCode::ILLEGAL_SASL_STATE
-            }
-            Some(_) => ErrorCode::NONE,
-            None => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
-        };
-        self.counts.error(caller.api, error_code);
-        let response = SaslHandshakeResponse { error_code, mechanisms };
-        if error_code != ErrorCode::UNSUPPORTED_SASL_MECHANISM {
-            if error_code == ErrorCode::NONE {
-                login.step = chosen.map(Step::Chosen);
-            }
-            return self.reply(caller, &response);
-        }
-        if request.mechanism == Mechanism::Plain.name() && self.logins.may_say(now, Said::Readable)
-        {
-            log::warn!(
-                "kafka: {} may not log in with PLAIN because the password would cross the network \
-                 unencrypted. Use SCRAM-SHA-512, or connect to kafka.listen_tls",
-                connection.identity.host,
-            );
-        }
-        self.answer(caller, Answered::Last(caller.frame(&response)));
-    }
-
-    pub(super) fn on_sasl_authenticate(
-        &mut self,
-        now: Time,
-        caller: Caller,
-        request: &SaslAuthenticateRequest,
-    ) {
-        let Some(connection) = self.connections.get_mut(caller.conn) else { return };
-        let (bytes, login) = (&request.auth_bytes, &mut connection.login);
-        match login.step.take() {
-            Some(Step::Chosen(chosen)) if login.mechanism.is_some_and(|one| one != chosen) => {
-                let before = login.mechanism.map_or("", Mechanism::name);
-                let why = format!(
-                    "SASL mechanism '{}' requested by client is not supported for \
-                     re-authentication of mechanism '{before}'",
-                    chosen.name()
-                );
-                self.refuse_login(caller, why);
-            }
-            Some(Step::Chosen(Mechanism::Scram(mechanism))) => {
-                self.begin_scram(caller, mechanism, bytes);
-            }
-            Some(Step::Proving(mechanism, exchange)) => {
-                let user = exchange.user().to_string();
-                let outcome = exchange.finish(bytes).map_err(|failed| match failed {
-                    Failed::Malformed => MALFORMED.to_string(),
-                    Failed::Wrong => format!(
-                        "Authentication failed during authentication due to invalid credentials \
-                         with SASL mechanism {}",
-                        mechanism.name()
-                    ),
-                });
-                self.judge_login(now, caller, mechanism, &user, outcome);
-            }
-            Some(Step::Chosen(Mechanism::Plain)) => match name_and_password(bytes) {
-                Ok((user, password)) => {
-                    login.step = Some(Step::Checking(caller, user.clone()));
-                    let (conn, password) = (caller.conn, password.into());
-                    self.outputs.push_back(Output::CheckPassword { conn, user, password });
-                }
-                Err(why) => self.refuse_login(caller, why),
-            },
-            Some(step @ (Step::Checking(..) | Step::Judged(..))) => {
-                login.step = Some(step);
-                self.close(caller);
-            }
-            None => {
-                let response = SaslAuthenticateResponse {
-                    error_code: ErrorCode::ILLEGAL_SASL_STATE,
-                    error_message: Some(
-                        "SaslAuthenticate was received without a preceding SaslHandshake.".into(),
-                    ),
-                    ..Default::default()
-                };
-                self.counts.error(caller.api, response.error_code);
-                self.reply(caller, &response);
-            }
-        }
-    }
-
-    fn begin_scram(&mut self, caller: Caller, mechanism: scram::Mechanism, message: &[u8]) {
-        let nonce = self.logins.nonces.take();
-        match self.rights.begin_scram(mechanism, message, &nonce) {
-            Ok((exchange, answer)) => {
-                if let Some(connection) = self.connections.get_mut(caller.conn) {
-                    let step = Step::Proving(Mechanism::Scram(mechanism), exchange);
-                    connection.login.step = Some(step);
-                }
-                self.reply_token(caller, answer);
-            }
-            Err(_) => self.refuse_login(caller, MALFORMED.into()),
-        }
-    }
-
-    pub(super) fn on_password_checked(&mut self, now: Time, conn: ConnId, is_right: bool) {
-        let Some(connection) = self.connections.get_mut(conn) else { return };
-        match connection.login.step.take() {
-            Some(Step::Checking(caller, user)) => {
-                let right = is_right.then(|| (user.clone(), Vec::new()));
-                let outcome = right.ok_or_else(|| WRONG.to_string());
-                self.judge_login(now, caller, Mechanism::Plain, &user, outcome);
-            }
-            step => connection.login.step = step,
-        }
-    }
-
-    /// Records the outcome of a finished exchange, and schedules the response for the end of the
-    /// delay.
-    fn judge_login(
-        &mut self,
-        now: Time,
-        caller: Caller,
-        mechanism: Mechanism,
-        user: &str,
-        outcome: Outcome,
-    ) {
-        let Some(connection) = self.connections.get_mut(caller.conn) else { return };
-        let host = &connection.identity.host;
-        if outcome.is_err() && self.logins.may_say(now, Said::Failed) {
-            log::warn!(
-                "kafka: {host} could not log in as {user:?} with {}: there is no such user, or the \
-                 password is wrong. Further failures are not logged for a minute",
-                mechanism.name()
-            );
-        }
-        let address = host.parse().ok();
-        let at = now + self.logins.failures.judged(now, address, user, outcome.is_ok());
-        connection.login.step = Some(Step::Judged(at, caller, mechanism, outcome));
-        self.logins.due.insert((at, caller.conn));
-        self.finish_logins(now);
-    }
-
-    /// Sends the login responses whose delay has expired.
-    pub(super) fn finish_logins(&mut self, now: Time) {
-        while let Some((at, conn)) = self.logins.due.first().copied()
-            && at <= now
-        {
-            self.logins.due.pop_first();
-            let Some(connection) = self.connections.get_mut(conn) else { continue };
-            let Some(Step::Judged(_, caller, mechanism, outcome)) = connection.login.step.take()
-            else {
-                continue;
-            };
-            let (identity, login) = (&mut connection.identity, &mut connection.login);
-            let outcome = outcome.and_then(|(user, answer)| match login.mechanism {
-                Some(_) if identity.principal.name() != user => Err(format!(
-                    "Cannot change principals during re-authentication from User.{}: User.{user}",
-                    identity.principal.name()
-                )),
-                _ => Ok((user, answer)),
-            });
-            match outcome {
-                Ok((user, answer)) => {
-                    log::debug!("connection {}: {user:?} has logged in", conn.0);
-                    login.mechanism = Some(mechanism);
-                    identity.principal = Principal::User(user.into());
-                    identity.judge(&self.rights);
-                    self.reply_token(caller, answer);
-                }
-                Err(why) => self.refuse_login(caller, why),
-            }
-        }
-    }
-
-    fn reply_token(&mut self, caller: Caller, token: Vec<u8>) {
-        let auth_bytes = token.into();
-        self.reply(caller, &SaslAuthenticateResponse { auth_bytes, ..Default::default() });
-    }
-
-    fn refuse_login(&mut self, caller: Caller, why: String) {
-        let response = SaslAuthenticateResponse {
-            error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
-            error_message: Some(why),
-            ..Default::default()
-        };
-        self.counts.error(caller.api, response.error_code);
-        self.answer(caller, Answered::Last(caller.frame(&response)));
-    }
-
-    /// Cancels the delayed response of a closed connection.
-    pub(super) fn forget_login(&mut self, conn: ConnId) {
-        let step = self.connections.get(conn).and_then(|connection| connection.login.step.as_ref());
-        if let Some(Step::Judged(at, ..)) = step {
-            self.logins.due.remove(&(*at, conn));
-        }
-    }
+fn reject(clients: &mut Clients<'_>, caller: Caller, why: String) {
+    let response = SaslAuthenticateResponse {
+        error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
+        error_message: Some(why),
+        ..Default::default()
+    };
+    clients.count_error(caller.api, response.error_code);
+    clients.answer(caller, Answered::Last(caller.frame(&response)));
 }
 
 /// Parses a PLAIN message (RFC 4616), with the same validation as Kafka's `PlainSaslServer`.

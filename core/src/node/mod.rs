@@ -8,14 +8,19 @@
 //! request wait: a produce for the flush (`produce`), a fetch for records or the disk (`fetch`),
 //! and a metadata change for its record to become durable (`changes`). Log events and timers resume
 //! them.
+//!
+//! Fetches, share partitions, offset lookups, logins, quotas and the repair server own their state
+//! and never see the [`Node`]. They borrow only the parts of it that they need (`components`).
 
 mod access;
 mod admin;
 mod awaited;
 mod caller;
 mod changes;
+mod clients;
 mod clock;
 mod cluster;
+mod components;
 mod configs;
 mod connections;
 mod coordinators;
@@ -33,8 +38,10 @@ mod markers;
 mod produce;
 mod producer_ids;
 mod quotas;
+mod read_context;
 mod replication;
 mod requests;
+mod room;
 mod session;
 mod settings;
 mod shares;
@@ -63,14 +70,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use clock::Clock;
-use connections::{Answered, Caller};
+use connections::Caller;
 use identity::Identity;
 use weir_log::{Event, Io, IoResult, Log, OpenError};
 use weir_protocol::auth::{Local, Principal, Rights};
 use weir_protocol::holds::Holds;
 use weir_protocol::rng::Rng;
 use weir_protocol::types::{ConnId, Nanos, NodeId, OpId, PartitionNumber, Time, WallTime};
-use weir_protocol::wire::{ApiKey, Frame, Message};
+use weir_protocol::wire::{Frame, Message};
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -228,7 +235,9 @@ pub struct Node {
     markers: markers::Markers,
     hanging: hanging::Hanging,
     holds: Holds,
+    repair_server: replication::RepairServer,
     fetches: fetch::Fetches,
+    room: room::Room,
     lazy: lazy::Lazy,
     shares: shares::Shares,
     searches: list_offsets::Searches,
@@ -285,7 +294,9 @@ impl Node {
             markers: markers::Markers::default(),
             hanging: hanging::Hanging::default(),
             holds: Holds::default(),
+            repair_server: replication::RepairServer::default(),
             fetches: fetch::Fetches::default(),
+            room: room::Room::default(),
             lazy: lazy::Lazy::default(),
             shares: shares::Shares::default(),
             searches: list_offsets::Searches::default(),
@@ -301,22 +312,27 @@ impl Node {
         self.keep_lease(now);
         match input {
             Input::Opened { conn, host, encrypted, principal, dialed_host } => {
-                self.meter_connection(now, conn, &host);
+                let quotas = self.image.quotas();
+                self.meters.charge_connection(now, quotas, conn, &host, &mut self.outputs);
                 let identity = Identity::new(principal, host, encrypted, &self.rights);
                 self.connections.open(conn, identity, dialed_host);
             }
             Input::PasswordChecked { conn, is_right } => {
-                self.on_password_checked(now, conn, is_right);
+                self.with_logins(|it, clients| {
+                    it.on_password_checked(clients, now, conn, is_right)
+                });
             }
             Input::LocalAccess(local) => self.set_local_access(local),
-            Input::Worked { conn, time } => self.on_worked(now, conn, time),
+            Input::Worked { conn, time } => {
+                self.meters.charge_time(now, self.image.quotas(), self.connections.get(conn), time);
+            }
             Input::Request { conn, frame } => self.on_request(now, conn, &frame, None),
             Input::Closed { conn } => {
-                self.forget_login(conn);
+                self.logins.on_closed(conn);
                 self.connections.remove(conn);
-                self.close_fetches(conn);
-                self.close_shares(now, conn);
-                self.forget_mute(conn);
+                self.fetches.on_closed(conn);
+                self.with_shares(now, |shares, cx| shares.on_closed(cx, now, conn));
+                self.meters.forget_mute(conn);
             }
             Input::PeerUp { node, hello } => self.on_peer_up(now, node, *hello),
             Input::PeerDown { node } => self.on_peer_down(now, node),
@@ -327,7 +343,10 @@ impl Node {
                 self.clock.say(now, said, trusted);
                 self.set_coordinators_clock(now);
             }
-            Input::ReplyRoom { bytes } => self.set_reply_room(bytes),
+            Input::ReplyRoom { bytes } => {
+                self.room.set(bytes);
+                self.with_fetches(|fetches, cx| fetches.read_queued(cx));
+            }
             Input::DiskFull(full) => self.log.set_disk_full(full),
             Input::Holds(holds) => self.set_holds(holds),
             Input::Stop => self.on_stop(now),
@@ -356,7 +375,7 @@ impl Node {
                 break;
             }
         }
-        self.replies_taken();
+        self.room.taken();
         if self.phase == Phase::Stopping && self.log.is_idle() {
             self.phase = Phase::Stopped;
             return Some(Output::Stopped);
@@ -395,15 +414,10 @@ impl Node {
                     self.outputs.push_back(Output::Refused(error));
                 }
                 Event::Durable { partitions } => self.on_durable(now, &partitions),
-                Event::Fetched { ticket, result } => match self.start.awaits(ticket) {
-                    true => self.on_replay_read(now, result),
-                    false if self.on_replica_read(ticket, &result) => {}
-                    false if self.on_range_read(ticket, &result) => {}
-                    false if self.on_coordinator_read(now, ticket, &result) => {}
-                    false if self.on_share_read(now, ticket, &result) => {}
-                    false => self.on_fetched(ticket, result),
-                },
-                Event::Found { ticket, result } => self.on_found(ticket, result),
+                Event::Fetched { ticket, result } => self.on_read(now, ticket, result),
+                Event::Found { ticket, result } => {
+                    self.with_searches(|searches, cx| searches.on_found(cx, ticket, result));
+                }
                 Event::Unpacked { ticket, batch } => self.on_unpacked(now, ticket, batch.as_ref()),
                 Event::Replaced { partition } | Event::Probed { partition } => {
                     self.mend(now, partition);
@@ -421,7 +435,8 @@ impl Node {
             }
         }
         any |= self.produces.checks.wants_room && self.append_checked(now);
-        any |= self.serve_moved_shares(now) | self.poll_coordinators(now);
+        any |= self.with_shares(now, |shares, cx| shares.serve_moved(cx, now));
+        any |= self.poll_coordinators(now);
         any | self.take_own_answers(now)
     }
 
@@ -468,24 +483,11 @@ impl Node {
     }
 
     fn send(&mut self, caller: Caller, frame: Frame) {
-        if matches!(caller.api, ApiKey::Fetch | ApiKey::ShareFetch)
-            && let Some(connection) = self.connections.get_mut(caller.conn)
-        {
-            connection.fetched_bytes += frame.len();
-        }
-        self.answer(caller, Answered::Reply(frame));
+        self.clients().send(caller, frame);
     }
 
     fn close(&mut self, caller: Caller) {
-        self.answer(caller, Answered::Close);
-    }
-
-    fn answer(&mut self, caller: Caller, answered: Answered) {
-        let outputs = match coordinators::is_own(caller.conn) {
-            true => &mut self.coordinators.own_answers,
-            false => &mut self.outputs,
-        };
-        self.connections.answer(caller.conn, caller.sequence, answered, outputs);
+        self.clients().close(caller);
     }
 }
 

@@ -160,7 +160,7 @@ impl Node {
             // With `acks=0` there is no response, so errors are signalled by closing the
             // connection, as in Kafka.
             _ if acks == 0 && failed => self.close(caller),
-            true if acks == 0 => self.answer(caller, Answered::NoReply),
+            true if acks == 0 => self.clients().answer(caller, Answered::NoReply),
             true => self.reply(caller, &response),
             false => {
                 let deadline = (others && acks == -1).then(|| now.plus_ms(timeout_ms));
@@ -191,7 +191,7 @@ impl Node {
 
     pub(super) fn answer_produces(&mut self, answers: Vec<(Caller, Answered)>) {
         for (caller, answered) in answers {
-            self.answer(caller, answered);
+            self.clients().answer(caller, answered);
         }
     }
 }

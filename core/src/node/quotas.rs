@@ -14,13 +14,14 @@
 //! Connections without an address are the gateway's own (MQTT, mirrors): they have no quota. As in
 //! Kafka, a client that has not logged in is `ANONYMOUS`.
 
+use super::connections::Connection;
 use super::{Node, Output};
-use crate::metadata::quotas::{Payer, QuotaKey, Usage, WINDOW_SECONDS};
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::metadata::quotas::{Payer, QuotaKey, Quotas, Usage, WINDOW_SECONDS};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use weir_protocol::limits::QUOTA_PAYERS_MAX;
 use weir_protocol::types::{ConnId, Nanos, Time};
-use weir_protocol::wire::ApiKey;
 
+/// The quota usage of this gateway's clients.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
     used: BTreeMap<Payer, (f64, Usage)>,
@@ -32,6 +33,115 @@ pub(super) struct Meters {
 impl Meters {
     pub fn deadline(&self) -> Option<Time> {
         self.ends.first().map(|(end, _)| *end)
+    }
+
+    /// Charges a new connection to the quota of its address.
+    pub fn charge_connection(
+        &mut self,
+        now: Time,
+        quotas: &Quotas,
+        conn: ConnId,
+        address: &str,
+        outputs: &mut VecDeque<Output>,
+    ) {
+        let throttle_ms = quotas.of_address(address).map_or(0, |quota| self.add(now, quota, 1.0));
+        self.mute(now, conn, throttle_ms, outputs);
+    }
+
+    /// Charges the `produced` bytes of a request, and the bytes fetched since the connection's
+    /// previous request. Returns the throttle time in milliseconds.
+    pub fn charge_request(
+        &mut self,
+        now: Time,
+        quotas: &Quotas,
+        conn: ConnId,
+        connection: &mut Connection,
+        produced: usize,
+        outputs: &mut VecDeque<Output>,
+    ) -> i32 {
+        let fetched = core::mem::take(&mut connection.fetched_bytes);
+        if quotas.is_empty() {
+            return 0;
+        }
+        let used = [
+            (QuotaKey::ProducerByteRate, produced),
+            (QuotaKey::ConsumerByteRate, fetched),
+            // The time spent on earlier requests has already been charged.
+            (QuotaKey::RequestPercentage, 0),
+        ];
+        let throttles = used.map(|(key, amount)| {
+            if amount == 0 && key != QuotaKey::RequestPercentage {
+                return 0;
+            }
+            let Some(quota) = quota_of(quotas, connection, key) else { return 0 };
+            let throttle_ms = self.add(now, quota, amount as f64);
+            self.mute(now, conn, throttle_ms, outputs);
+            throttle_ms as i32
+        });
+        throttles.into_iter().max().unwrap_or(0)
+    }
+
+    /// Charges the time spent handling a request.
+    pub fn charge_time(
+        &mut self,
+        now: Time,
+        quotas: &Quotas,
+        connection: Option<&Connection>,
+        time: Nanos,
+    ) {
+        if let Some(quota) =
+            connection.and_then(|it| quota_of(quotas, it, QuotaKey::RequestPercentage))
+        {
+            self.add(now, quota, percents(time));
+        }
+    }
+
+    /// Returns the size limit of a fetch response: the remainder of the quota window, but at least
+    /// one batch.
+    pub fn fetch_bytes_max(
+        &self,
+        now: Time,
+        quotas: &Quotas,
+        connection: Option<&Connection>,
+    ) -> usize {
+        let quota = connection.and_then(|it| quota_of(quotas, it, QuotaKey::ConsumerByteRate));
+        quota.map_or(usize::MAX, |(rate, payer)| {
+            let used = self.used.get(&payer).map_or(0.0, |(_, usage)| usage.left(now, rate));
+            ((rate * WINDOW_SECONDS - used) as usize).max(1)
+        })
+    }
+
+    /// Unmutes the connections whose throttle time has passed.
+    pub fn end_mutes(&mut self, now: Time, outputs: &mut VecDeque<Output>) {
+        while let Some((end, conn)) = self.ends.first().copied()
+            && end <= now
+        {
+            self.forget_mute(conn);
+            outputs.push_back(Output::Mute { conn, muted: false });
+        }
+    }
+
+    pub fn forget_mute(&mut self, conn: ConnId) {
+        if let Some(end) = self.muted.remove(&conn) {
+            self.ends.remove(&(end, conn));
+        }
+    }
+
+    fn mute(&mut self, now: Time, conn: ConnId, throttle_ms: u64, outputs: &mut VecDeque<Output>) {
+        if throttle_ms == 0 {
+            return;
+        }
+        let end = now.plus_ms(throttle_ms);
+        let before = self.muted.get(&conn).copied();
+        if before.is_some_and(|before| before >= end) {
+            return;
+        }
+        match before {
+            Some(before) => drop(self.ends.remove(&(before, conn))),
+            None => outputs.push_back(Output::Mute { conn, muted: true }),
+        }
+        self.muted.insert(conn, end);
+        self.ends.insert((end, conn));
     }
 
     fn add(&mut self, now: Time, (rate, payer): (f64, Payer), amount: f64) -> u64 {
@@ -67,105 +177,14 @@ impl Node {
     pub fn meters_time(&self) -> bool {
         self.image.quotas().has(QuotaKey::RequestPercentage)
     }
+}
 
-    /// Charges a new connection to the quota of its address.
-    pub(super) fn meter_connection(&mut self, now: Time, conn: ConnId, address: &str) {
-        let quota = self.image.quotas().of_address(address);
-        let throttle_ms = quota.map_or(0, |quota| self.meters.add(now, quota, 1.0));
-        self.mute(now, conn, throttle_ms);
+/// Returns the rate of a connection's quota, and the entity that it is charged to.
+fn quota_of(quotas: &Quotas, connection: &Connection, key: QuotaKey) -> Option<(f64, Payer)> {
+    if connection.identity.host.is_empty() {
+        return None;
     }
-
-    /// Charges a request to the client's quotas. Returns the throttle time in milliseconds.
-    pub(super) fn meter_request(
-        &mut self,
-        now: Time,
-        conn: ConnId,
-        api: ApiKey,
-        bytes: usize,
-    ) -> i32 {
-        let Some(connection) = self.connections.get_mut(conn) else { return 0 };
-        let fetched = core::mem::take(&mut connection.fetched_bytes);
-        connection.has_records |=
-            matches!(api, ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch);
-        if self.image.quotas().is_empty() {
-            return 0;
-        }
-        let produced = if api == ApiKey::Produce { bytes } else { 0 };
-        let used = [
-            (QuotaKey::ProducerByteRate, produced),
-            (QuotaKey::ConsumerByteRate, fetched),
-            // The time spent on earlier requests has already been charged.
-            (QuotaKey::RequestPercentage, 0),
-        ];
-        let throttles = used.map(|(key, amount)| match amount {
-            0 if key != QuotaKey::RequestPercentage => 0,
-            amount => self.meter(now, conn, key, amount as f64),
-        });
-        throttles.into_iter().max().unwrap_or(0)
-    }
-
-    /// Charges `amount` to one quota. Returns the throttle time in milliseconds.
-    fn meter(&mut self, now: Time, conn: ConnId, key: QuotaKey, amount: f64) -> i32 {
-        let Some((rate, payer)) = self.quota_of(conn, key) else { return 0 };
-        let throttle_ms = self.meters.add(now, (rate, payer), amount);
-        self.mute(now, conn, throttle_ms);
-        throttle_ms as i32
-    }
-
-    /// Charges the time spent handling a request.
-    pub(super) fn on_worked(&mut self, now: Time, conn: ConnId, time: Nanos) {
-        if let Some(quota) = self.quota_of(conn, QuotaKey::RequestPercentage) {
-            self.meters.add(now, quota, percents(time));
-        }
-    }
-
-    /// Returns the size limit of a fetch response: the remainder of the quota window, but at least
-    /// one batch.
-    pub(super) fn fetch_bytes_max(&self, now: Time, conn: ConnId) -> usize {
-        let quota = self.quota_of(conn, QuotaKey::ConsumerByteRate);
-        quota.map_or(usize::MAX, |(rate, payer)| {
-            let used = self.meters.used.get(&payer).map_or(0.0, |(_, usage)| usage.left(now, rate));
-            ((rate * WINDOW_SECONDS - used) as usize).max(1)
-        })
-    }
-
-    fn quota_of(&self, conn: ConnId, key: QuotaKey) -> Option<(f64, Payer)> {
-        let connection = self.connections.get(conn).filter(|it| !it.identity.host.is_empty())?;
-        let user = connection.identity.principal.name();
-        self.image.quotas().of_client(key, user, &connection.client_id)
-    }
-
-    fn mute(&mut self, now: Time, conn: ConnId, throttle_ms: u64) {
-        if throttle_ms == 0 {
-            return;
-        }
-        let end = now.plus_ms(throttle_ms);
-        let before = self.meters.muted.get(&conn).copied();
-        if before.is_some_and(|before| before >= end) {
-            return;
-        }
-        match before {
-            Some(before) => drop(self.meters.ends.remove(&(before, conn))),
-            None => self.outputs.push_back(Output::Mute { conn, muted: true }),
-        }
-        self.meters.muted.insert(conn, end);
-        self.meters.ends.insert((end, conn));
-    }
-
-    pub(super) fn end_mutes(&mut self, now: Time) {
-        while let Some((end, conn)) = self.meters.ends.first().copied()
-            && end <= now
-        {
-            self.forget_mute(conn);
-            self.outputs.push_back(Output::Mute { conn, muted: false });
-        }
-    }
-
-    pub(super) fn forget_mute(&mut self, conn: ConnId) {
-        if let Some(end) = self.meters.muted.remove(&conn) {
-            self.meters.ends.remove(&(end, conn));
-        }
-    }
+    quotas.of_client(key, connection.identity.principal.name(), &connection.client_id)
 }
 
 /// Converts a duration to a percentage of one second.

@@ -8,6 +8,7 @@ use super::changes::{AdminRequest, Change};
 use super::configs::{GROUP, is_of_cluster};
 use super::connections::{Answered, Caller, is_of_peer};
 use super::identity::Identity;
+use super::list_offsets::on_offset_for_leader_epoch;
 use super::site::{ACCESS_LEVEL, GROUPS_LEVEL, TOOLS_LEVEL, is_for_controller};
 use super::{Node, Phase};
 use bytes::Bytes;
@@ -35,7 +36,10 @@ impl Node {
                     let throttle_ms = self.meter_request(now, conn, api, frame.len());
                     let caller =
                         Caller { conn, sequence, api, version, correlation_id, throttle_ms };
-                    if !self.is_let_in(now, conn, api, frame.len()) || self.lacks_way(api) {
+                    let connection = self.connections.get(conn);
+                    let is_permitted = connection
+                        .is_some_and(|it| self.logins.permits(now, caller, it, frame.len()));
+                    if !is_permitted || self.lacks_way(api) {
                         return self.close(caller);
                     }
                     let known = self.is_known_to_controller(api);
@@ -83,6 +87,15 @@ impl Node {
         self.connections.answer(conn, sequence, answered, &mut self.outputs);
     }
 
+    /// Charges a request to its client's quotas. Returns the throttle time in milliseconds.
+    fn meter_request(&mut self, now: Time, conn: ConnId, api: ApiKey, bytes: usize) -> i32 {
+        let Some(connection) = self.connections.get_mut(conn) else { return 0 };
+        connection.note_request(api);
+        let produced = if api == ApiKey::Produce { bytes } else { 0 };
+        let quotas = self.image.quotas();
+        self.meters.charge_request(now, quotas, conn, connection, produced, &mut self.outputs)
+    }
+
     /// Handles a request whose response slot is already reserved.
     pub(super) fn answer_frame(&mut self, now: Time, caller: Caller, frame: &Bytes) {
         let header = wire::decode_request_header(frame);
@@ -106,14 +119,22 @@ impl Node {
         match request {
             Produce(request) => self.on_produce(now, caller, request),
             Fetch(request) => self.on_fetch(now, caller, request),
-            ListOffsets(request) => self.on_list_offsets(caller, request),
+            ListOffsets(request) => {
+                self.with_searches(|searches, cx| searches.on_list_offsets(cx, caller, request));
+            }
             Metadata(request) => self.on_metadata(now, caller, request),
             ApiVersions(request) => self.on_api_versions(caller, &request),
-            SaslHandshake(request) => self.on_sasl_handshake(now, caller, &request),
-            SaslAuthenticate(request) => self.on_sasl_authenticate(now, caller, &request),
+            SaslHandshake(request) => {
+                self.with_logins(|it, clients| it.on_handshake(clients, now, caller, &request));
+            }
+            SaslAuthenticate(request) => {
+                self.with_logins(|it, clients| it.on_authenticate(clients, now, caller, &request));
+            }
             FindCoordinator(request) => self.on_find_coordinator(now, caller, request),
             InitProducerId(request) => self.on_init_producer_id(now, caller, request),
-            OffsetForLeaderEpoch(request) => self.on_offset_for_leader_epoch(caller, request),
+            OffsetForLeaderEpoch(request) => {
+                self.with_searches(|_, cx| on_offset_for_leader_epoch(cx, caller, request));
+            }
             JoinGroup(_) | SyncGroup(_) | Heartbeat(_) | LeaveGroup(_) | OffsetCommit(_)
             | TxnOffsetCommit(_) | OffsetFetch(_) | OffsetDelete(_) | DescribeGroups(_)
             | ListGroups(_) | DeleteGroups(_) => self.on_group_request(now, caller, request),
@@ -124,7 +145,9 @@ impl Node {
             StreamsGroupHeartbeat(request) => self.on_streams_group_heartbeat(now, caller, request),
             StreamsGroupDescribe(request) => self.on_streams_group_describe(caller, request),
             ShareFetch(request) => self.on_share_fetch(now, caller, request),
-            ShareAcknowledge(request) => self.on_share_acknowledge(now, caller, request),
+            ShareAcknowledge(request) => {
+                self.with_shares(now, |shares, cx| shares.on_acknowledge(cx, now, caller, request));
+            }
             ShareGroupHeartbeat(_)
             | ShareGroupDescribe(_)
             | DescribeShareGroupOffsets(_)

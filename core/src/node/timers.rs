@@ -28,12 +28,12 @@ impl Timers {
 
 impl Node {
     pub(super) fn on_timers(&mut self, now: Time) {
-        self.expire_fetches(now);
+        self.with_fetches(|fetches, cx| fetches.expire(cx, now));
         self.release_held(now);
-        self.tick_shares(now);
+        self.with_shares(now, |shares, cx| shares.tick(cx, now));
         self.expire_produces(now);
-        self.end_mutes(now);
-        self.finish_logins(now);
+        self.meters.end_mutes(now, &mut self.outputs);
+        self.with_logins(|logins, clients| logins.finish_due(clients, now));
         self.expire_deletions(now);
         self.tick_site(now);
         self.tick_replicas(now);

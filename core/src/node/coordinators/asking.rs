@@ -2,7 +2,7 @@
 //! internal connection, and remote ones the peer connection. Each request has its own connection
 //! id, because responses on one connection would wait for each other.
 
-use super::super::connections::{Caller, is_of_peer};
+use super::super::connections::{Caller, OWN, is_own};
 use super::super::{Node, Output};
 use super::Asked;
 use alloc::vec::Vec;
@@ -10,9 +10,6 @@ use bytes::Bytes;
 use weir_protocol::types::{ConnId, NodeId, Time};
 use weir_protocol::wire::txn::ListTransactionsRequest;
 use weir_protocol::wire::{self, Frame, Request};
-
-/// The bit that marks the id of an internal connection.
-const OWN: u64 = 1 << 62;
 
 const LIST_VERSION: i16 = 1;
 
@@ -49,9 +46,9 @@ impl Node {
     /// Handles the responses to requests that this gateway has sent to itself. This happens
     /// immediately, so that dependent writes share the same log commit.
     pub(in crate::node) fn take_own_answers(&mut self, now: Time) -> bool {
-        let any = !self.coordinators.own_answers.is_empty();
-        while !self.coordinators.own_answers.is_empty() {
-            for output in core::mem::take(&mut self.coordinators.own_answers) {
+        let any = self.connections.has_own_answers();
+        while self.connections.has_own_answers() {
+            for output in self.connections.take_own_answers() {
                 self.own_answer(now, output);
             }
             self.poll_coordinators(now);
@@ -89,11 +86,6 @@ impl Node {
             None => {}
         }
     }
-}
-
-/// Whether this is the connection of a request that the node itself has sent.
-pub(in crate::node) fn is_own(conn: ConnId) -> bool {
-    conn.0 & OWN != 0 && !is_of_peer(conn)
 }
 
 /// Returns a frame's bytes without the size prefix.

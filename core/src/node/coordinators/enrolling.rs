@@ -6,10 +6,10 @@
 //! transaction. Older producers have already added it themselves, so it is only verified.
 
 use super::super::Node;
-use super::super::connections::Caller;
+use super::super::connections::{Caller, is_own};
 use super::super::hanging::{TransactionKey, is_unknown};
 use super::super::site::SECOND_PROTOCOL_LEVEL;
-use super::asking::{answer_of, is_own};
+use super::asking::answer_of;
 use super::{Asker, partition_for};
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::txn::Enrolment;
@@ -81,7 +81,7 @@ impl Node {
     ) {
         let topics = transaction.topics.clone();
         let coordinator = self.transaction_coordinator_of(&transaction.transactional_id);
-        let is_near = |it: &NodeId| *it == self.settings.node || self.site.is_connected(*it);
+        let is_near = |it: &NodeId| self.site.is_reachable(*it);
         let asked = Asked { topics, purpose };
         let Some(coordinator) = coordinator.ok().filter(is_near) else {
             return self.on_enrolment_answered(now, asked, None);

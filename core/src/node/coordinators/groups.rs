@@ -54,7 +54,10 @@ impl Coordinators {
 }
 
 /// Returns the partition of `__consumer_offsets` whose leader coordinates a group.
-pub(super) fn partition_of_group(image: &Image, group: &str) -> Result<PartitionNumber, ErrorCode> {
+pub(in crate::node) fn partition_of_group(
+    image: &Image,
+    group: &str,
+) -> Result<PartitionNumber, ErrorCode> {
     partition_for(image, CONSUMER_OFFSETS, group).map(|(number, _)| number)
 }
 

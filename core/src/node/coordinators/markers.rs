@@ -61,8 +61,7 @@ impl Node {
             for index in indexes {
                 let partition = self.image.topic(topic).and_then(|topic| topic.partition(*index));
                 let leader = partition.and_then(|number| self.known_leader(number));
-                let is_near =
-                    |it: &NodeId| *it == self.settings.node || self.site.is_connected(*it);
+                let is_near = |it: &NodeId| self.site.is_reachable(*it);
                 let place = match (partition, leader.filter(is_near)) {
                     (None, _) => &mut deleted,
                     (_, None) => &mut unreachable,

@@ -24,13 +24,13 @@ mod status;
 mod streams;
 mod transactions;
 
+use super::Node;
 use super::connections::Caller;
-use super::{Node, Output};
 use crate::coordinator::{self, AppendToken, Ended, Machine, Record, Ticket, batch_of};
 use crate::group::{self, Groups};
 use crate::metadata::{CONSUMER_OFFSETS, Image, TRANSACTION_STATE};
 use crate::txn::{self, Transactions};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use groups::Deletion;
 use known::Known;
@@ -42,9 +42,9 @@ use weir_protocol::limits::Memory;
 use weir_protocol::types::{ConnId, LeaderEpoch, Offset, PartitionNumber, Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
-pub(super) use asking::is_own;
 pub(super) use enrolling::{Codes, EnrolmentFor, is_transient};
-pub(super) use shares::{Question, ShareAnswer, SharePlace};
+pub(super) use groups::partition_of_group;
+pub(super) use shares::{ShareAnswer, SharePlace, ShareRequest, ShareRequestBody};
 
 type Coordinator = coordinator::Coordinator<CoordinatorState>;
 
@@ -84,8 +84,6 @@ pub(super) struct Coordinators {
     /// Requests in flight to this gateway and to others, by their internal connection.
     asked_gateways: BTreeMap<ConnId, Asked>,
     last_asked: u64,
-    /// Responses to requests that this gateway has sent to itself.
-    pub own_answers: VecDeque<Output>,
 }
 
 /// The recipient of a coordinator's response.

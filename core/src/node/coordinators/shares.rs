@@ -21,7 +21,7 @@ use weir_protocol::wire::list_offsets::{
 };
 use weir_protocol::wire::share_group::*;
 use weir_protocol::wire::share_state::*;
-use weir_protocol::wire::{AnyRequest, AnyResponse, Frame, Request};
+use weir_protocol::wire::{AnyRequest, AnyResponse, Frame};
 
 /// Versions of requests between gateways.
 const READ_VERSION: i16 = 0;
@@ -42,11 +42,35 @@ pub(in crate::node) enum ShareAnswer {
     /// The start offset for a group that is new to the partition.
     Start(Result<i64, ErrorCode>),
     Written(ErrorCode),
+    /// The request was not sent, because the coordinator cannot be reached.
+    Unreachable,
+}
+
+/// A request that a share partition needs the node to send.
+#[derive(Debug)]
+pub(in crate::node) struct ShareRequest {
+    pub gateway: NodeId,
+    pub place: SharePlace,
+    /// Returned with the response, so that stale responses can be ignored.
+    pub id: u64,
+    pub body: ShareRequestBody,
+}
+
+#[derive(Debug)]
+pub(in crate::node) enum ShareRequestBody {
+    Read(ReadShareGroupStateRequest),
+    Write(WriteShareGroupStateRequest),
+    /// ListOffsets, for the first record that is not older than `timestamp`.
+    Start {
+        topic: TopicId,
+        index: i32,
+        timestamp: i64,
+    },
 }
 
 /// The kind of request that a share partition sends.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) enum Question {
+pub(super) enum Question {
     /// Reads the group's state for the partition.
     Read,
     /// Writes that state.
@@ -230,42 +254,28 @@ impl Node {
         }
     }
 
-    /// Sends ReadShareGroupState or WriteShareGroupState to the group's coordinator.
-    pub(in crate::node) fn ask_share_state<R: Request>(
-        &mut self,
-        now: Time,
-        (place, number): (&SharePlace, u64),
-        question: Question,
-        request: &R,
-    ) {
-        let is_near = |it: &NodeId| *it == self.settings.node || self.site.is_connected(*it);
-        let Some(gateway) = self.coordinator_of(&place.group).ok().filter(is_near) else {
-            return self.on_share_question_answered(now, (place, number), question, None);
-        };
-        let version = match question {
-            Question::Write => WRITE_VERSION,
-            _ => READ_VERSION,
-        };
-        let asked = Asked::Share(place.clone(), number, question);
-        self.ask_gateway(now, gateway, (request, version), asked);
-    }
-
-    /// Sends ListOffsets to this gateway, for the first record that is not older than `timestamp`.
-    pub(in crate::node) fn ask_for_offset(
-        &mut self,
-        now: Time,
-        (place, number): (&SharePlace, u64),
-        (topic, partition_index): (TopicId, i32),
-        timestamp: i64,
-    ) {
-        let name = self.image.topic_by_id(topic).map(|topic| topic.name.clone());
-        let partition =
-            ListOffsetsPartition { partition_index, timestamp, ..ListOffsetsPartition::default() };
-        let name = name.unwrap_or_default();
-        let topics = Vec::from([ListOffsetsTopic { name, partitions: Vec::from([partition]) }]);
-        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-        let asked = Asked::Share(place.clone(), number, Question::Start);
-        self.ask_gateway(now, self.settings.node, (&request, OFFSETS_VERSION), asked);
+    /// Sends a request that a share partition has queued.
+    pub(in crate::node) fn send_share_request(&mut self, now: Time, request: ShareRequest) {
+        let ShareRequest { gateway, place, id, body } = request;
+        let asked = |question| Asked::Share(place, id, question);
+        match body {
+            ShareRequestBody::Read(request) => {
+                self.ask_gateway(now, gateway, (&request, READ_VERSION), asked(Question::Read));
+            }
+            ShareRequestBody::Write(request) => {
+                self.ask_gateway(now, gateway, (&request, WRITE_VERSION), asked(Question::Write));
+            }
+            ShareRequestBody::Start { topic, index: partition_index, timestamp } => {
+                let name = self.image.topic_by_id(topic).map(|topic| topic.name.clone());
+                let name = name.unwrap_or_default();
+                let partition =
+                    ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
+                let topics =
+                    Vec::from([ListOffsetsTopic { name, partitions: Vec::from([partition]) }]);
+                let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+                self.ask_gateway(now, gateway, (&request, OFFSETS_VERSION), asked(Question::Start));
+            }
+        }
     }
 
     pub(super) fn on_share_question_answered(
@@ -304,6 +314,8 @@ impl Node {
                 })
             }
         };
-        self.on_share_answered(now, (place, number), answer);
+        self.with_shares(now, |shares, cx| {
+            shares.on_state_response(cx, now, (place, number), answer)
+        });
     }
 }

@@ -1,10 +1,9 @@
 //! Flushes lazily appended records early when a fetch needs them: see [`crate::node::lazy`].
 
-use super::{Fetch, room};
-use crate::node::Node;
+use super::{Fetch, Fetches, may_wait};
 use crate::node::lazy::FLUSH_WAIT_MAX;
-use alloc::vec::Vec;
-use weir_protocol::types::{PartitionNumber, Time};
+use crate::node::read_context::ReadContext;
+use weir_protocol::types::{ConnId, PartitionNumber, Time};
 
 impl Fetch {
     fn partitions(&self) -> impl Iterator<Item = PartitionNumber> {
@@ -12,42 +11,55 @@ impl Fetch {
     }
 }
 
-impl Node {
+impl Fetches {
     /// Requests the flush that the fetches waiting for a partition need.
-    pub(in crate::node) fn flush_for_fetches(&mut self, now: Time, number: PartitionNumber) {
-        let Some(keys) = self.fetches.by_partition.get(&number) else { return };
-        let fetches = keys.keys().filter_map(|key| self.fetches.waiting.get(key));
-        let readers = Vec::from_iter(fetches.map(|it| (it.caller.conn, it.bytes_missing)));
-        for (conn, bytes_missing) in readers {
-            self.flush_for_reader(now, conn, bytes_missing);
+    pub(in crate::node) fn request_flush(
+        &self,
+        cx: &mut ReadContext<'_>,
+        now: Time,
+        number: PartitionNumber,
+    ) {
+        let Some(keys) = self.by_partition.get(&number) else { return };
+        let fetches = keys.keys().filter_map(|key| self.waiting.get(key));
+        for fetch in fetches {
+            flush_for_reader(cx, now, fetch.caller.conn, fetch.bytes_missing);
         }
     }
 
     /// Parks a fetch until more records are readable. They may have been appended already.
-    pub(super) fn wait_for_records(&mut self, now: Time, fetch: Fetch) {
-        self.flush_for(now, &fetch);
-        self.fetches.park(fetch);
+    pub(super) fn wait_for_records(&mut self, cx: &mut ReadContext<'_>, now: Time, fetch: Fetch) {
+        flush_for(cx, now, &fetch);
+        self.park(fetch);
     }
 
     /// Reads for a fetch once the lazily appended records of its partitions are durable. Consumers
     /// treat the high watermark in the response as the end of the partition.
-    pub(super) fn read_flushed(&mut self, now: Time, mut fetch: Fetch) {
-        let may_wait = fetch.flush.is_none()
-            && !self.connections.is_background(fetch.caller.conn)
-            && room::may_wait(self.fetches.waiting_partitions + fetch.targets.len());
-        let ends = may_wait.then(|| self.lazy.ends_of(&mut fetch.partitions())).flatten();
+    pub(super) fn read_flushed(&mut self, cx: &mut ReadContext<'_>, now: Time, mut fetch: Fetch) {
+        let can_park = fetch.flush.is_none()
+            && !cx.clients.connections().is_background(fetch.caller.conn)
+            && may_wait(self.waiting_partitions + fetch.targets.len());
+        let ends = can_park.then(|| cx.lazy.ends_of(&mut fetch.partitions())).flatten();
         if ends.is_none() {
-            self.flush_for(now, &fetch);
-            return self.read(fetch);
+            flush_for(cx, now, &fetch);
+            return self.read(cx, fetch);
         }
         (fetch.flush, fetch.deadline) = (ends, now + FLUSH_WAIT_MAX);
-        self.log.flush_by(now);
-        self.fetches.park(fetch);
+        cx.log.flush_by(now);
+        self.park(fetch);
     }
+}
 
-    fn flush_for(&mut self, now: Time, fetch: &Fetch) {
-        if fetch.partitions().any(|number| self.lazy.has(number)) {
-            self.flush_for_reader(now, fetch.caller.conn, fetch.bytes_missing);
-        }
+fn flush_for(cx: &mut ReadContext<'_>, now: Time, fetch: &Fetch) {
+    if fetch.partitions().any(|number| cx.lazy.has(number)) {
+        flush_for_reader(cx, now, fetch.caller.conn, fetch.bytes_missing);
+    }
+}
+
+/// Requests the flush of lazily appended records for a reader that is waiting for them.
+fn flush_for_reader(cx: &mut ReadContext<'_>, now: Time, conn: ConnId, bytes_missing: usize) {
+    if cx.clients.connections().is_background(conn) {
+        cx.log.flush_by(now.max(cx.log.committed_at() + cx.settings.flush_interval));
+    } else if bytes_missing <= cx.log.pending_bytes() {
+        cx.log.flush_by(now);
     }
 }

@@ -1,31 +1,31 @@
 //! Ends waiting fetches whose permissions have been revoked.
 
-use super::{Fetch, Key, Target};
+use super::{Fetch, Fetches, Key, Target};
 use crate::metadata::Image;
-use crate::node::Node;
 use crate::node::identity::Asking;
+use crate::node::read_context::ReadContext;
 use alloc::vec::Vec;
 use weir_protocol::auth::Operation;
 use weir_protocol::error::ErrorCode;
 
-impl Node {
+impl Fetches {
     /// Fails the waiting fetches whose clients are no longer authorized to read their topics.
-    pub(in crate::node) fn judge_fetches(&mut self) {
-        let (connections, rights, image) = (&self.connections, &self.rights, &self.image);
+    pub(in crate::node) fn reauthorize(&mut self, cx: &mut ReadContext<'_>) {
+        let (clients, image) = (&cx.clients, cx.image);
         let is_refused = |fetch: &Fetch| {
-            let asking = connections.asking(fetch.caller, rights);
+            let asking = clients.asking(fetch.caller);
             !asking.is_administrator()
                 && fetch.targets.iter().any(|target| !may_read(asking, image, target))
         };
-        let refused = self.fetches.waiting.iter().filter(|(_, fetch)| is_refused(fetch));
+        let refused = self.waiting.iter().filter(|(_, fetch)| is_refused(fetch));
         let refused: Vec<Key> = refused.map(|(key, _)| *key).collect();
-        for fetch in &mut self.fetches.queue {
-            refuse(connections.asking(fetch.caller, rights), image, fetch);
+        for fetch in &mut self.queue {
+            refuse(clients.asking(fetch.caller), image, fetch);
         }
         for key in refused {
-            let Some(mut fetch) = self.fetches.unpark(key) else { continue };
-            refuse(self.connections.asking(fetch.caller, &self.rights), &self.image, &mut fetch);
-            self.read(fetch);
+            let Some(mut fetch) = self.unpark(key) else { continue };
+            refuse(cx.clients.asking(fetch.caller), cx.image, &mut fetch);
+            self.read(cx, fetch);
         }
     }
 }

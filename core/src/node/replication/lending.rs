@@ -5,19 +5,27 @@
 //! report that offsets have no records, because a follower may have expired records that other
 //! replicas still have.
 
-use super::super::Node;
+use super::super::Output;
 use super::{Replicas, Role};
+use crate::metadata::Image;
 use crate::peer::Message;
 use crate::replica::{RangeAnswer, RangeContent, RangeFetch};
-use weir_log::{Answer, Batches, FetchError, FetchSpec, MOVE_BYTES_MAX, Ticket};
+use alloc::collections::BTreeMap;
+use weir_log::{Answer, Batches, FetchError, FetchSpec, Log, MOVE_BYTES_MAX, Ticket};
 use weir_protocol::batch;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::limits;
 use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
 
+#[derive(Debug, Default)]
+pub(in crate::node) struct RepairServer {
+    /// The requests that are waiting for a disk read.
+    reads: BTreeMap<Ticket, Loan>,
+}
+
 /// A repair request, and the replica that sent it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loan {
+struct Loan {
     to: NodeId,
     number: PartitionNumber,
     fetch: RangeFetch,
@@ -37,30 +45,56 @@ impl Replicas {
     }
 }
 
-impl Node {
-    /// Handles another replica's request for a range that it has lost.
-    pub(in crate::node) fn on_range_fetch(
+impl RepairServer {
+    /// Handles another replica's request for a range that it has lost. Returns the response, unless
+    /// it must wait for a disk read.
+    pub fn on_request(
         &mut self,
+        image: &Image,
+        log: &mut Log,
+        replicas: &mut Replicas,
         to: NodeId,
         number: PartitionNumber,
         fetch: RangeFetch,
-    ) {
+    ) -> Option<Output> {
         let loan = Loan { to, number, fetch };
-        match self.read_for(&loan) {
-            Ok(Answer::Now(batches)) => self.answer_range(&loan, Ok(batches)),
+        match self.read_for(image, log, replicas, &loan) {
+            Ok(Answer::Now(batches)) => Some(loan.complete(replicas, Ok(batches))),
             Ok(Answer::Later(ticket)) => {
-                self.replicas.lending.insert(ticket, loan);
+                self.reads.insert(ticket, loan);
+                None
             }
-            Err(content) => self.say_range(&loan, content, Batches::new()),
+            Err(content) => Some(loan.response(content, Batches::new())),
         }
     }
 
+    /// Whether a disk read was started for a repair request.
+    pub fn awaits(&self, ticket: Ticket) -> bool {
+        self.reads.contains_key(&ticket)
+    }
+
+    /// Handles a completed disk read, and returns the response.
+    pub fn on_read(
+        &mut self,
+        replicas: &mut Replicas,
+        ticket: Ticket,
+        result: Result<Batches, FetchError>,
+    ) -> Option<Output> {
+        Some(self.reads.remove(&ticket)?.complete(replicas, result))
+    }
+
     /// Starts reading the requested range, or returns the response to send instead.
-    fn read_for(&mut self, loan: &Loan) -> Result<Answer<Batches>, RangeContent> {
+    fn read_for(
+        &self,
+        image: &Image,
+        log: &mut Log,
+        replicas: &Replicas,
+        loan: &Loan,
+    ) -> Result<Answer<Batches>, RangeContent> {
         let Loan { to, number, fetch } = *loan;
         let refuse = |code: ErrorCode| Err(RangeContent::Refused(code.0));
-        let is_replica = self.image.state(number).is_some_and(|state| state.is_replica(to));
-        if !is_replica || self.replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
+        let is_replica = image.state(number).is_some_and(|state| state.is_replica(to));
+        if !is_replica || replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
             return refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         if fetch.from < Offset::ZERO || fetch.from >= fetch.until {
@@ -71,21 +105,21 @@ impl Node {
             );
             return refuse(ErrorCode::INVALID_REQUEST);
         }
-        let Some(view) = self.log.partition(number) else {
+        let Some(view) = log.partition(number) else {
             return refuse(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         };
         let (start, durable) = (view.log_start, view.durable_end);
         if fetch.from >= durable {
             return refuse(ErrorCode::OFFSET_NOT_AVAILABLE);
         }
-        let leads = self.replicas.led(number).is_some();
+        let leads = replicas.led(number).is_some();
         if fetch.from < start && !leads {
             return Err(RangeContent::Lost { until: fetch.until.min(start) });
         }
         if fetch.until <= start {
             return Err(RangeContent::Batches { until: fetch.until });
         }
-        if self.replicas.lending.len() >= limits::RANGES_LENT_MAX {
+        if self.reads.len() >= limits::RANGES_LENT_MAX {
             return refuse(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         let spec = FetchSpec {
@@ -95,42 +129,34 @@ impl Node {
             bytes_max: MOVE_BYTES_MAX,
             at_least_one: true,
         };
-        self.log.fetch(spec).map_err(|error| failed(&fetch, error))
+        log.fetch(spec).map_err(|error| failed(&fetch, error))
     }
+}
 
-    /// Handles a completed disk read. Returns false if it was not for a repair request.
-    pub(in crate::node) fn on_range_read(
-        &mut self,
-        ticket: Ticket,
-        result: &Result<Batches, FetchError>,
-    ) -> bool {
-        let Some(loan) = self.replicas.lending.remove(&ticket) else { return false };
-        self.answer_range(&loan, result.clone());
-        true
-    }
-
-    fn answer_range(&mut self, loan: &Loan, result: Result<Batches, FetchError>) {
-        let Loan { number, fetch, .. } = *loan;
-        if self.replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
+impl Loan {
+    /// Returns the response for the result of the read.
+    fn complete(&self, replicas: &mut Replicas, result: Result<Batches, FetchError>) -> Output {
+        let Loan { number, fetch, .. } = *self;
+        if replicas.matched_epoch(number) != Some(fetch.leader_epoch) {
             let content = RangeContent::Refused(ErrorCode::NOT_LEADER_OR_FOLLOWER.0);
-            return self.say_range(loan, content, Batches::new());
+            return self.response(content, Batches::new());
         }
         let (content, batches) = match result {
-            Ok(batches) => divide(&fetch, batches, self.replicas.led(number).is_some()),
+            Ok(batches) => divide(&fetch, batches, replicas.led(number).is_some()),
             Err(error) => {
-                self.replicas.met_damage();
+                replicas.met_damage();
                 (failed(&fetch, error), Batches::new())
             }
         };
-        self.say_range(loan, content, batches);
+        self.response(content, batches)
     }
 
-    fn say_range(&mut self, loan: &Loan, content: RangeContent, batches: Batches) {
-        let RangeFetch { leader_epoch, sequence, .. } = loan.fetch;
+    fn response(&self, content: RangeContent, batches: Batches) -> Output {
+        let RangeFetch { leader_epoch, sequence, .. } = self.fetch;
         let answer = RangeAnswer { leader_epoch, sequence, content };
-        let head = postcard::to_allocvec(&(loan.number, answer));
+        let head = postcard::to_allocvec(&(self.number, answer));
         let head = head.expect("an answer has no type that postcard lacks");
-        self.tell_peer(loan.to, Message::Range(head.into(), batches));
+        Output::Send { to: self.to, message: Message::Range(head.into(), batches) }
     }
 }
 

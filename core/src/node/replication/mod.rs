@@ -33,6 +33,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use fresh::Fresh;
+pub(super) use lending::RepairServer;
 use schedule::Schedule;
 pub use status::{ReplicaRole, ReplicaStatus};
 use weir_log::{Log, Ticket};
@@ -45,6 +46,7 @@ const FETCH_TIMEOUT: Nanos = Nanos(30_000_000_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
+    node: NodeId,
     by_number: BTreeMap<PartitionNumber, Replica>,
     schedule: Schedule,
     /// Batches that were appended to partitions with followers, and are not durable yet.
@@ -70,8 +72,6 @@ pub(super) struct Replicas {
     /// copied in full instead.
     knows_ranges: bool,
     compacted: BTreeSet<PartitionNumber>,
-    /// Disk reads in flight for other replicas' repair requests.
-    lending: BTreeMap<Ticket, lending::Loan>,
     /// Counts since startup: damaged ranges that were restored from other gateways, and partitions
     /// that were copied again in full.
     pub repairs: u64,
@@ -121,7 +121,8 @@ struct Following {
 impl Replicas {
     pub fn new(settings: &Settings) -> Replicas {
         let knows_ranges = settings.release.level >= RANGES_LEVEL;
-        Replicas { knows_ranges, unguarded: settings.unguarded, ..Replicas::default() }
+        let Settings { node, unguarded, .. } = *settings;
+        Replicas { node, knows_ranges, unguarded, ..Replicas::default() }
     }
 
     /// Returns the leader state of a partition, if this gateway may serve clients as its leader.

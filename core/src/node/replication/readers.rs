@@ -1,8 +1,8 @@
 //! Decides whether a client may read a partition here, and which replica a consumer should read
 //! from.
 
-use super::super::Node;
 use super::{Replicas, Role};
+use crate::metadata::Image;
 use crate::replica::Leader;
 use weir_protocol::error::ErrorCode;
 use weir_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionNumber};
@@ -39,6 +39,36 @@ impl Replicas {
         }
         same_epoch(current_leader_epoch, epoch)
     }
+
+    /// Returns a partition's leader as reported to clients. This gateway does not report itself
+    /// while it is cut off.
+    pub fn known_leader(&self, image: &Image, number: PartitionNumber) -> Option<NodeId> {
+        image.leader(number).filter(|leader| !(self.cut_off && *leader == self.node))
+    }
+
+    /// Returns the preferred read replica in a consumer's rack (KIP-392). It must be in sync, have
+    /// the requested offset, and be known to serve consumers.
+    pub fn nearby_replica(
+        &self,
+        image: &Image,
+        number: PartitionNumber,
+        rack: &str,
+        from: Offset,
+    ) -> Option<NodeId> {
+        let is_there = |node: NodeId| {
+            let broker = image.broker(node);
+            broker.is_some_and(|it| it.serves() && it.rack.as_deref() == Some(rack))
+        };
+        let leader = self.leader(number).ok()?;
+        if is_there(self.node) {
+            return None;
+        }
+        let followers = leader.followers();
+        let fit = followers.filter(|it| {
+            it.in_sync && it.is_readable && it.fetch_offset >= from && is_there(it.node)
+        });
+        fit.max_by_key(|it| it.fetch_offset).map(|it| it.node)
+    }
 }
 
 fn same_epoch(believed: i32, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
@@ -47,30 +77,5 @@ fn same_epoch(believed: i32, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
         believed if believed < epoch.0 => Err(ErrorCode::FENCED_LEADER_EPOCH),
         believed if believed > epoch.0 => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         _ => Ok(()),
-    }
-}
-
-impl Node {
-    /// Returns the preferred read replica in a consumer's rack (KIP-392). It must be in sync, have
-    /// the requested offset, and be known to serve consumers.
-    pub(in crate::node) fn nearby_replica(
-        &self,
-        number: PartitionNumber,
-        rack: &str,
-        from: Offset,
-    ) -> Option<NodeId> {
-        let is_there = |node: NodeId| {
-            let broker = self.image.broker(node);
-            broker.is_some_and(|it| it.serves() && it.rack.as_deref() == Some(rack))
-        };
-        let leader = self.replicas.leader(number).ok()?;
-        if is_there(self.settings.node) {
-            return None;
-        }
-        let followers = leader.followers();
-        let fit = followers.filter(|it| {
-            it.in_sync && it.is_readable && it.fetch_offset >= from && is_there(it.node)
-        });
-        fit.max_by_key(|it| it.fetch_offset).map(|it| it.node)
     }
 }

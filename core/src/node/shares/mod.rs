@@ -13,6 +13,8 @@
 //! [`crate::share`] tracks which member holds which records; this module knows members only by
 //! their sessions. Every fetch or acknowledgement is a [`Call`], because a fetch may include
 //! acknowledgements and is answered when both parts are done.
+//!
+//! Requests to coordinators are queued, and the node sends them after each handler.
 
 mod acquire;
 mod answer;
@@ -20,12 +22,12 @@ mod keep;
 mod requests;
 mod sessions;
 
-use super::Node;
 use super::connections::Caller;
-use super::coordinators::SharePlace;
+use super::coordinators::{SharePlace, ShareRequest};
+use super::read_context::ReadContext;
 use crate::metadata::{Image, group_configs as configs};
 use crate::share::{Acquired, Holder, Limits, SharePartition, Want};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use sessions::{Key, Sessions};
 use weir_log::{Batches, Ticket};
@@ -41,6 +43,8 @@ pub(super) struct Shares {
     calls: BTreeMap<u64, Call>,
     last_call: u64,
     last_asked: u64,
+    /// Requests for the node to send once the current handler has returned.
+    outbox: VecDeque<ShareRequest>,
     /// The calls that are waiting for records, by partition.
     waiting: BTreeMap<PartitionNumber, BTreeSet<u64>>,
     reads: BTreeMap<Ticket, Read>,
@@ -151,6 +155,16 @@ impl Shares {
         self.waiting.contains_key(&number)
     }
 
+    /// Whether a disk read was started for a share fetch.
+    pub fn awaits(&self, ticket: Ticket) -> bool {
+        self.reads.contains_key(&ticket)
+    }
+
+    /// Returns the next request to send. Its outcome goes to [`Shares::on_state_response`].
+    pub fn poll_request(&mut self) -> Option<ShareRequest> {
+        self.outbox.pop_front()
+    }
+
     pub fn deadline(&self) -> Option<Time> {
         self.wake
     }
@@ -227,6 +241,51 @@ impl Shares {
         }
         Some(call)
     }
+
+    /// Expires record locks and waiting calls, and retries state requests.
+    pub fn tick(&mut self, cx: &mut ReadContext<'_>, now: Time) {
+        if self.wake.is_none_or(|wake| now < wake) {
+            return;
+        }
+        self.wake = None;
+        let places: Vec<SharePlace> = self.led.keys().cloned().collect();
+        for place in places {
+            let expire = |one: &mut SharePartition, limits| one.expire(now, limits);
+            if self.step(cx.image, &place, expire) == Some(true) {
+                self.persist(cx, now, &place, None);
+                self.moved.insert(place.number);
+            }
+            self.retry_if_due(cx, now, &place);
+        }
+        let due = |(id, call): (&u64, &Call)| {
+            let is_due = call.wants.is_some_and(|wants| wants.deadline <= now);
+            (is_due && call.is_free()).then_some(*id)
+        };
+        let due: Vec<u64> = self.calls.iter().filter_map(due).collect();
+        due.into_iter().for_each(|id| self.pull(cx, now, id));
+        let deadlines = self.calls.values().filter(|call| call.is_free());
+        let next = deadlines.filter_map(|call| Some(call.wants?.deadline)).min();
+        next.into_iter().for_each(|at| self.wake_at(at));
+    }
+
+    /// Serves the calls waiting on a partition that may have new records or another leader.
+    fn wake_calls(&mut self, cx: &mut ReadContext<'_>, now: Time, number: PartitionNumber) {
+        let Some(waiting) = self.waiting.get(&number) else { return };
+        let waiting: Vec<u64> = waiting.iter().copied().collect();
+        waiting.into_iter().for_each(|id| self.pull(cx, now, id));
+    }
+
+    /// Ends the calls and sessions of a closed connection, releasing their records.
+    pub fn on_closed(&mut self, cx: &mut ReadContext<'_>, now: Time, conn: ConnId) {
+        let calls = self.calls.iter().filter(|(_, call)| call.caller.conn == conn);
+        let calls: Vec<u64> = calls.map(|(id, _)| *id).collect();
+        for id in calls {
+            self.unpark(id);
+        }
+        for (key, holder) in self.sessions.of(conn) {
+            self.end_session(cx, now, &key, holder);
+        }
+    }
 }
 
 /// Returns the limits configured for a group.
@@ -236,52 +295,5 @@ fn limits(image: &Image, group: &str) -> Limits {
         open_max: of(configs::SHARE_LOCKS) as usize,
         deliveries_max: i16::try_from(of(configs::SHARE_DELIVERIES)).unwrap_or(i16::MAX),
         lock: Nanos::from_ms(of(configs::SHARE_LOCK_DURATION) as u64),
-    }
-}
-
-impl Node {
-    /// Expires record locks and waiting calls, and retries state requests.
-    pub(super) fn tick_shares(&mut self, now: Time) {
-        if self.shares.wake.is_none_or(|wake| now < wake) {
-            return;
-        }
-        self.shares.wake = None;
-        let places: Vec<SharePlace> = self.shares.led.keys().cloned().collect();
-        for place in places {
-            let expire = |one: &mut SharePartition, limits| one.expire(now, limits);
-            if self.shares.step(&self.image, &place, expire) == Some(true) {
-                self.keep_share(now, &place, None);
-                self.shares.moved.insert(place.number);
-            }
-            self.keep_share_again(now, &place);
-        }
-        let due = |(id, call): (&u64, &Call)| {
-            let is_due = call.wants.is_some_and(|wants| wants.deadline <= now);
-            (is_due && call.is_free()).then_some(*id)
-        };
-        let due: Vec<u64> = self.shares.calls.iter().filter_map(due).collect();
-        due.into_iter().for_each(|id| self.pull_share(now, id));
-        let deadlines = self.shares.calls.values().filter(|call| call.is_free());
-        let next = deadlines.filter_map(|call| Some(call.wants?.deadline)).min();
-        next.into_iter().for_each(|at| self.shares.wake_at(at));
-    }
-
-    /// Serves the calls waiting on a partition that may have new records or another leader.
-    pub(super) fn wake_shares(&mut self, now: Time, number: PartitionNumber) {
-        let Some(waiting) = self.shares.waiting.get(&number) else { return };
-        let waiting: Vec<u64> = waiting.iter().copied().collect();
-        waiting.into_iter().for_each(|id| self.pull_share(now, id));
-    }
-
-    /// Ends the calls and sessions of a closed connection, releasing their records.
-    pub(super) fn close_shares(&mut self, now: Time, conn: ConnId) {
-        let calls = self.shares.calls.iter().filter(|(_, call)| call.caller.conn == conn);
-        let calls: Vec<u64> = calls.map(|(id, _)| *id).collect();
-        for id in calls {
-            self.shares.unpark(id);
-        }
-        for (key, holder) in self.shares.sessions.of(conn) {
-            self.end_share_session(now, &key, holder);
-        }
     }
 }

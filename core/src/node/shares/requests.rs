@@ -1,12 +1,13 @@
 //! Handles ShareFetch and ShareAcknowledge requests.
 
 use super::acquire::BYTES_MAX;
+use super::answer::reject;
 use super::sessions::{Asked, Key, LAST};
-use super::{Call, Target, Wants};
+use super::{Call, Shares, Target, Wants};
 use crate::metadata::group_configs::SHARE_RENEW;
-use crate::node::Node;
 use crate::node::connections::Caller;
 use crate::node::coordinators::SharePlace;
+use crate::node::read_context::ReadContext;
 use crate::node::site::SHARES_LEVEL;
 use crate::share::{Acknowledgement, Holder, Span, Want};
 use alloc::collections::BTreeMap;
@@ -40,14 +41,17 @@ struct Request {
     wants: Option<Wants>,
 }
 
-impl Node {
-    pub(in crate::node) fn on_share_fetch(
+impl Shares {
+    /// Handles ShareFetch. `quota_bytes` is the most that the client's quota allows now.
+    pub(in crate::node) fn on_fetch(
         &mut self,
+        cx: &mut ReadContext<'_>,
         now: Time,
         caller: Caller,
         request: ShareFetchRequest,
+        quota_bytes: usize,
     ) {
-        let key = self.share_member(caller, request.group_id, request.member_id);
+        let key = member_key(cx, caller, request.group_id, request.member_id);
         let (mut added, mut said) = (Vec::new(), Said::new());
         for topic in request.topics {
             for partition in topic.partitions {
@@ -69,19 +73,19 @@ impl Node {
             acknowledges: !said.is_empty(),
         };
         let resolved = key.and_then(|key| {
-            let before = self.shares.sessions.holder(&key).filter(|_| asked.epoch == 0);
+            let before = self.sessions.holder(&key).filter(|_| asked.epoch == 0);
             if let Some(holder) = before {
-                self.end_share_session(now, &key, holder);
+                self.end_session(cx, now, &key, holder);
             }
-            let (holder, wanted) = self.shares.sessions.fetch(&key, asked)?;
+            let (holder, wanted) = self.sessions.fetch(&key, asked)?;
             Ok((key, holder, wanted))
         });
         let (key, holder, wanted) = match resolved {
             Ok(resolved) => resolved,
-            Err(code) => return self.refuse_share(caller, code),
+            Err(code) => return reject(cx, caller, code),
         };
         let size = |size: i32| usize::try_from(size).unwrap_or(0);
-        let bytes = size(request.max_bytes).min(self.fetch_bytes_max(now, caller.conn));
+        let bytes = size(request.max_bytes).min(quota_bytes);
         let wants = Wants {
             bytes: bytes.min(BYTES_MAX),
             want: Want {
@@ -96,24 +100,25 @@ impl Node {
         let wants = Some(wants).filter(|_| fetches);
         let may_renew = request.is_renew_ack;
         let request = Request { key, holder, epoch, wanted, said, may_renew, wants };
-        self.begin_share_call(now, caller, request);
+        self.start_call(cx, now, caller, request);
     }
 
-    pub(in crate::node) fn on_share_acknowledge(
+    pub(in crate::node) fn on_acknowledge(
         &mut self,
+        cx: &mut ReadContext<'_>,
         now: Time,
         caller: Caller,
         request: ShareAcknowledgeRequest,
     ) {
         let epoch = request.share_session_epoch;
-        let key = self.share_member(caller, request.group_id, request.member_id);
+        let key = member_key(cx, caller, request.group_id, request.member_id);
         let resolved = key.and_then(|key| {
-            let holder = self.shares.sessions.acknowledge(&key, epoch)?;
+            let holder = self.sessions.acknowledge(&key, epoch)?;
             Ok((key, holder))
         });
         let (key, holder) = match resolved {
             Ok(resolved) => resolved,
-            Err(code) => return self.refuse_share(caller, code),
+            Err(code) => return reject(cx, caller, code),
         };
         let mut said = Said::new();
         for topic in request.topics {
@@ -124,37 +129,23 @@ impl Node {
         }
         let (wanted, may_renew) = (Vec::new(), request.is_renew_ack);
         let request = Request { key, holder, epoch, wanted, said, may_renew, wants: None };
-        self.begin_share_call(now, caller, request);
+        self.start_call(cx, now, caller, request);
     }
 
-    /// Validates and authorizes a request's group and member id.
-    fn share_member(
-        &self,
+    fn start_call(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        now: Time,
         caller: Caller,
-        group: Option<String>,
-        member: Option<String>,
-    ) -> Result<Key, ErrorCode> {
-        let is_said = |id: &String| !id.is_empty();
-        let (Some(group), Some(member)) = (group.filter(is_said), member.filter(is_said)) else {
-            return Err(ErrorCode::INVALID_REQUEST);
-        };
-        if self.image.level() < SHARES_LEVEL {
-            return Err(ErrorCode::UNSUPPORTED_VERSION);
-        }
-        match self.asking(caller).may_group(Operation::Read, &group) {
-            true => Ok((group, member)),
-            false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
-        }
-    }
-
-    fn begin_share_call(&mut self, now: Time, caller: Caller, request: Request) {
+        request: Request,
+    ) {
         let Request { key, holder, epoch, wanted, mut said, may_renew, wants } = request;
-        let may_renew = may_renew && self.image.group_config(&key.0, SHARE_RENEW) == "true";
+        let may_renew = may_renew && cx.image.group_config(&key.0, SHARE_RENEW) == "true";
         let only_said = said.keys().filter(|partition| !wanted.contains(partition));
         let partitions = wanted.iter().map(|partition| (*partition, true));
         let partitions = partitions.chain(only_said.map(|partition| (*partition, false)));
         let targets = partitions.map(|(partition, is_wanted)| {
-            self.share_target(caller, partition, is_wanted && wants.is_some())
+            resolve_target(cx, caller, partition, is_wanted && wants.is_some())
         });
         let group = key.0.clone();
         let (unkept, reads, is_first) = (0, 0, epoch == 0);
@@ -163,51 +154,31 @@ impl Node {
             Call { caller, key: key.clone(), holder, targets, unkept, wants, reads, is_first };
         let places = call.targets.iter().map(|it| ((it.topic_id, it.index), it.partition));
         let places: Vec<_> = places.collect();
-        self.shares.last_call += 1;
-        let id = self.shares.last_call;
-        self.shares.park(id, call);
+        self.last_call += 1;
+        let id = self.last_call;
+        self.park(id, call);
         for (at, (partition, number)) in places.into_iter().enumerate() {
             let Some(batches) = said.remove(&partition) else { continue };
             let done = number.and_then(|number| {
                 let place = SharePlace { number, group: group.clone() };
-                self.acknowledge_share(now, &place, (id, holder), &batches, may_renew)
+                self.acknowledge(cx, now, &place, (id, holder), &batches, may_renew)
             });
-            if let Some(call) = self.shares.calls.get_mut(&id) {
+            if let Some(call) = self.calls.get_mut(&id) {
                 call.targets[at].acknowledged = Some(done.err().unwrap_or_default());
             }
         }
         if epoch == LAST {
-            self.end_share_session(now, &key, holder);
+            self.end_session(cx, now, &key, holder);
         }
-        self.pull_share(now, id);
-        self.answer_share(id);
-    }
-
-    fn share_target(
-        &self,
-        caller: Caller,
-        (topic_id, index): Partition,
-        is_wanted: bool,
-    ) -> Target {
-        let topic = self.asking(caller).topic_by_id(&self.image, topic_id, Operation::Read);
-        let partition = topic
-            .and_then(|topic| topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-        Target {
-            topic_id,
-            index,
-            partition,
-            is_wanted,
-            acknowledged: None,
-            error_code: ErrorCode::NONE,
-            records: Vec::new(),
-            acquired: Vec::new(),
-        }
+        self.pull(cx, now, id);
+        self.respond_if_done(cx, id);
     }
 
     /// Applies a call's acknowledgements to one partition. If they change the state, the call waits
     /// for it to be written.
-    fn acknowledge_share(
+    fn acknowledge(
         &mut self,
+        cx: &mut ReadContext<'_>,
         now: Time,
         place: &SharePlace,
         (id, holder): (u64, Holder),
@@ -215,39 +186,85 @@ impl Node {
         may_renew: bool,
     ) -> Result<(), ErrorCode> {
         let acknowledgements = acknowledgements(batches, may_renew)?;
-        let epoch = self.replicas.leader(place.number)?.epoch();
-        if self.shares.led.get(place).is_some_and(|led| led.leader_epoch != epoch) {
-            self.fail_share(place, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let epoch = cx.replicas.leader(place.number)?.epoch();
+        if self.led.get(place).is_some_and(|led| led.leader_epoch != epoch) {
+            self.unload(cx, place, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let said = self.shares.step(&self.image, place, |partition, limits| {
+        let said = self.step(cx.image, place, |partition, limits| {
             partition.acknowledge(now, holder, &acknowledgements, limits)
         });
         let is_changed = said.and_then(Result::ok).ok_or(ErrorCode::INVALID_RECORD_STATE)?;
         if is_changed {
-            if let Some(call) = self.shares.calls.get_mut(&id) {
+            if let Some(call) = self.calls.get_mut(&id) {
                 call.unkept += 1;
             }
-            self.keep_share(now, place, Some(id));
-            self.shares.moved.insert(place.number);
+            self.persist(cx, now, place, Some(id));
+            self.moved.insert(place.number);
         }
         Ok(())
     }
 
     /// Ends a session, and releases the records that its member holds.
-    pub(super) fn end_share_session(&mut self, now: Time, key: &Key, holder: Holder) {
-        self.shares.sessions.end(key);
-        let of_group = self.shares.led.keys().filter(|place| place.group == key.0);
+    pub(super) fn end_session(
+        &mut self,
+        cx: &mut ReadContext<'_>,
+        now: Time,
+        key: &Key,
+        holder: Holder,
+    ) {
+        self.sessions.end(key);
+        let of_group = self.led.keys().filter(|place| place.group == key.0);
         let places: Vec<SharePlace> = of_group.cloned().collect();
         for place in places {
-            let released = self
-                .shares
-                .step(&self.image, &place, |partition, limits| partition.release(holder, limits));
+            let released =
+                self.step(cx.image, &place, |partition, limits| partition.release(holder, limits));
             if released == Some(true) {
-                self.keep_share(now, &place, None);
-                self.shares.moved.insert(place.number);
+                self.persist(cx, now, &place, None);
+                self.moved.insert(place.number);
             }
-            self.forget_share_if_unused(&place);
+            self.unload_if_unused(cx, &place);
         }
+    }
+}
+
+/// Validates and authorizes a request's group and member id.
+fn member_key(
+    cx: &ReadContext<'_>,
+    caller: Caller,
+    group: Option<String>,
+    member: Option<String>,
+) -> Result<Key, ErrorCode> {
+    let is_said = |id: &String| !id.is_empty();
+    let (Some(group), Some(member)) = (group.filter(is_said), member.filter(is_said)) else {
+        return Err(ErrorCode::INVALID_REQUEST);
+    };
+    if cx.image.level() < SHARES_LEVEL {
+        return Err(ErrorCode::UNSUPPORTED_VERSION);
+    }
+    match cx.clients.asking(caller).may_group(Operation::Read, &group) {
+        true => Ok((group, member)),
+        false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
+    }
+}
+
+fn resolve_target(
+    cx: &ReadContext<'_>,
+    caller: Caller,
+    (topic_id, index): Partition,
+    is_wanted: bool,
+) -> Target {
+    let topic = cx.clients.asking(caller).topic_by_id(cx.image, topic_id, Operation::Read);
+    let partition =
+        topic.and_then(|topic| topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    Target {
+        topic_id,
+        index,
+        partition,
+        is_wanted,
+        acknowledged: None,
+        error_code: ErrorCode::NONE,
+        records: Vec::new(),
+        acquired: Vec::new(),
     }
 }
 

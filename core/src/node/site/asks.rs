@@ -67,7 +67,7 @@ impl Node {
     pub(in crate::node) fn ask(&mut self, now: Time, ask: Ask, after: After) {
         let me = self.settings.node;
         let controller = self.site.controller_id();
-        let controller = controller.filter(|it| *it == me || self.site.is_connected(*it));
+        let controller = controller.filter(|it| self.site.is_reachable(*it));
         let Some(controller) = controller else { return self.ask_failed(now, after) };
         self.site.asks.last += 1;
         let id = self.site.asks.last;

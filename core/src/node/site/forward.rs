@@ -158,8 +158,7 @@ impl Node {
     pub(in crate::node) fn forward_parked(&mut self, now: Time) {
         let me = self.settings.node;
         let controller = self.site.controller_id();
-        let Some(controller) = controller.filter(|it| *it == me || self.site.is_connected(*it))
-        else {
+        let Some(controller) = controller.filter(|it| self.site.is_reachable(*it)) else {
             return;
         };
         if controller == me && !self.site.leads() {

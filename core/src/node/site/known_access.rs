@@ -235,7 +235,7 @@ impl Node {
         self.outputs.retain(|output| !matches!(output, Output::Rights(_)));
         self.outputs.push_front(Output::Rights(self.rights.clone()));
         self.connections.judge(&self.rights, &mut self.outputs);
-        self.judge_fetches();
+        self.with_fetches(|fetches, cx| fetches.reauthorize(cx));
         self.shares.end_waits();
     }
 }

@@ -46,11 +46,9 @@ impl Node {
         self.site.lease.in_touch = Time(now.0.saturating_sub(ago.0));
     }
 
-    /// Returns a partition's leader as reported to clients. This gateway does not report itself
-    /// while it is cut off.
+    /// Returns a partition's leader as reported to clients.
     pub(in crate::node) fn known_leader(&self, number: PartitionNumber) -> Option<NodeId> {
-        let itself = |leader: &NodeId| self.replicas.cut_off && *leader == self.settings.node;
-        self.image.leader(number).filter(|leader| !itself(leader))
+        self.replicas.known_leader(&self.image, number)
     }
 
     /// Whether a request looks up leaders or coordinators while this gateway is cut off.

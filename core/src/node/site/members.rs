@@ -14,7 +14,8 @@
 
 use super::super::Node;
 use super::super::changes::Change;
-use crate::metadata::Record;
+use crate::metadata::{Image, Record};
+use crate::peer::handshake::Hello;
 use crate::quorum::{Directory, Member, Quorum, Refused, Status};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -24,6 +25,9 @@ const LOOK_EVERY_MS: u64 = 500;
 /// The time for which the old store must be silent. It spans several broker sessions, so that a
 /// misconfigured gateway is rejected rather than accepted.
 const SILENT_MS: u64 = 10_000;
+
+/// The connected peers.
+type Peers = BTreeMap<NodeId, Hello>;
 
 #[derive(Debug, Default)]
 pub(super) struct Tended {
@@ -40,14 +44,14 @@ impl Node {
         self.site.tended.next = now.plus_ms(LOOK_EVERY_MS);
         let Some(quorum) = &self.site.quorum else { return };
         let status = quorum.status(now);
-        let seen = self.seen_replaced(now, &status);
+        let seen = self.site.tended.seen_replaced(now, &self.site.peers, &status);
         if status.members.is_changing() {
             return;
         }
-        if let Some(record) = self.new_intent(now, &status, &seen) {
+        if let Some(record) = self.site.tended.new_intent(now, &self.image, &status, &seen) {
             return self.change(now, Change::Record(record));
         }
-        let step = self.next_step(now, &status);
+        let step = self.site.tended.next_step(now, &self.image, &self.site.peers, &status);
         if let (Some(step), Some(quorum)) = (step, &mut self.site.quorum) {
             match step.take(quorum, now) {
                 Ok(()) => log::info!("metadata quorum: {step:?}"),
@@ -57,16 +61,18 @@ impl Node {
             self.poll_quorum(now);
         }
     }
+}
 
+impl Tended {
     /// Returns the applicant stores that are connected, and records when each was first seen.
-    fn seen_replaced(&mut self, now: Time, status: &Status) -> Vec<Member> {
+    fn seen_replaced(&mut self, now: Time, peers: &Peers, status: &Status) -> Vec<Member> {
         let applicants = status.applicants.iter().copied();
         let connected = applicants.filter(|it| {
-            let hello = self.site.peers.get(&it.node);
+            let hello = peers.get(&it.node);
             hello.is_some_and(|hello| hello.directory == it.directory.0)
         });
         let seen: Vec<Member> = connected.collect();
-        let tended = &mut self.site.tended.replaced;
+        let tended = &mut self.replaced;
         tended.retain(|node, (directory, _)| {
             seen.contains(&Member { node: *node, directory: *directory })
         });
@@ -78,22 +84,28 @@ impl Node {
 
     /// Returns the record to commit before the next step: that a new store is to replace a lost
     /// voter, or that it has done so.
-    fn new_intent(&self, now: Time, status: &Status, seen: &[Member]) -> Option<Record> {
+    fn new_intent(
+        &self,
+        now: Time,
+        image: &Image,
+        status: &Status,
+        seen: &[Member],
+    ) -> Option<Record> {
         let members = &status.members;
         let is_done = |(node, directory): &(NodeId, [u8; 16])| {
             members.is_voter(&Member { node: *node, directory: Directory(*directory) })
         };
-        if let Some((node, _)) = self.image.voters().find(is_done) {
+        if let Some((node, _)) = image.voters().find(is_done) {
             return Some(Record::VoterRemoved { node });
         }
         let intended = |it: &&Member| {
-            self.image
+            image
                 .voters()
                 .any(|(node, directory)| *it == &Member { node, directory: Directory(directory) })
         };
         let mut lost = seen.iter().filter(|it| members.majority_counts(it.node) && !intended(it));
         let silent = |it: &&Member| {
-            let since = self.site.tended.replaced.get(&it.node).map_or(now, |(_, since)| *since);
+            let since = self.replaced.get(&it.node).map_or(now, |(_, since)| *since);
             let heard = status.replicas.iter().find(|old| old.node == it.node);
             let heard = heard.and_then(|old| old.last_fetch).unwrap_or(since);
             since.max(heard).plus_ms(SILENT_MS) <= now
@@ -107,11 +119,16 @@ impl Node {
         Some(Record::Voter { node: lost.node, directory: lost.directory.0 })
     }
 
-    fn next_step(&self, now: Time, status: &Status) -> Option<MemberStep> {
+    fn next_step(
+        &self,
+        now: Time,
+        image: &Image,
+        peers: &Peers,
+        status: &Status,
+    ) -> Option<MemberStep> {
         let members = &status.members;
-        let intended =
-            |it: &Member| self.image.voters().any(|voter| voter == (it.node, it.directory.0));
-        for store in self.site.tended.replaced.iter() {
+        let intended = |it: &Member| image.voters().any(|voter| voter == (it.node, it.directory.0));
+        for store in self.replaced.iter() {
             let store = Member { node: *store.0, directory: store.1.0 };
             match members.directory(store.node) {
                 None => return Some(MemberStep::Observe(store)),
@@ -129,8 +146,8 @@ impl Node {
         let is_gone = |it: &&Member| {
             let heard = status.replicas.iter().find(|replica| replica.node == it.node);
             let heard = heard.and_then(|replica| replica.last_fetch);
-            self.image.broker(it.node).is_none()
-                && !self.site.is_connected(it.node)
+            image.broker(it.node).is_none()
+                && !peers.contains_key(&it.node)
                 && heard.is_none_or(|heard| heard.plus_ms(SILENT_MS) <= now)
         };
         members.observers.iter().find(is_gone).map(|gone| MemberStep::Forget(gone.node))

@@ -142,10 +142,6 @@ impl Site {
         self.quorum.as_mut()
     }
 
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        self.peers.contains_key(&node)
-    }
-
     /// Returns the controller's node id, if it is known.
     pub fn controller_id(&self) -> Option<NodeId> {
         self.quorum.as_ref().and_then(Quorum::leader)

@@ -2,12 +2,24 @@
 
 use super::super::changes::{Ask, Asker};
 use super::super::{Node, Output};
+use super::Site;
 use crate::peer::Message;
 use crate::peer::handshake::Hello;
 use crate::replica::Fetch;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use weir_protocol::types::{NodeId, Time};
+
+impl Site {
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node)
+    }
+
+    /// Whether a request can be sent to a gateway: it is this one, or a connected peer.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.node || self.is_connected(node)
+    }
+}
 
 impl Node {
     pub(in crate::node) fn on_peer_up(&mut self, now: Time, node: NodeId, hello: Hello) {
@@ -77,7 +89,10 @@ impl Node {
             }
             Message::RangeFetch(bytes) => {
                 if let Some((number, fetch)) = said(from, &bytes) {
-                    self.on_range_fetch(from, number, fetch);
+                    let Node { image, log, replicas, repair_server, outputs, .. } = self;
+                    outputs.extend(
+                        repair_server.on_request(image, log, replicas, from, number, fetch),
+                    );
                 }
             }
             Message::Range(head, records) => {
@@ -94,9 +109,7 @@ impl Node {
             Message::Response(frame) => self.on_forwarded_answer(from, frame),
         }
     }
-}
 
-impl Node {
     /// Notes that a peer is alive, if its incarnation is the registered one.
     fn hear(&mut self, now: Time, from: NodeId) {
         let known = self.image.broker(from).map(|broker| broker.incarnation);

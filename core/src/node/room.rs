@@ -4,14 +4,14 @@
 //! memory is left for responses, and each fetch gets a share. If none is left, the fetch waits
 //! until other clients have read their responses or disconnected.
 
-use weir_protocol::limits::{FETCH_PARTITIONS_MAX, FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
+use weir_protocol::limits::{FETCHES_READING_MAX, MESSAGE_BYTES_MAX};
 
 /// One response may use an eighth of the remaining memory. Clients that do not read their responses
 /// then leave enough for many others, and clients that do read simply fetch again.
 const SHARE: usize = 8;
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct Room {
+pub(super) struct Room {
     /// The memory that the driver last reported as available. Unlimited while `None`.
     bytes: Option<usize>,
     /// The size of the responses that the driver has not drained yet, and so has not accounted for.
@@ -56,17 +56,6 @@ impl Room {
     pub fn taken(&mut self) {
         self.answered = 0;
     }
-}
-
-/// Whether the waiting fetches may name this many partitions together.
-pub(super) fn may_wait(partitions: usize) -> bool {
-    if partitions > FETCH_PARTITIONS_MAX {
-        weir_protocol::limit_reached!(
-            "waiting fetches have reached their limit of {FETCH_PARTITIONS_MAX} partitions: \
-             further fetches return immediately, so their consumers will poll more often"
-        );
-    }
-    partitions <= FETCH_PARTITIONS_MAX
 }
 
 #[cfg(test)]

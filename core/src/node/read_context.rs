@@ -1,0 +1,26 @@
+//! The node state that Fetch, ShareFetch and ListOffsets need in order to read partitions.
+
+use super::clients::Clients;
+use super::clock::Clock;
+use super::lazy::Lazy;
+use super::replication::Replicas;
+use super::room::Room;
+use super::settings::Settings;
+use super::site::Site;
+use crate::metadata::Image;
+use weir_log::Log;
+
+/// Borrowed from the node for the duration of one handler call.
+pub(super) struct ReadContext<'a> {
+    pub settings: &'a Settings,
+    pub clock: &'a Clock,
+    pub image: &'a Image,
+    pub site: &'a Site,
+    pub lazy: &'a Lazy,
+    /// Mutable to start reads, and to bring flushes forward.
+    pub log: &'a mut Log,
+    /// Mutable only to report damage.
+    pub replicas: &'a mut Replicas,
+    pub room: &'a mut Room,
+    pub clients: Clients<'a>,
+}
