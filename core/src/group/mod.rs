@@ -19,14 +19,15 @@
 //! Kafka, no record is written for a group with neither an assignment nor offsets, or for a
 //! member's commit that repeats the previous one.
 
+mod admin;
 mod capacity;
 mod configs;
 mod consumer;
+mod errors;
 mod join;
 mod offsets;
 mod outbox;
 mod records;
-mod refusal;
 mod requests;
 mod share;
 mod state;
@@ -34,7 +35,6 @@ mod streams;
 mod sync;
 #[cfg(test)]
 mod tests;
-mod tools;
 mod topics;
 mod transactions;
 
@@ -54,12 +54,12 @@ use weir_protocol::rng::Rng;
 use weir_protocol::types::{Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
+pub use admin::{ALL_OPERATIONS, GROUPS_FROM, GroupView, MemberView};
 pub use capacity::Usage;
 pub use configs::{GroupConfigs, ShareConfigs, StreamsConfigs};
-pub use refusal::{refusal, unfetched};
+pub use errors::{refusal, unfetched};
 pub use state::State;
 pub use streams::topics_of;
-pub use tools::{ALL_OPERATIONS, GROUPS_FROM, GroupView, MemberView};
 pub use topics::{KnownTopic, Topics};
 
 /// The coordinator of the groups of one partition.

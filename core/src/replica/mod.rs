@@ -36,12 +36,12 @@
 
 mod follower;
 mod leader;
-mod mender;
 mod remote;
+mod repair;
 
 pub use follower::{Follower, FollowerSettings, Step};
 pub use leader::{Decided, FollowerStatus, Leader, LeaderSettings, Verdict};
-pub use mender::{Mender, Next, Unfit, check_range};
+pub use repair::{Mender, Next, Unfit, check_range};
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};

@@ -43,17 +43,17 @@
 //! `transaction.timeout.ms` is measured by the monotonic clock, starting no earlier than when this
 //! gateway became the coordinator.
 //!
-//! Each transaction uses its producer's protocol: version 1, or version 2 (KIP-890, see `second`).
-//! Two-phase commit (KIP-939) is not supported.
+//! Each transaction uses its producer's protocol: version 1, or version 2 (KIP-890, see
+//! `protocol_v2`). Two-phase commit (KIP-939) is not supported.
 
+mod admin;
 mod ending;
 mod held;
+mod protocol_v2;
 mod requests;
-mod second;
 mod state;
 #[cfg(test)]
 mod tests;
-mod tools;
 
 use crate::coordinator::{
     AppendToken, Clock, Ended, Machine, Outbox, Output, Record, Ticket, refused_append,
@@ -69,10 +69,10 @@ use weir_protocol::limits::TRANSACTIONAL_IDS_MAX;
 use weir_protocol::types::{Time, WallTime};
 use weir_protocol::wire::AnyResponse;
 
+pub use admin::Filter;
 pub use ending::Markers;
 pub use requests::{Enrolment, refusal};
 pub use state::{Partitions, Protocol, State};
-pub use tools::Filter;
 
 /// The minimum interval between repeats of a warning.
 const SAY_EVERY_MS: u64 = 60_000;

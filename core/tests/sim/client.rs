@@ -3,11 +3,11 @@
 use crate::admin::Admin;
 use crate::checks::{Bounded, Verdict, Violation};
 use crate::consumer::Consumer;
+use crate::garbage_client::Vandal;
 use crate::history::{BatchId, History, Sent};
 use crate::life::User;
 use crate::producer::Producer;
 use crate::transactor::{self, Ledger, Transactor};
-use crate::vandal::Vandal;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weir_protocol::batch::ProducerStamp;

@@ -4,11 +4,11 @@
 use crate::admin::Admin;
 use crate::client::{Client, Role, Target};
 use crate::consumer::Consumer;
+use crate::garbage_client::Vandal;
 use crate::life::User;
 use crate::plan::Plan;
 use crate::producer::Producer;
 use crate::transactor::{LEDGER, Transactor};
-use crate::vandal::Vandal;
 use weir_protocol::rng::Rng;
 
 /// The permanent topics, with their partition counts.

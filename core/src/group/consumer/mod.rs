@@ -23,16 +23,16 @@
 //! - The assignment is computed immediately (`consumer.assignment.interval.ms` is 0), so that a
 //!   second consumer need not wait for its next heartbeat.
 
+mod admin;
 mod assign;
 mod classic;
 mod draft;
-mod facts;
 mod heartbeat;
 mod migration;
 mod offsets;
 mod reconcile;
+mod records;
 mod requests;
-mod tools;
 
 use super::Topics;
 use super::streams::{Process, Streams};
@@ -44,9 +44,9 @@ use bytes::Bytes;
 use weir_protocol::types::{Time, TopicId};
 
 pub(super) use draft::{Around, Draft, Refusal, hash_topics};
-pub(super) use facts::{Fact, assignment_epoch_value, by_topic, decoded, encoded, owned};
 pub(super) use heartbeat::unknown_member;
 pub(super) use offsets::Commit;
+pub(super) use records::{Fact, assignment_epoch_value, by_topic, decoded, encoded, owned};
 pub(super) use requests::{Change, Undo};
 
 /// A topic id and a partition index.

@@ -14,10 +14,10 @@
 //! members are not stored: they have no partitions to hand over, so a single heartbeat is enough to
 //! rejoin after a restart.
 
+mod admin;
 mod heartbeat;
 mod offsets;
 mod state;
-mod tools;
 
 pub(super) use state::refusal;
 

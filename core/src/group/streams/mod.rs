@@ -20,11 +20,11 @@
 //!   members wait for that delay or for internal topics.
 //! - A member can get an active task in the heartbeat in which it gives up its standby task.
 
+mod admin;
 mod assign;
 mod heartbeat;
 mod records;
 mod requests;
-mod tools;
 mod topology;
 
 pub(super) use records::decode;

@@ -4,10 +4,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod aborts;
+mod admin;
 mod protocol;
-mod second;
+mod protocol_v2;
 mod simulation;
-mod tools;
 
 use super::*;
 use alloc::string::ToString;

@@ -4,7 +4,7 @@
 //! The gateways start with the oldest release and return with the newest. Its new features are used
 //! only after the last gateway has returned.
 
-use super::outcast::Watch;
+use super::isolation::Watch;
 use super::plan::{Bug, Plan};
 use super::run::Cluster;
 use crate::checks::{Verdict, Violation};

@@ -12,7 +12,7 @@
 //! or listed in `LEFT_OUT` with a reason. These inputs are not covered here:
 //!
 //! - setting client quotas and broker configs: the ledger does not track their effects yet;
-//! - malformed or out-of-order requests: see `vandal` and the node's unit tests;
+//! - malformed or out-of-order requests: see `garbage_client` and the node's unit tests;
 //! - pipelined requests and group members: see the clients of `population`, which run alongside the
 //!   users in every third run;
 //! - compressed batches: see `compacting`;
@@ -21,7 +21,7 @@
 
 mod compare;
 mod ledger;
-mod questions;
+mod read_only;
 mod reading;
 mod requests;
 mod user;

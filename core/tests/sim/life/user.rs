@@ -6,7 +6,7 @@
 
 use super::compare::Moment;
 use super::ledger::{Change, Committed, Configs, Ledger, Record, Topic};
-use super::questions;
+use super::read_only;
 use super::reading::Seen;
 use super::requests::{self, Answer};
 use crate::checks::{StateAsAcknowledged, Verdict};
@@ -91,7 +91,7 @@ impl User {
             None if context.rng.percent(50) => {
                 context.ask(&InitProducerIdRequest::default(), 5, Call::InitProducerId);
             }
-            _ => questions::ask(context, &self.prefix, self.ledger.topics.keys().next()),
+            _ => read_only::ask(context, &self.prefix, self.ledger.topics.keys().next()),
         }
     }
 
@@ -154,7 +154,7 @@ impl User {
                 self.producer = (response.error_code == ErrorCode::NONE).then_some(producer);
                 return Ok(());
             }
-            call => return questions::answered(call, frame),
+            call => return read_only::answered(call, frame),
         }
         let Some(Asked { change, answer, is_there, wall_ms }) = self.asked.take() else {
             return StateAsAcknowledged::fails("an answer that nobody asked for".into());

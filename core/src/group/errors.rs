@@ -1,7 +1,7 @@
 //! Error responses to group requests when this gateway is not the coordinator or is still loading.
 
+use super::admin::GROUPS_FROM;
 use super::state::{join_error, sync_error};
-use super::tools::GROUPS_FROM;
 use super::{outbox, share, transactions};
 use alloc::vec::Vec;
 use weir_protocol::error::ErrorCode;
